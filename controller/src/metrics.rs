@@ -27,11 +27,11 @@ pub(crate) struct MetricsInput<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
     /// Connections there are.
-    pub(crate) all: u64,
+    pub(crate) all: usize,
     /// Of these, from addresses that proved no node lately.
-    pub(crate) unknown: u64,
+    pub(crate) unknown: usize,
     /// Most there may be.
-    pub(crate) max: u64,
+    pub(crate) max: usize,
     /// Turned away since the start.
     pub(crate) refused: u64,
 }

@@ -15,18 +15,37 @@ pub struct Refusal {
     pub message: String,
     /// For the log; never leaves this machine.
     pub log: String,
+    /// The rest of the request is not worth reading: the connection ends with the answer.
+    pub(crate) close: bool,
+    /// The methods that the path has, with `method_not_allowed`.
+    pub(crate) allow: Option<String>,
 }
 
 impl Refusal {
     /// A refusal whose reason the peer may know.
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { code, log: message.clone(), message }
+        Self::logged(code, message.clone(), message)
     }
 
     /// A refusal whose true reason is for the log alone.
     pub(crate) fn logged(code: Code, message: impl Into<String>, log: impl Into<String>) -> Self {
-        Self { code, message: message.into(), log: log.into() }
+        Self { code, message: message.into(), log: log.into(), close: false, allow: None }
+    }
+
+    /// The same, ending the connection.
+    pub(crate) fn closing(self) -> Self {
+        Self { close: true, ..self }
+    }
+
+    /// The same, with its own words for the log.
+    pub(crate) fn log(self, log: impl Into<String>) -> Self {
+        Self { log: log.into(), ..self }
+    }
+
+    /// Every path that leads nowhere looks the same.
+    pub(crate) fn not_found() -> Self {
+        Self::new(Code::NotFound, "there is nothing at this path")
     }
 
     /// Every identity failure: one code, one message (design.md I5).

@@ -68,7 +68,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "cli",
         ],
     ),
-    ("controller", &["config", "refusal", "source", "store", "bridge", "state", "page", "http", "app", "cli"]),
+    ("controller", &["config", "refusal", "source", "store", "bridge", "parts", "page", "http", "app", "cli"]),
     (
         "worker",
         &[

@@ -5,10 +5,9 @@ use std::borrow::Cow;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body_util::Full;
-use hyper::body::Bytes;
 use serde::Serialize;
 
-use super::body::Body;
+use super::wire::body::Body;
 
 /// An answer that is not a refusal.
 #[derive(Debug)]
@@ -21,10 +20,6 @@ pub(super) struct HttpAnswer {
 }
 
 impl HttpAnswer {
-    pub(super) fn ok<T: Serialize>(value: &T) -> Self {
-        Self::with(StatusCode::OK, value)
-    }
-
     pub(super) fn with<T: Serialize>(status: StatusCode, value: &T) -> Self {
         // Types of ours always serialize: strings, numbers, lists, and maps with text keys.
         Self { status, body: serde_json::to_vec(value).unwrap_or_default().into(), headers: Vec::new() }
@@ -37,23 +32,25 @@ impl HttpAnswer {
     }
 }
 
-/// A JSON answer with the headers that all of them have.
-pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response<Body> {
-    respond(HttpAnswer::with(status, value))
+pub(super) fn respond(answer: HttpAnswer) -> Response<Body> {
+    let body = match answer.body {
+        Cow::Borrowed(bytes) => Body::File(Full::from(bytes)),
+        Cow::Owned(bytes) => Body::Whole(Full::from(bytes)),
+    };
+    let mut response = response(answer.status, "application/json", body);
+    for (name, value) in answer.headers {
+        response.headers_mut().insert(name, value);
+    }
+    response
 }
 
-pub(super) fn respond(answer: HttpAnswer) -> Response<Body> {
-    let mut response = Response::new(match answer.body {
-        Cow::Borrowed(bytes) => Body::File(Full::new(Bytes::from_static(bytes))),
-        Cow::Owned(bytes) => Body::Whole(Full::from(bytes)),
-    });
-    *response.status_mut() = answer.status;
+/// A response with the headers that all of them have.
+pub(super) fn response(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    for (name, value) in answer.headers {
-        headers.insert(name, value);
-    }
     response
 }

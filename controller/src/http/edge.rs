@@ -13,18 +13,17 @@ use lucia_proto::orders::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::error::ApiError;
-use super::head::Verdict;
 use super::route::{NoRoute, RouteTarget, Row, Side, find};
+use super::wire::head::Verdict;
 use crate::refusal::Refusal;
 
 /// Checks the head and finds the row that answers.
 ///
 /// # Errors
 /// `invalid_request`, `not_found`, `method_not_allowed`, `unsupported_content`, `body_too_large`.
-pub(super) fn route(side: Side, verdict: Verdict, parts: &Parts) -> Result<RouteTarget, ApiError> {
+pub(super) fn route(side: Side, verdict: Verdict, parts: &Parts) -> Result<RouteTarget, Refusal> {
     let malformed = |reason: &str| {
-        ApiError::new(Code::InvalidRequest, "this is not a well-formed HTTP/1.1 request").log(reason).closing()
+        Refusal::new(Code::InvalidRequest, "this is not a well-formed HTTP/1.1 request").log(reason).closing()
     };
     let length = match verdict {
         Verdict::Bad(reason) => return Err(malformed(reason.as_str())),
@@ -41,16 +40,16 @@ pub(super) fn route(side: Side, verdict: Verdict, parts: &Parts) -> Result<Route
         return Err(malformed("the Host is not a host"));
     }
     let mut target = find(side, parts.method.as_str(), parts.uri.path()).map_err(|none| match none {
-        NoRoute::Path => ApiError::new(Code::NotFound, "there is nothing at this path").closing(),
+        NoRoute::Path => Refusal::not_found().closing(),
         NoRoute::Method(methods) => {
-            let mut error = ApiError::new(Code::MethodNotAllowed, "this path has another method").closing();
+            let mut error = Refusal::new(Code::MethodNotAllowed, "this path has another method").closing();
             error.allow = Some(methods.join(", "));
             error
         }
     })?;
     let row = target.row;
     if parts.uri.query().is_some() && !row.is_queried() {
-        return Err(ApiError::new(Code::NotFound, "there is nothing at this path").log("query string").closing());
+        return Err(Refusal::not_found().log("query string").closing());
     }
     check_content(row, length, &parts.headers)?;
     target.query = parts.uri.query().map(str::to_owned);
@@ -64,7 +63,7 @@ pub(super) fn is_host(text: &[u8]) -> bool {
         && text.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':' | b'[' | b']'))
 }
 
-fn check_content(row: Row, length: Option<u64>, headers: &HeaderMap) -> Result<(), ApiError> {
+fn check_content(row: Row, length: Option<u64>, headers: &HeaderMap) -> Result<(), Refusal> {
     let max = row.body_max();
     match length {
         Some(0) if max == 0 => return Ok(()),
@@ -74,7 +73,7 @@ fn check_content(row: Row, length: Option<u64>, headers: &HeaderMap) -> Result<(
         Some(_) | None => return Err(too_large(max)),
     }
     let unsupported = |log: &str| {
-        ApiError::new(Code::UnsupportedContent, "the body must be plain application/json").log(log).closing()
+        Refusal::new(Code::UnsupportedContent, "the body must be plain application/json").log(log).closing()
     };
     if headers.contains_key(header::CONTENT_ENCODING) {
         return Err(unsupported("Content-Encoding"));
@@ -87,15 +86,12 @@ fn check_content(row: Row, length: Option<u64>, headers: &HeaderMap) -> Result<(
 }
 
 fn is_json(content_type: &[u8]) -> bool {
-    let text = content_type.to_ascii_lowercase();
-    matches!(
-        text.trim_ascii(),
-        b"application/json" | b"application/json; charset=utf-8" | b"application/json;charset=utf-8"
-    )
+    let spellings = ["application/json", "application/json; charset=utf-8", "application/json;charset=utf-8"];
+    spellings.iter().any(|json| content_type.trim_ascii().eq_ignore_ascii_case(json.as_bytes()))
 }
 
-fn too_large(max: usize) -> ApiError {
-    ApiError::new(Code::BodyTooLarge, &format!("this call takes a body of at most {max} bytes")).closing()
+fn too_large(max: usize) -> Refusal {
+    Refusal::new(Code::BodyTooLarge, format!("this call takes a body of at most {max} bytes")).closing()
 }
 
 /// The bytes that the body of a call may have, as its head says: all that the row takes where it does not say.
@@ -108,20 +104,20 @@ pub(super) fn announced(row: Row, body: &Incoming) -> usize {
 ///
 /// # Errors
 /// `body_too_large`, `request_timeout`, `invalid_request`.
-pub(super) async fn body(body: Incoming, max: usize, until: Instant) -> Result<Vec<u8>, ApiError> {
+pub(super) async fn body(body: Incoming, max: usize, until: Instant) -> Result<Vec<u8>, Refusal> {
     if max == 0 {
         return Ok(Vec::new());
     }
     tokio::time::timeout_at(until, collect(body, max))
         .await
-        .unwrap_or_else(|_| Err(ApiError::new(Code::RequestTimeout, "the request took too long to arrive").closing()))
+        .unwrap_or_else(|_| Err(Refusal::new(Code::RequestTimeout, "the request took too long to arrive").closing()))
 }
 
-async fn collect(mut body: Incoming, max: usize) -> Result<Vec<u8>, ApiError> {
+async fn collect(mut body: Incoming, max: usize) -> Result<Vec<u8>, Refusal> {
     let mut bytes = Vec::with_capacity(max);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            ApiError::new(Code::InvalidRequest, "the body ended before its end").log(error.to_string()).closing()
+            Refusal::new(Code::InvalidRequest, "the body ended before its end").log(error.to_string()).closing()
         })?;
         if let Some(data) = frame.data_ref() {
             if bytes.len() + data.len() > max {
@@ -137,20 +133,19 @@ async fn collect(mut body: Incoming, max: usize) -> Result<Vec<u8>, ApiError> {
 ///
 /// # Errors
 /// `invalid_body`, naming the place but no value of it.
-pub(super) fn read<C: Call<Request: DeserializeOwned>>(bytes: &[u8]) -> Result<C::Request, ApiError> {
+pub(super) fn read<C: Call<Request: DeserializeOwned>>(bytes: &[u8]) -> Result<C::Request, Refusal> {
     json::from_person(bytes, C::BODY_MAX, JSON_DEPTH_MAX)
-        .map_err(|error| ApiError::new(Code::InvalidBody, &format!("the body is refused: {error}")))
+        .map_err(|error| Refusal::new(Code::InvalidBody, format!("the body is refused: {error}")))
 }
 
 /// The proof in the header of a GET.
 ///
 /// # Errors
 /// `invalid_body` when there is not exactly one, or it is not a proof.
-pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, ApiError> {
+pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, Refusal> {
     let mut values = headers.get_all(PROOF_HEADER).iter();
-    let refused = |log: String| {
-        ApiError::new(Code::InvalidBody, &format!("this call takes one proof in {PROOF_HEADER}")).log(log)
-    };
+    let refused =
+        |log: String| Refusal::new(Code::InvalidBody, format!("this call takes one proof in {PROOF_HEADER}")).log(log);
     match (values.next(), values.next()) {
         (Some(one), None) => HeaderProof::from_header(one.as_bytes()).map_err(|error| refused(error.to_string())),
         (None, _) => Err(refused("no proof header".to_owned())),
@@ -162,16 +157,16 @@ pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, ApiError> {
 ///
 /// # Errors
 /// `actor_required` when there is none, `invalid_request` when there is more than one or it is not a proof.
-pub(super) fn owner_proof(headers: &HeaderMap) -> Result<OwnerProof, ApiError> {
+pub(super) fn owner_proof(headers: &HeaderMap) -> Result<OwnerProof, Refusal> {
     let mut values = headers.get_all(OWNER_PROOF_HEADER).iter();
     match (values.next(), values.next()) {
         (Some(one), None) => OwnerProof::from_header(one.as_bytes()).map_err(|error| {
-            ApiError::new(error.code(), &format!("{OWNER_PROOF_HEADER}: {error}")).log(error.to_string())
+            Refusal::new(error.code(), format!("{OWNER_PROOF_HEADER}: {error}")).log(error.to_string())
         }),
-        (None, _) => Err(Refusal::actor("no owner's proof").into()),
+        (None, _) => Err(Refusal::actor("no owner's proof")),
         (Some(_), Some(_)) => {
             let message = format!("this call takes one proof in {OWNER_PROOF_HEADER}");
-            Err(ApiError::new(Code::InvalidRequest, &message))
+            Err(Refusal::new(Code::InvalidRequest, message))
         }
     }
 }
@@ -179,7 +174,7 @@ pub(super) fn owner_proof(headers: &HeaderMap) -> Result<OwnerProof, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::head::BadHead;
+    use crate::http::wire::head::BadHead;
     use lucia_proto::calls::Endpoint;
 
     const ID: &str = "0123456789abcdef0123456789abcdef";

@@ -1,6 +1,6 @@
 //! Who watches what changes.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -11,8 +11,9 @@ use lucia_proto::pki::key::Fingerprint;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::error::ApiError;
+use crate::lock::lock;
 use crate::parts::By;
+use crate::refusal::Refusal;
 
 /// A stream by proof ends after this long; whoever watches on proves again.
 const PROVED_FOR: Duration = Duration::from_secs(3600);
@@ -51,17 +52,17 @@ pub(super) struct Hub(Mutex<Vec<Watcher>>);
 
 impl Hub {
     pub(super) fn with<T>(&self, act: impl FnOnce(&mut Vec<Watcher>) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut lock(&self.0))
     }
 
-    pub(super) fn join(&self, by: &By, held: WatchGrant, now: Instant) -> Result<mpsc::Receiver<Bytes>, ApiError> {
+    pub(super) fn join(&self, by: &By, held: WatchGrant, now: Instant) -> Result<mpsc::Receiver<Bytes>, Refusal> {
         let whose = by.actor();
         self.with(|watchers| {
             watchers.retain(|watcher| !watcher.send.is_closed());
             let own = watchers.iter().filter(|watcher| watcher.whose == whose).count();
             if watchers.len() >= STREAMS_MAX || own >= STREAMS_PER_OWNER_MAX {
                 let message = format!("at most {STREAMS_PER_OWNER_MAX} streams a person, {STREAMS_MAX} in all");
-                return Err(ApiError::new(Code::TooManyRequests, &message));
+                return Err(Refusal::new(Code::TooManyRequests, message));
             }
             let (send, events) = mpsc::channel(WAITING_MAX);
             watchers.push(Watcher { send, whose, held, until: now + PROVED_FOR, is_new: true });

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Response;
-use http::header::{self, HeaderMap, HeaderValue};
+use http::{HeaderMap, Response, StatusCode};
 use hyper::body::Bytes;
 use lucia_people::audit::AuditVia;
 use lucia_proto::base::ids::NodeId;
@@ -17,11 +16,10 @@ use lucia_proto::base::time::UnixTime;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::body::{Body, Pieces};
-use super::error::ApiError;
 use super::hub::{WatchGrant, Watcher};
 use super::site::{Edge, blocking, stopped};
-use super::{edge, who};
+use super::wire::body::{Body, Pieces};
+use super::{answer, edge, who};
 use crate::page::{Cells, cells};
 use crate::parts::By;
 use crate::refusal::Refusal;
@@ -90,7 +88,7 @@ fn whole(seen: &LastSent, now: UnixTime) -> String {
 ///
 /// # Errors
 /// `too_many_requests`; `actor_required` for an owner who came by nothing that is known here.
-pub(super) fn watch(edge: &Edge, by: &By, headers: &HeaderMap) -> Result<Response<Body>, ApiError> {
+pub(super) fn watch(edge: &Edge, by: &By, headers: &HeaderMap) -> Result<Response<Body>, Refusal> {
     let held = match by {
         By::Operator(_) => WatchGrant::Socket,
         By::Owner { id, via: AuditVia::Key, .. } => WatchGrant::Key(id.clone(), edge::owner_proof(headers)?.key),
@@ -100,12 +98,7 @@ pub(super) fn watch(edge: &Edge, by: &By, headers: &HeaderMap) -> Result<Respons
         }
     };
     let events = edge.shared.hub.join(by, held, Instant::now())?;
-    let mut response = Response::new(Body::Pieces(Pieces::new(events, None)));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok(response)
+    Ok(answer::response(StatusCode::OK, "text/event-stream", Body::Pieces(Pieces::new(events, None))))
 }
 
 impl Edge {
@@ -146,23 +139,14 @@ impl Edge {
         }
         let looked = blocking(self, move |parts| {
             let now = parts.clock.now();
-            let rows = parts
-                .servers()
-                .into_iter()
-                .map(|row| {
-                    let cells = cells(&row, now);
-                    (row.line.node_id, cells)
-                })
-                .collect();
+            let rows = parts.servers().iter().map(|row| (row.line.node_id.clone(), cells(row, now))).collect();
             let new = LastSent { rows, sequence: parts.journal.events(u64::MAX, 1).last_sequence };
             let mut told = news(&seen, &new);
             if ticks {
                 told.push_str(&tick(now));
             }
-            hub.tell(
-                &Bytes::from(whole(&new, now)),
-                Some(told).filter(|told| !told.is_empty()).map(Bytes::from).as_ref(),
-            );
+            let told = (!told.is_empty()).then(|| Bytes::from(told));
+            hub.tell(&Bytes::from(whole(&new, now)), told.as_ref());
             Ok(new)
         });
         looked.await.unwrap_or_default()

@@ -1,30 +1,24 @@
 //! The HTTP edge: who may be connected, what is refused before it is read, and which method answers.
 //!
-//! A request passes, in this order: a place (`gate`), the handshake (`accept`), the raw head (`head`, in the stream of
-//! `pace`), the caller's address (`source`), method, path and content (`edge`, `route`), what else head and address decide,
-//! room for its body (`budget`), the body under the row's limit (`edge`), for `/api/host` over the network an owner's proof (`owners`), and then the one method of
-//! [`Parts`] that its row names (`calls`). Whatever refuses,
-//! refuses in one shape (`error`), with one line in the log.
+//! It speaks HTTP/1.1 only, on purpose: with one request at a time on a connection, its deadlines and its memory can be
+//! bounded exactly.
+//!
+//! A request passes, in this order: a place, the handshake and the scan of its raw head (`wire`); the caller's address
+//! (`source`); method, path and content (`edge`, `route`); room for its body (`wire::budget`); the body under the row's
+//! limit (`edge`); who calls (`who`, `token`); and the handler that its row names (`calls`). Every refusal has one shape
+//! (`error`) and one line in the log.
 
-mod accept;
 mod answer;
-mod body;
-mod budget;
 mod calls;
 mod documents;
 mod edge;
 mod error;
-mod gate;
-mod head;
-mod health;
 mod hub;
 mod live;
-mod memory;
 mod observe;
 #[cfg(test)]
 mod openapi;
 mod operator;
-mod pace;
 mod page;
 mod pages;
 mod refusals;
@@ -32,13 +26,13 @@ mod route;
 mod serve;
 mod site;
 mod source;
-mod timeouts;
 mod token;
 mod who;
+mod wire;
 
-pub use self::accept::{bind_tls, serve_stream, serve_tls};
-pub use self::memory::beyond_unit;
 pub use self::observe::serve_observers;
 pub use self::operator::{SocketError, bind as bind_operator, serve_operator};
 pub use self::site::{Edge, stopped};
-pub use self::timeouts::Timeouts;
+pub use self::wire::accept::{bind_tls, serve_stream, serve_tls};
+pub use self::wire::memory::beyond_unit;
+pub use self::wire::timeouts::Timeouts;

@@ -15,13 +15,14 @@ use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::accept::{accept_failed, connection, drain};
-use super::body::Body;
+use super::answer::response;
 use super::edge::is_host;
-use super::head::Verdict;
-use super::memory::OBSERVERS_MAX;
-use super::pace::{Arrived, Pace};
-use super::site::{Edge, Peer, blocking, stopped};
+use super::site::{Edge, Peer, blocking};
+use super::wire::accept::{connection, listen};
+use super::wire::body::Body;
+use super::wire::head::Verdict;
+use super::wire::memory::OBSERVERS_MAX;
+use super::wire::pace::{Arrived, Pace};
 use crate::metrics::{self, Health};
 
 /// How long one look serves every asker.
@@ -33,30 +34,17 @@ const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Serves metrics and health until the edge's stop signal, as [`super::serve_tls`] does.
 pub async fn serve_observers(listener: TcpListener, edge: Edge) {
-    let mut stop = edge.shared.stop.clone();
-    let mut connections = JoinSet::new();
     let mut oldest_first = VecDeque::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = stopped(&mut stop) => break,
-            Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
-                    if oldest_first.len() >= OBSERVERS_MAX
-                        && let Some(oldest) = oldest_first.pop_front()
-                    {
-                        oldest.abort();
-                    }
-                    oldest_first.push_back(connections.spawn(connection(stream, edge.clone(), Peer::Observer)));
-                }
-                Err(error) => accept_failed(&error).await,
-            },
+    let serve = |(stream, _), connections: &mut JoinSet<()>| {
+        oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
+        if oldest_first.len() >= OBSERVERS_MAX
+            && let Some(oldest) = oldest_first.pop_front()
+        {
+            oldest.abort();
         }
-    }
-    drop(listener);
-    drain(connections, &edge).await;
+        oldest_first.push_back(connections.spawn(connection(stream, edge.clone(), Peer::Observer)));
+    };
+    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
 /// Answers one request.
@@ -75,12 +63,8 @@ pub(super) async fn answer(edge: &Edge, pace: &Pace, arrived: Arrived, parts: &P
     };
     let close = pace.answering(answer.is_err());
     let (status, kind, body) = answer.unwrap_or_else(|status| (status, TEXT, Bytes::new()));
-    let mut response = Response::new(Body::Whole(Full::new(body)));
-    *response.status_mut() = status;
+    let mut response = response(status, kind, Body::Whole(Full::new(body)));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if status == StatusCode::METHOD_NOT_ALLOWED {
         headers.insert(header::ALLOW, HeaderValue::from_static("GET"));
     }
@@ -134,7 +118,7 @@ impl Edge {
     /// What there is, seen within the last second; nothing while a disk or a lock holds the look up.
     async fn observe(&self) -> Option<(Bytes, Health)> {
         // Whoever comes meanwhile waits for the one look there is.
-        let mut last = timeout(PATIENCE, Arc::clone(&self.shared.observed.0).lock_owned()).await.ok()?;
+        let mut last = timeout(PATIENCE, Arc::clone(&self.shared.observed).lock_owned()).await.ok()?;
         if let Some((at, metrics, health)) = last.as_ref()
             && at.elapsed() < LOOK
         {
@@ -164,7 +148,7 @@ impl Edge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::head::BadHead;
+    use crate::http::wire::head::BadHead;
 
     // spec: OB-2
     #[test]

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::Uid;
 use thiserror::Error;
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
-use super::accept::{accept_failed, connection, drain};
-use super::memory::OPERATORS_MAX;
-use super::site::{Edge, Peer, stopped};
+use super::site::{Edge, Peer};
+use super::wire::accept::{connection, listen};
+use super::wire::memory::OPERATORS_MAX;
 
 /// Why there is no socket.
 #[derive(Debug, Error)]
@@ -65,27 +65,14 @@ pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
 
 /// Serves the operator until the edge's stop signal, as [`super::serve_tls`] does.
 pub async fn serve_operator(listener: UnixListener, edge: Edge) {
-    let mut stop = edge.shared.stop.clone();
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = stopped(&mut stop) => break,
-            Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept(), if connections.len() < OPERATORS_MAX => match accepted {
-                Ok((stream, _)) => match stream.peer_cred().map(|peer| peer.uid()) {
-                    Ok(uid) if may_operate(uid, Uid::effective().as_raw()) => {
-                        connections.spawn(connection(stream, edge.clone(), Peer::Operator(uid)));
-                    }
-                    Ok(uid) => tracing::warn!(uid, "refused: only root and the controller's own user may operate"),
-                    Err(error) => tracing::warn!("refused: the system does not say who calls: {error}"),
-                },
-                Err(error) => accept_failed(&error).await,
-            },
+    let serve = |(stream, _): (UnixStream, _), connections: &mut JoinSet<()>| match stream.peer_cred() {
+        Ok(peer) if may_operate(peer.uid(), Uid::effective().as_raw()) => {
+            connections.spawn(connection(stream, edge.clone(), Peer::Operator(peer.uid())));
         }
-    }
-    drop(listener);
-    drain(connections, &edge).await;
+        Ok(peer) => tracing::warn!(uid = peer.uid(), "refused: only root and the controller's own user may operate"),
+        Err(error) => tracing::warn!("refused: the system does not say who calls: {error}"),
+    };
+    listen(&edge, OPERATORS_MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
 /// Root, and the user the controller runs as.

@@ -8,14 +8,14 @@ use http::{Method, Response, StatusCode};
 use lucia_proto::base::code::Code;
 
 use super::answer::{HttpAnswer, respond};
-use super::body::Body;
 use super::documents::DocumentCall;
-use super::error::ApiError;
 use super::pages::{BACKGROUND, Page};
 use super::route::RouteTarget;
 use super::site::{Edge, blocking};
 use super::who;
+use super::wire::body::Body;
 use crate::page::{Asset, Frame, Trouble, Who, render};
+use crate::refusal::Refusal;
 
 /// What a browser is told about every document and file: nothing from elsewhere, nothing inline, in no frame.
 const HEADERS: &[(&str, &str)] = &[
@@ -71,7 +71,7 @@ fn is_end_of_part(rest: &str) -> bool {
 }
 
 /// What a person sees at an address that is not there; nothing for programs, and where there is no page.
-pub(super) fn not_there(edge: &Edge, error: &ApiError, parts: &Parts) -> Option<Response<Body>> {
+pub(super) fn not_there(edge: &Edge, error: &Refusal, parts: &Parts) -> Option<Response<Body>> {
     if error.code != Code::NotFound || edge.shared.origin.is_none() || !is_for_people(parts) {
         return None;
     }
@@ -94,12 +94,11 @@ pub(super) async fn answer(
     page: Page,
     target: &RouteTarget,
     headers: &HeaderMap,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<HttpAnswer, Refusal> {
     if let Page::File(asset) = page {
         return Ok(file(asset));
     }
-    let message = "this controller has no page: names in its settings has no DNS name, and page-origin is not set";
-    let origin = edge.shared.origin.clone().ok_or_else(|| ApiError::new(Code::NotFound, message))?;
+    let origin = edge.origin()?.clone();
     let token = who::token(headers).map(str::to_owned);
     let uses = !headers.contains_key(BACKGROUND);
     let session = token.as_deref().and_then(|token| edge.shared.parts.people.session(token, uses).ok());

@@ -4,13 +4,13 @@
 //! the refusal itself and push everything else out of the journal.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use lucia_proto::base::code::Code;
 use tokio::time::{Duration, Instant};
 
+use crate::lock::lock;
 use crate::source::{Bucket, Rate};
 
 /// Lines of their own in one second: what a person could still read, and any honest fleet's refusals.
@@ -21,24 +21,17 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Refusals {
     begun: Instant,
-    state: Mutex<State>,
+    lines: Bucket,
+    /// Refusals without a line of their own, since they were last reported.
+    more: Mutex<BTreeMap<Code, u64>>,
     /// Every refusal since the start, in the order of [`Code::ALL`].
     totals: Vec<AtomicU64>,
 }
 
-#[derive(Debug)]
-struct State {
-    lines: Bucket,
-    more: BTreeMap<Code, u64>,
-}
-
 impl Refusals {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            begun: now,
-            state: Mutex::new(State { lines: Bucket::default(), more: BTreeMap::new() }),
-            totals: Code::ALL.iter().map(|_| AtomicU64::new(0)).collect(),
-        }
+        let totals = Code::ALL.iter().map(|_| AtomicU64::new(0)).collect();
+        Self { begun: now, lines: Bucket::default(), more: Mutex::default(), totals }
     }
 
     /// Refusals since the start by code: each code, also those that were never used.
@@ -51,24 +44,18 @@ impl Refusals {
         if let Some((_, count)) = Code::ALL.iter().zip(&self.totals).find(|(known, _)| **known == code) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.lines.take(Rate::new(LINES_A_SECOND, SECOND), now.duration_since(self.begun)) {
+        if self.lines.take(Rate::new(LINES_A_SECOND, SECOND), now.duration_since(self.begun)) {
             return true;
         }
-        *state.more.entry(code).or_default() += 1;
+        *lock(&self.more).entry(code).or_default() += 1;
         false
     }
 
     /// What was only counted since this was last asked, as `challenge_refused 4312, not_found 7`.
     pub(super) fn take_counted(&self) -> Option<String> {
-        let more = std::mem::take(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).more);
-        let mut text = String::new();
-        for (code, count) in more {
-            let comma = if text.is_empty() { "" } else { ", " };
-            // Writing to a String cannot fail.
-            let _ = write!(text, "{comma}{} {count}", code.as_str());
-        }
-        (!text.is_empty()).then_some(text)
+        let more = std::mem::take(&mut *lock(&self.more));
+        let counts: Vec<String> = more.iter().map(|(code, count)| format!("{} {count}", code.as_str())).collect();
+        (!counts.is_empty()).then(|| counts.join(", "))
     }
 }
 

@@ -6,13 +6,13 @@
 use std::fmt;
 
 use lucia_people::calls::{PeopleCall, Person, Who};
-use lucia_proto::base::code::Code;
+use lucia_people::host_api::HOST_ANSWER_MAX;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::calls::{Answer, Caller, Endpoint, Query};
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::error::ApiError;
 use super::pages::Page;
 
 /// Through which door a call came.
@@ -103,6 +103,14 @@ impl Row {
         }
     }
 
+    /// The longest whole answer in bytes: its callers read no more.
+    pub(super) const fn answer_max(self) -> usize {
+        match self {
+            Self::Node(_) => ANSWER_MAX,
+            Self::People(_) | Self::Page(_) => HOST_ANSWER_MAX,
+        }
+    }
+
     /// What it asks of somebody of the roster who calls it over the network; nothing for what others call there.
     pub(super) const fn person(self) -> Option<Person> {
         match self {
@@ -159,26 +167,6 @@ impl RouteTarget {
             Row::Node(_) => self.id.clone().map_or(Scope::Boot, Scope::Node),
         }
     }
-
-    /// The id in the path.
-    ///
-    /// # Errors
-    /// `not_found` on rows without one, which [`find`] never gives to a call that asks.
-    pub(super) fn id(&self) -> Result<&NodeId, ApiError> {
-        self.id.as_ref().ok_or_else(not_here)
-    }
-
-    /// The code in the path.
-    ///
-    /// # Errors
-    /// As [`RouteTarget::id`].
-    pub(super) fn code(&self) -> Result<&VerificationCode, ApiError> {
-        self.code.as_ref().ok_or_else(not_here)
-    }
-}
-
-fn not_here() -> ApiError {
-    ApiError::new(Code::NotFound, "there is nothing at this path")
 }
 
 /// Why no row answers.
@@ -228,14 +216,15 @@ pub(super) fn find(side: Side, method: &str, path: &str) -> Result<RouteTarget, 
 
 fn matches(row: Row, path: &str) -> Option<RouteTarget> {
     let mut target = RouteTarget { row, id: None, code: None, query: None };
-    if let Some((before, after)) = row.path().split_once("{id}") {
-        target.id = Some(path.strip_prefix(before)?.strip_suffix(after)?.parse().ok()?);
-    } else if let Some((before, after)) = row.path().split_once("{code}") {
-        let text = path.strip_prefix(before)?.strip_suffix(after)?;
+    let Some((before, rest)) = row.path().split_once('{') else { return (row.path() == path).then_some(target) };
+    let text = path.strip_prefix(before)?;
+    let (name, after) = rest.split_once('}')?;
+    let text = text.strip_suffix(after)?;
+    if name == "id" {
+        target.id = Some(text.parse().ok()?);
+    } else {
         // A person may type a code in other letters; a path has one spelling.
         target.code = Some(text.parse::<VerificationCode>().ok().filter(|code| code.as_str() == text)?);
-    } else if row.path() != path {
-        return None;
     }
     Some(target)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{self, HeaderValue};
+use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -13,21 +14,25 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::shown;
 use lucia_proto::calls::{Answer, Endpoint};
 use lucia_proto::node::challenge::NEXT_CHALLENGE_HEADER;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::body::Body;
-use super::calls::{self, Answered, Asking, Later};
-use super::error::{self, ApiError};
-use super::pace::Pace;
+use super::calls::{self, Answered, Asked, Asking, Later};
+use super::error;
 use super::route::{RouteTarget, Row, Side};
 use super::site::{Edge, Peer, holder};
+use super::wire::body::Body;
+use super::wire::pace::Pace;
 use super::{edge, observe, page, source, token, who};
-use crate::parts::{By, Refusal};
+use crate::parts::By;
+use crate::refusal::Refusal;
+
+/// How long a handler may take. The agent and `luciactl` give up earlier; this frees the place of a caller who does not.
+const WORK_MAX: Duration = Duration::from_secs(60);
 
 impl Edge {
     /// Counts and logs what was refused before it was a request.
     pub(super) fn refused_unread(&self, code: Code, peer: &Peer) {
-        let error = ApiError::new(code, "the HTTP library could not read the head");
+        let error = Refusal::new(code, "the HTTP library could not read the head");
         if self.shared.refusals.gets_line(code, Instant::now()) {
             log_refusal(&error, peer, None, None);
         }
@@ -44,13 +49,13 @@ impl Edge {
         };
         let mut from = None;
         let mut target = None;
-        let result: Result<Answered, ApiError> = async {
+        let result: Result<Answered, Refusal> = async {
             let source = self.source(&peer, &parts.headers)?;
             from = source;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
                 && !permit.may_call(source, Instant::now())
             {
-                return Err(ApiError::new(Code::TooManyRequests, "too many calls from one source").closing());
+                return Err(Refusal::new(Code::TooManyRequests, "too many calls from one source").closing());
             }
             let found = target.insert(edge::route(side, arrived.verdict, &parts)?);
             if let Some(source) = source {
@@ -70,10 +75,14 @@ impl Edge {
                 },
                 (Peer::Operator(uid), _) => Asking::Person(By::Operator(*uid)),
                 (Peer::Network(..) | Peer::Observer, _) => {
-                    return Err(ApiError::new(Code::InvalidRequest, "no address"));
+                    return Err(Refusal::new(Code::InvalidRequest, "no address"));
                 }
             };
-            let answer = calls::answer(&self, found, &parts.headers, &body, &by).await?;
+            let asked = Asked { target: found, headers: &parts.headers, body: &body, by: &by };
+            let late =
+                "the controller had no answer in time; a change may still take effect, so check before you retry";
+            let answer = timeout(WORK_MAX, calls::answer(&self, asked)).await;
+            let answer = answer.map_err(|_| Refusal::new(Code::Busy, late).closing())??;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
                 && found.row.proves()
             {
@@ -87,15 +96,14 @@ impl Edge {
             Ok(answer)
         }
         .await;
-        let mut turn = Turn { edge: self, peer, pace, side, from, target, parts };
+        self.held = None;
+        let turn = Turn { edge: self, peer, pace, from, target };
         match result {
-            Ok(Answered::Now(answer)) => Served::Now(turn.finish(Ok(answer))),
-            Err(error) => Served::Now(turn.finish(Err(error))),
+            Ok(Answered::Now(answer)) => Served::Now(turn.finish(Ok(answer), Some(&parts))),
+            Err(error) => Served::Now(turn.finish(Err(error), Some(&parts))),
             Ok(Answered::Later(later)) => {
-                // Nothing of the request is kept but what its answer needs.
-                turn.parts.headers = http::HeaderMap::new();
-                turn.edge.held = None;
-                Served::Later(turn.limit(), Box::pin(async move { turn.finish(later.await) }))
+                // The head stays behind: even its path is a slice of hyper's read buffer, and would keep all of it.
+                Served::Later(turn.limit(), Box::pin(async move { turn.finish(later.await, None) }))
             }
         }
     }
@@ -105,25 +113,25 @@ impl Edge {
     /// # Errors
     /// `actor_required` for what somebody of the roster may call, when nobody says that they are; as
     /// `Enrollment::may_discover`.
-    fn admit(&self, row: Row, headers: &http::HeaderMap, source: IpAddr) -> Result<(), ApiError> {
+    fn admit(&self, row: Row, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
         if row == Row::Node(Endpoint::Discover) {
-            return self.shared.parts.enrollment.may_discover(source).map_err(ApiError::from);
+            return self.shared.parts.enrollment.may_discover(source);
         }
         if row.person().is_none() || token::is_presented(headers) || who::is_named(self, headers) {
             return Ok(());
         }
-        Err(Refusal::actor("no owner's proof and no session").into())
+        Err(Refusal::actor("no owner's proof and no session"))
     }
 
     /// The caller's address; nothing for the operator.
-    fn source(&self, peer: &Peer, headers: &http::HeaderMap) -> Result<Option<IpAddr>, ApiError> {
+    fn source(&self, peer: &Peer, headers: &http::HeaderMap) -> Result<Option<IpAddr>, Refusal> {
         let Peer::Network(_, peer) = peer else { return Ok(None) };
         let Some(source) = source::of(*peer, headers, &self.shared.proxies) else {
             let message = "the proxy in front sent no usable X-Forwarded-For";
-            return Err(ApiError::new(Code::InvalidRequest, message).closing());
+            return Err(Refusal::new(Code::InvalidRequest, message).closing());
         };
         if !self.shared.allowed.iter().any(|network| network.contains(source)) {
-            return Err(ApiError::new(Code::NetworkNotAllowed, "this address is not in allowed-networks")
+            return Err(Refusal::new(Code::NetworkNotAllowed, "this address is not in allowed-networks")
                 .log(format!("{source} is not in allowed-networks"))
                 .closing());
         }
@@ -136,10 +144,8 @@ struct Turn {
     edge: Edge,
     peer: Peer,
     pace: Arc<Pace>,
-    side: Side,
     from: Option<IpAddr>,
     target: Option<RouteTarget>,
-    parts: http::request::Parts,
 }
 
 /// What became of a request.
@@ -163,7 +169,7 @@ impl Turn {
     }
 
     /// The answer as it leaves.
-    fn finish(&self, result: Result<Response<Body>, ApiError>) -> Response<Body> {
+    fn finish(&self, result: Result<Response<Body>, Refusal>, head: Option<&Parts>) -> Response<Body> {
         let result = result.and_then(|response| self.charge(response));
         let stops = *self.edge.shared.stop.borrow();
         let close = match (&result, self.ends()) {
@@ -173,7 +179,7 @@ impl Turn {
             (Err(error), _) => self.pace.answering(error.close || stops),
         };
         let refused_challenge = result.as_ref().is_err_and(|error| error.code == Code::ChallengeRefused);
-        let mut response = result.unwrap_or_else(|error| self.refused(&error));
+        let mut response = result.unwrap_or_else(|error| self.refused(&error, head));
         if close {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -181,29 +187,35 @@ impl Turn {
             && (target.row.is_signed() || refused_challenge)
         {
             let next = self.edge.shared.parts.challenges.issue(&target.scope(), from);
-            if let Ok(value) = HeaderValue::from_str(&next.to_header()) {
+            if let Ok(value) = HeaderValue::try_from(next.to_header()) {
                 response.headers_mut().insert(NEXT_CHALLENGE_HEADER, value);
             }
         }
         response
     }
 
-    fn refused(&self, error: &ApiError) -> Response<Body> {
+    fn refused(&self, error: &Refusal, head: Option<&Parts>) -> Response<Body> {
         if self.edge.shared.refusals.gets_line(error.code, Instant::now()) {
             log_refusal(error, &self.peer, self.from, self.target.as_ref());
         }
-        let document = (self.side == Side::Network).then(|| page::not_there(&self.edge, error, &self.parts)).flatten();
-        document.unwrap_or_else(|| error::response(error, self.parts.uri.path()))
+        let path = head.map(|head| head.uri.path()).or_else(|| Some(self.target.as_ref()?.row.path()));
+        let head = head.filter(|_| matches!(self.peer, Peer::Network(..)));
+        let document = head.and_then(|head| page::not_there(&self.edge, error, head));
+        document.unwrap_or_else(|| error::response(error, path.unwrap_or_default()))
     }
 
     /// The same answer, which takes its part of the budget until the last byte of it is written.
     ///
     /// # Errors
-    /// As [`super::budget::Budget::take`].
-    fn charge(&self, mut response: Response<Body>) -> Result<Response<Body>, ApiError> {
+    /// `busy` for one that is longer than its call allows, and as [`super::wire::budget::Budget::take`].
+    fn charge(&self, mut response: Response<Body>) -> Result<Response<Body>, Refusal> {
         if let Body::Whole(body) = response.body_mut()
             && let Some(bytes) = std::mem::take(body).into_inner()
         {
+            if self.target.as_ref().is_some_and(|target| bytes.len() > target.row.answer_max()) {
+                let log = format!("an answer of {} bytes is longer than its call allows", bytes.len());
+                return Err(Refusal::logged(Code::Busy, "the answer is too long to be sent", log));
+            }
             let holder = || holder(&self.peer, self.from);
             *body = Full::new(match self.edge.shared.budget.take(holder, bytes.len())? {
                 Some(hold) => hold.around(bytes),
@@ -215,7 +227,7 @@ impl Turn {
 }
 
 /// The one line of a refusal. Nothing in it can end the line or colour it.
-fn log_refusal(error: &ApiError, peer: &Peer, from: Option<IpAddr>, target: Option<&RouteTarget>) {
+fn log_refusal(error: &Refusal, peer: &Peer, from: Option<IpAddr>, target: Option<&RouteTarget>) {
     let from = match (peer, from) {
         (_, Some(source)) => source.to_string(),
         (Peer::Network(_, peer), None) => peer.to_string(),
@@ -226,3 +238,6 @@ fn log_refusal(error: &ApiError, peer: &Peer, from: Option<IpAddr>, target: Opti
     let call = target.map_or_else(|| "-".to_owned(), |target| format!("{:?}", target.row));
     tracing::warn!(code = error.code.as_str(), from, id, call, "refused: {}", shown(&error.log));
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,21 +3,22 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::PageOrigin;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::budget::{Budget, Hold, Holder};
-use super::error::ApiError;
-use super::gate::{Gate, Permit};
-use super::health::Observed;
 use super::hub::Hub;
 use super::refusals::Refusals;
-use super::timeouts::Timeouts;
+use super::wire::budget::{Budget, Hold, Holder};
+use super::wire::gate::{Gate, Permit};
+use super::wire::timeouts::Timeouts;
 use crate::config::{Config, Network};
-use crate::parts::{Parts, Refusal};
+use crate::metrics::Health;
+use crate::parts::Parts;
+use crate::refusal::Refusal;
 use crate::source::Source;
 use crate::tls::EndpointCertificate;
 
@@ -36,7 +37,8 @@ pub(super) struct Shared {
     pub(super) gate: Arc<Gate>,
     pub(super) budget: Arc<Budget>,
     pub(super) refusals: Refusals,
-    pub(super) observed: Observed,
+    /// What observers were last shown, and when.
+    pub(super) observed: Arc<Mutex<Option<(Instant, Bytes, Health)>>>,
     /// Who watches what changes.
     pub(super) hub: Arc<Hub>,
     pub(super) proxies: Vec<Network>,
@@ -67,7 +69,7 @@ impl Edge {
             gate,
             budget: Arc::default(),
             refusals: Refusals::new(Instant::now()),
-            observed: Observed::default(),
+            observed: Arc::default(),
             hub: Arc::default(),
             proxies: config.trusted_proxies.clone(),
             allowed: config.allowed_networks.clone(),
@@ -76,6 +78,12 @@ impl Edge {
             stop,
         };
         Self { shared: Arc::new(shared), held: None }
+    }
+
+    /// Where the page is; passkeys are of no use without it.
+    pub(super) fn origin(&self) -> Result<&PageOrigin, Refusal> {
+        let message = "this controller has no page: names in its settings has no DNS name, and page-origin is not set";
+        self.shared.origin.as_ref().ok_or_else(|| Refusal::new(Code::NotFound, message))
     }
 
     /// The same for what outlives the body of its call.
@@ -113,7 +121,7 @@ pub async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 /// Runs a method that may wait for the disk where waiting is allowed.
-pub(super) async fn blocking<T, F>(edge: &Edge, call: F) -> Result<T, ApiError>
+pub(super) async fn blocking<T, F>(edge: &Edge, call: F) -> Result<T, Refusal>
 where
     T: Send + 'static,
     F: FnOnce(&Parts) -> Result<T, Refusal> + Send + 'static,
@@ -126,10 +134,8 @@ where
         drop(held);
         result
     };
-    match tokio::task::spawn_blocking(call).await {
-        Ok(result) => result.map_err(ApiError::from),
-        Err(error) => Err(ApiError::new(Code::Busy, "the controller is stopping").log(error.to_string())),
-    }
+    let joined = tokio::task::spawn_blocking(call).await;
+    joined.map_err(|error| Refusal::logged(Code::Busy, "the controller is stopping", error.to_string()))?
 }
 
 /// Whose bytes a call's are.

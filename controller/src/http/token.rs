@@ -10,8 +10,8 @@ use lucia_proto::base::code::Code;
 use lucia_proto::orders::owner_proof::OWNER_PROOF_HEADER;
 
 use super::calls::Asking;
-use super::error::ApiError;
 use super::site::Edge;
+use crate::refusal::Refusal;
 
 /// Whether a call is one with a token. A proof goes before it, and it goes before a cookie.
 pub(super) fn is_presented(headers: &HeaderMap) -> bool {
@@ -30,10 +30,10 @@ fn presented(headers: &HeaderMap) -> Option<&str> {
 ///
 /// # Errors
 /// As `People::token`; `role_required` for what no token may, or this one may not.
-pub(super) fn of(edge: &Edge, asks: Person, headers: &HeaderMap, from: IpAddr) -> Result<Asking, ApiError> {
+pub(super) fn of(edge: &Edge, asks: Person, headers: &HeaderMap, from: IpAddr) -> Result<Asking, Refusal> {
     let looking = edge.shared.parts.people.token(presented(headers), from)?;
     let refused = |message: &str| {
-        ApiError::new(Code::RoleRequired, message).log(format!("the token {} may not: {message}", looking.name))
+        Refusal::new(Code::RoleRequired, message).log(format!("the token {} may not: {message}", looking.name))
     };
     let scope = asks.scope.ok_or_else(|| refused("no token does this; it takes an owner"))?;
     if looking.scopes.have(scope) {

@@ -12,7 +12,6 @@ use lucia_proto::orders::owner::{PageOrigin, Role};
 use lucia_proto::orders::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
 
 use super::edge;
-use super::error::ApiError;
 use super::route::Row;
 use super::site::Edge;
 use crate::parts::{By, OwnerCall};
@@ -24,20 +23,13 @@ use crate::refusal::Refusal;
 /// As [`prove`]; `actor_required` for a session that is none, for a change that another page made the browser send,
 /// and for what confirms a passkey; `too_many_requests` for changes; `role_required`; `owners_sign` for what else takes
 /// the owner key itself.
-pub(super) fn of(
-    edge: &Edge,
-    row: Row,
-    asks: Person,
-    parts: &Parts,
-    body: &[u8],
-    from: IpAddr,
-) -> Result<By, ApiError> {
+pub(super) fn of(edge: &Edge, row: Row, asks: Person, parts: &Parts, body: &[u8], from: IpAddr) -> Result<By, Refusal> {
     let Person { role, takes, .. } = asks;
     let Some(token) = token(&parts.headers).filter(|_| !parts.headers.contains_key(OWNER_PROOF_HEADER)) else {
         return prove(edge, role, parts, body, from);
     };
     if matches!(takes, Takes::Proof) {
-        return Err(Refusal::actor("a session does what takes an owner key").into());
+        return Err(Refusal::actor("a session does what takes an owner key"));
     }
     let uses = parts.method != Method::GET || !parts.headers.contains_key(super::pages::BACKGROUND);
     let session = edge.shared.parts.people.session(token, uses)?;
@@ -47,16 +39,16 @@ pub(super) fn of(
     }
     if session.role < role {
         let message = "this is for owners; a viewer may look only";
-        return Err(ApiError::new(Code::RoleRequired, message).log(format!("{} is a viewer", session.name)));
+        return Err(Refusal::new(Code::RoleRequired, message).log(format!("{} is a viewer", session.name)));
     }
     if let Takes::Key(command) = takes {
         let message = format!("Signing in is not enough for this; it takes an owner key: {command}");
-        return Err(Refusal::new(Code::OwnersSign, message).into());
+        return Err(Refusal::new(Code::OwnersSign, message));
     }
     if takes_a_place(row, body) {
         let message = "Signing in is not enough for this, since it removes a node; it takes an owner key: luciactl approve \
                        CODE --fingerprint HEX --hostname NAME --disk ID --replaces NODE";
-        return Err(Refusal::new(Code::OwnersSign, message).into());
+        return Err(Refusal::new(Code::OwnersSign, message));
     }
     Ok(By::Owner { id: session.id, name: session.name, from, via: AuditVia::Session })
 }
@@ -65,15 +57,15 @@ pub(super) fn of(
 ///
 /// # Errors
 /// As `edge::owner_proof` and `People::owner`; `role_required`.
-fn prove(edge: &Edge, role: Role, parts: &Parts, body: &[u8], from: IpAddr) -> Result<By, ApiError> {
+fn prove(edge: &Edge, role: Role, parts: &Parts, body: &[u8], from: IpAddr) -> Result<By, Refusal> {
     let proof = edge::owner_proof(&parts.headers)?;
-    let unknown = || ApiError::new(Code::NotFound, "there is nothing at this path");
+    let unknown = || Refusal::not_found();
     let method = ProofMethod::of_word(parts.method.as_str()).ok_or_else(unknown)?;
     let target = parts.uri.path_and_query().ok_or_else(unknown)?.as_str();
     let verified = edge.shared.parts.people.owner(&OwnerCall { proof: &proof, method, target, body }, from)?;
     let owner = verified.owner();
     verified.may(role).map_err(|code| {
-        ApiError::new(code, "this is for owners; a viewer may look only").log(format!("{} is a viewer", owner.name))
+        Refusal::new(code, "this is for owners; a viewer may look only").log(format!("{} is a viewer", owner.name))
     })?;
     Ok(By::Owner { id: owner.id.clone(), name: owner.name.clone(), from, via: AuditVia::Key })
 }
@@ -96,11 +88,11 @@ fn takes_a_place(row: Row, body: &[u8]) -> bool {
 ///
 /// # Errors
 /// `actor_required` when it says anything else, or nothing.
-pub(super) fn is_from(page: Option<&PageOrigin>, headers: &HeaderMap) -> Result<(), ApiError> {
+pub(super) fn is_from(page: Option<&PageOrigin>, headers: &HeaderMap) -> Result<(), Refusal> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
     match (origins.next(), origins.next(), page) {
         (Some(one), None, Some(page)) if one.as_bytes() == page.as_str().as_bytes() => Ok(()),
-        _ => Err(Refusal::actor("the call comes from another page than ours").into()),
+        _ => Err(Refusal::actor("the call comes from another page than ours")),
     }
 }
 

@@ -294,7 +294,7 @@ fn an_approval_brings_the_order_that_admits_the_machine() {
 
     // An approval that was refused orders nothing.
     let line = format!("POST /api/host/devices/{}/approve-install", world.node.node_id);
-    let refuse = step(line, By::Alice, |_, _| (409, crate::server::refusal("hostname_in_use")));
+    let refuse = step(line, By::Alice, |_, _| (409, refusal("hostname_in_use")));
     let server = Server::new(world.clone(), vec![who(&world), seen(), nodes(&world), refuse]);
     ended(&Site::alice(&world, server.port).run(&[&base[..], &["--yes"]].concat()), 1, "hostname_in_use");
     server.done();

@@ -3,9 +3,7 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 
-use http::Response;
-use http::header::HeaderMap;
-use lucia_proto::base::code::Code;
+use http::{HeaderMap, Response, StatusCode};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Call;
 use lucia_proto::node::report::HeaderProof;
@@ -15,12 +13,12 @@ use serde::de::DeserializeOwned;
 
 use super::query::Wanted;
 use crate::http::answer::{HttpAnswer, respond};
-use crate::http::body::Body;
 use crate::http::edge;
-use crate::http::error::ApiError;
 use crate::http::route::RouteTarget;
 use crate::http::site::{Edge, blocking};
-use crate::parts::{AuditedChange, By, Parts, Refusal};
+use crate::http::wire::body::Body;
+use crate::parts::{AuditedChange, By, Parts};
+use crate::refusal::Refusal;
 
 /// Who makes a call.
 pub(in crate::http) enum Asking {
@@ -37,50 +35,50 @@ pub(in crate::http) enum Answered {
     /// At once.
     Now(Response<Body>),
     /// Once there is something to say.
-    Later(Later<Result<Response<Body>, ApiError>>),
+    Later(Later<Result<Response<Body>, Refusal>>),
 }
 
 /// What is waited for.
 pub(in crate::http) type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A call whose head, body and caller were judged.
-pub(super) struct Asked<'a> {
-    pub(super) target: &'a RouteTarget,
-    pub(super) headers: &'a HeaderMap,
-    pub(super) body: &'a [u8],
-    pub(super) by: &'a Asking,
+pub(in crate::http) struct Asked<'a> {
+    pub(in crate::http) target: &'a RouteTarget,
+    pub(in crate::http) headers: &'a HeaderMap,
+    pub(in crate::http) body: &'a [u8],
+    pub(in crate::http) by: &'a Asking,
 }
 
 impl Asked<'_> {
-    pub(super) fn id(&self) -> Result<&NodeId, ApiError> {
-        self.target.id()
+    pub(super) fn id(&self) -> Result<&NodeId, Refusal> {
+        self.target.id.as_ref().ok_or_else(Refusal::not_found)
     }
 
-    pub(super) fn code(&self) -> Result<&VerificationCode, ApiError> {
-        self.target.code()
+    pub(super) fn code(&self) -> Result<&VerificationCode, Refusal> {
+        self.target.code.as_ref().ok_or_else(Refusal::not_found)
     }
 
     /// What followed the path.
-    pub(super) fn wanted(&self) -> Result<Wanted<'_>, ApiError> {
+    pub(super) fn wanted(&self) -> Result<Wanted<'_>, Refusal> {
         Wanted::parse(self.target.row.query(), self.target.query.as_deref().unwrap_or_default())
     }
 
-    pub(super) fn read<C: Call<Request: DeserializeOwned>>(&self) -> Result<C::Request, ApiError> {
+    pub(super) fn read<C: Call<Request: DeserializeOwned>>(&self) -> Result<C::Request, Refusal> {
         edge::read::<C>(self.body)
     }
 
-    pub(super) fn proof(&self) -> Result<HeaderProof, ApiError> {
+    pub(super) fn proof(&self) -> Result<HeaderProof, Refusal> {
         edge::proof(self.headers)
     }
 
-    pub(super) fn by(&self) -> Result<&By, ApiError> {
+    pub(super) fn by(&self) -> Result<&By, Refusal> {
         match self.by {
             Asking::Person(by) => Ok(by),
             Asking::Stranger(_) | Asking::Token => Err(not_here()),
         }
     }
 
-    pub(super) fn from(&self) -> Result<IpAddr, ApiError> {
+    pub(super) fn from(&self) -> Result<IpAddr, Refusal> {
         match self.by {
             Asking::Stranger(from) => Ok(*from),
             Asking::Person(_) | Asking::Token => Err(not_here()),
@@ -88,12 +86,12 @@ impl Asked<'_> {
     }
 }
 
-pub(super) fn not_here() -> ApiError {
-    ApiError::new(Code::NotFound, "there is nothing at this path").closing()
+pub(super) fn not_here() -> Refusal {
+    Refusal::not_found().closing()
 }
 
 /// A change that somebody asks for by this row, and the note of it in the same turn: a caller who goes away ends neither.
-pub(super) async fn changing<T, F>(edge: &Edge, asked: &Asked<'_>, call: F) -> Result<T, ApiError>
+pub(super) async fn changing<T, F>(edge: &Edge, asked: &Asked<'_>, call: F) -> Result<T, Refusal>
 where
     T: Send + 'static,
     F: FnOnce(&Parts, &str) -> Result<T, Refusal> + Send + 'static,
@@ -105,13 +103,13 @@ where
 }
 
 /// The answer of a call, of the type that its row names.
-pub(super) fn whole<C: Call<Answer: Serialize>>(answer: Result<C::Answer, ApiError>) -> Result<HttpAnswer, ApiError> {
-    answer.map(|answer| HttpAnswer::ok(&answer))
+pub(super) fn whole<C: Call<Answer: Serialize>>(answer: Result<C::Answer, Refusal>) -> Result<HttpAnswer, Refusal> {
+    answer.map(|answer| HttpAnswer::with(StatusCode::OK, &answer))
 }
 
 /// An answer that waits until there is something to say. What is read of the request for it is let go meanwhile.
 pub(super) fn held<C: Call<Answer: Serialize>>(
-    later: impl Future<Output = Result<C::Answer, ApiError>> + Send + 'static,
+    later: impl Future<Output = Result<C::Answer, Refusal>> + Send + 'static,
 ) -> Answered {
     Answered::Later(Box::pin(async { whole::<C>(later.await).map(respond) }))
 }

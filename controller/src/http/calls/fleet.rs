@@ -7,26 +7,26 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 
 use super::asked::{Asked, Asking, changing};
-use crate::http::error::ApiError;
 use crate::http::site::{Edge, blocking};
-use crate::parts::{Parts, Refusal};
+use crate::parts::Enrollment;
+use crate::refusal::Refusal;
 
-pub(super) async fn onboarding(edge: &Edge) -> Result<OnboardingView, ApiError> {
+pub(super) async fn onboarding(edge: &Edge) -> Result<OnboardingView, Refusal> {
     blocking(edge, |parts| Ok(parts.enrollment.onboarding())).await
 }
 
-pub(super) async fn open_window(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, ApiError> {
+pub(super) async fn open_window(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, Refusal> {
     let form = asked.read::<on::OpenWindow>()?;
     changing(edge, asked, move |parts, actor| parts.enrollment.open_window(form.minutes, actor)).await?;
     onboarding(edge).await
 }
 
-pub(super) async fn close_window(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, ApiError> {
+pub(super) async fn close_window(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, Refusal> {
     changing(edge, asked, |parts, actor| parts.enrollment.close_window(actor)).await?;
     onboarding(edge).await
 }
 
-pub(super) async fn approve(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, ApiError> {
+pub(super) async fn approve(edge: &Edge, asked: &Asked<'_>) -> Result<OnboardingView, Refusal> {
     let (id, form) = (asked.id()?.clone(), asked.read::<on::Approve>()?);
     changing(edge, asked, move |parts, actor| parts.enrollment.approve(&id, &form, actor)).await?;
     onboarding(edge).await
@@ -36,26 +36,26 @@ pub(super) async fn approve(edge: &Edge, asked: &Asked<'_>) -> Result<Onboarding
 pub(super) async fn change(
     edge: &Edge,
     asked: &Asked<'_>,
-    change: fn(&Parts, &NodeId, &str) -> Result<(), Refusal>,
-) -> Result<OnboardingView, ApiError> {
+    change: fn(&Enrollment, &NodeId, &str) -> Result<(), Refusal>,
+) -> Result<OnboardingView, Refusal> {
     let id = asked.id()?.clone();
-    changing(edge, asked, move |parts, actor| change(parts, &id, actor)).await?;
+    changing(edge, asked, move |parts, actor| change(&parts.enrollment, &id, actor)).await?;
     onboarding(edge).await
 }
 
-pub(super) async fn rename(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, ApiError> {
+pub(super) async fn rename(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, Refusal> {
     let (id, form) = (asked.id()?.clone(), asked.read::<on::Rename>()?);
     changing(edge, asked, move |parts, actor| parts.enrollment.rename(&id, &form, actor)).await?;
     node(edge, asked).await
 }
 
-pub(super) async fn keep_clone(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, ApiError> {
+pub(super) async fn keep_clone(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, Refusal> {
     let (id, form) = (asked.id()?.clone(), asked.read::<on::KeepClone>()?);
     changing(edge, asked, move |parts, actor| parts.fleet.keep_clone(&id, &form, actor)).await?;
     node(edge, asked).await
 }
 
-pub(super) async fn status(edge: &Edge) -> Result<StatusView, ApiError> {
+pub(super) async fn status(edge: &Edge) -> Result<StatusView, Refusal> {
     let (worker_available, counters, (_, audit_bytes)) =
         blocking(edge, |parts| Ok((parts.enrollment.worker().ready, parts.counters(), parts.audit.size()))).await?;
     Ok(StatusView {
@@ -72,25 +72,25 @@ pub(super) async fn status(edge: &Edge) -> Result<StatusView, ApiError> {
 }
 
 /// Those whose name comes after `after`, in the order of names.
-pub(super) async fn nodes(edge: &Edge, asked: &Asked<'_>) -> Result<NodesView, ApiError> {
+pub(super) async fn nodes(edge: &Edge, asked: &Asked<'_>) -> Result<NodesView, Refusal> {
     let wanted = asked.wanted()?;
     let (after, limit) = (wanted.after()?, wanted.limit);
     blocking(edge, move |parts| Ok(parts.nodes_after(after.as_ref(), limit))).await
 }
 
 /// The same of their agents.
-pub(super) async fn agents(edge: &Edge, asked: &Asked<'_>) -> Result<AgentsView, ApiError> {
+pub(super) async fn agents(edge: &Edge, asked: &Asked<'_>) -> Result<AgentsView, Refusal> {
     let wanted = asked.wanted()?;
     let (after, limit) = (wanted.after()?, wanted.limit);
     blocking(edge, move |parts| Ok(parts.fleet.agents_after(after.as_ref(), limit))).await
 }
 
-pub(super) async fn node(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, ApiError> {
+pub(super) async fn node(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, Refusal> {
     let id = asked.id()?;
     let of = id.clone();
     blocking(edge, move |parts| parts.node(&of)).await.map_err(|error| match asked.by {
         // Who removed one, and by which order, is of other scopes.
-        Asking::Token if error.code == Code::UnknownNode => Refusal::unknown_node(id).into(),
+        Asking::Token if error.code == Code::UnknownNode => Refusal::unknown_node(id),
         Asking::Token | Asking::Person(_) | Asking::Stranger(_) => error,
     })
 }

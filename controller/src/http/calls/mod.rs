@@ -13,31 +13,25 @@ mod sign_in;
 mod tokens;
 
 use http::StatusCode;
-use http::header::HeaderMap;
 use lucia_people::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
 
-use self::asked::{Asked, not_here, whole};
+use self::asked::{not_here, whole};
 use super::answer::{HttpAnswer, respond};
-use super::error::ApiError;
-use super::route::{RouteTarget, Row};
+use super::route::Row;
 use super::site::Edge;
 use super::{live, page};
+use crate::parts::Enrollment;
+use crate::refusal::Refusal;
 
-pub(super) use self::asked::{Answered, Asking, Later};
+pub(super) use self::asked::{Answered, Asked, Asking, Later};
 
 /// Answers a call that was routed.
 ///
 /// # Errors
 /// What the call refuses.
-pub(super) async fn answer(
-    edge: &Edge,
-    target: &RouteTarget,
-    headers: &HeaderMap,
-    body: &[u8],
-    by: &Asking,
-) -> Result<Answered, ApiError> {
-    let asked = Asked { target, headers, body, by };
+pub(super) async fn answer(edge: &Edge, asked: Asked<'_>) -> Result<Answered, Refusal> {
+    let Asked { target, headers, .. } = asked;
     let whole = match target.row {
         Row::Node(call) => machine(edge, call, &asked).await?,
         Row::People(PeopleCall::Events) => return audit::events(edge, &asked),
@@ -48,7 +42,7 @@ pub(super) async fn answer(
     Ok(Answered::Now(respond(whole)))
 }
 
-async fn machine(edge: &Edge, call: Endpoint, asked: &Asked<'_>) -> Result<HttpAnswer, ApiError> {
+async fn machine(edge: &Edge, call: Endpoint, asked: &Asked<'_>) -> Result<HttpAnswer, Refusal> {
     use lucia_proto::calls::on;
     match call {
         Endpoint::BootChallenge => whole::<on::BootChallenge>(machines::boot_challenge(edge, asked)),
@@ -66,28 +60,18 @@ async fn machine(edge: &Edge, call: Endpoint, asked: &Asked<'_>) -> Result<HttpA
     }
 }
 
-async fn people(edge: &Edge, call: PeopleCall, asked: &Asked<'_>) -> Result<HttpAnswer, ApiError> {
+async fn people(edge: &Edge, call: PeopleCall, asked: &Asked<'_>) -> Result<HttpAnswer, Refusal> {
     match call {
         PeopleCall::Description => Ok(described()),
         PeopleCall::Onboarding => whole::<on::Onboarding>(fleet::onboarding(edge).await),
         PeopleCall::OpenWindow => whole::<on::OpenWindow>(fleet::open_window(edge, asked).await),
         PeopleCall::CloseWindow => whole::<on::CloseWindow>(fleet::close_window(edge, asked).await),
         PeopleCall::Approve => whole::<on::Approve>(fleet::approve(edge, asked).await),
-        PeopleCall::Reject => {
-            whole::<on::Reject>(fleet::change(edge, asked, |parts, id, actor| parts.enrollment.reject(id, actor)).await)
-        }
-        PeopleCall::Dismiss => whole::<on::Dismiss>(
-            fleet::change(edge, asked, |parts, id, actor| parts.enrollment.dismiss(id, actor)).await,
-        ),
-        PeopleCall::Restore => whole::<on::Restore>(
-            fleet::change(edge, asked, |parts, id, actor| parts.enrollment.restore(id, actor)).await,
-        ),
-        PeopleCall::Remove => {
-            whole::<on::Remove>(fleet::change(edge, asked, |parts, id, actor| parts.enrollment.remove(id, actor)).await)
-        }
-        PeopleCall::SplitClone => whole::<on::SplitClone>(
-            fleet::change(edge, asked, |parts, id, actor| parts.enrollment.split_clone(id, actor)).await,
-        ),
+        PeopleCall::Reject => whole::<on::Reject>(fleet::change(edge, asked, Enrollment::reject).await),
+        PeopleCall::Dismiss => whole::<on::Dismiss>(fleet::change(edge, asked, Enrollment::dismiss).await),
+        PeopleCall::Restore => whole::<on::Restore>(fleet::change(edge, asked, Enrollment::restore).await),
+        PeopleCall::Remove => whole::<on::Remove>(fleet::change(edge, asked, Enrollment::remove).await),
+        PeopleCall::SplitClone => whole::<on::SplitClone>(fleet::change(edge, asked, Enrollment::split_clone).await),
         PeopleCall::KeepClone => whole::<on::KeepClone>(fleet::keep_clone(edge, asked).await),
         PeopleCall::Rename => whole::<on::Rename>(fleet::rename(edge, asked).await),
         PeopleCall::Status => whole::<on::Status>(fleet::status(edge).await),

@@ -6,22 +6,22 @@ use lucia_people::owner_api::{Applied, NamesView, RosterView};
 use lucia_proto::node::challenge::{Challenge, Scope};
 
 use super::asked::Asked;
-use crate::http::error::ApiError;
 use crate::http::site::{Edge, blocking};
 use crate::parts::By;
+use crate::refusal::Refusal;
 
 /// The same for everybody.
-pub(super) fn challenge(edge: &Edge, asked: &Asked<'_>) -> Result<Challenge, ApiError> {
+pub(super) fn challenge(edge: &Edge, asked: &Asked<'_>) -> Result<Challenge, Refusal> {
     Ok(edge.shared.parts.challenges.issue(&Scope::Owner, asked.from()?).challenge())
 }
 
-pub(super) async fn apply(edge: &Edge, asked: &Asked<'_>) -> Result<Applied, ApiError> {
+pub(super) async fn apply(edge: &Edge, asked: &Asked<'_>) -> Result<Applied, Refusal> {
     let (application, from) = (asked.read::<on::Apply>()?, asked.from()?);
     blocking(edge, move |parts| parts.people.apply(application, from)).await
 }
 
 /// Who this call is made as, by the roster as it is now.
-pub(super) fn me(edge: &Edge, asked: &Asked<'_>) -> Result<CallerView, ApiError> {
+pub(super) fn me(edge: &Edge, asked: &Asked<'_>) -> Result<CallerView, Refusal> {
     Ok(match asked.by()? {
         By::Operator(uid) => CallerView { actor: AuditActor::Operator(*uid), role: None, via: None },
         By::Owner { id, name, via, .. } => CallerView {
@@ -32,11 +32,11 @@ pub(super) fn me(edge: &Edge, asked: &Asked<'_>) -> Result<CallerView, ApiError>
     })
 }
 
-pub(super) async fn roster(edge: &Edge) -> Result<RosterView, ApiError> {
+pub(super) async fn roster(edge: &Edge) -> Result<RosterView, Refusal> {
     blocking(edge, |parts| Ok(parts.people.roster())).await
 }
 
 /// The very bytes that the worker signed.
-pub(super) async fn names(edge: &Edge) -> Result<NamesView, ApiError> {
+pub(super) async fn names(edge: &Edge) -> Result<NamesView, Refusal> {
     blocking(edge, |parts| Ok(parts.people.signed_names())).await
 }

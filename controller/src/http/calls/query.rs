@@ -6,7 +6,7 @@ use std::time::Duration;
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Query;
 
-use crate::http::error::ApiError;
+use crate::refusal::Refusal;
 
 /// No number of ours is one that JSON does not keep.
 const NUMBER_MAX: u64 = 1 << 53;
@@ -25,7 +25,7 @@ impl<'a> Wanted<'a> {
     ///
     /// # Errors
     /// `invalid_onboarding_request`: a value that the row does not take, that stands twice, or that is out of bounds.
-    pub(super) fn parse(takes: &'static [Query], text: &'a str) -> Result<Self, ApiError> {
+    pub(super) fn parse(takes: &'static [Query], text: &'a str) -> Result<Self, Refusal> {
         let without = takes.iter().find_map(|query| match query {
             Query::Limit(_, without) => Some(*without),
             Query::AfterNumber | Query::AfterName | Query::AfterCode | Query::Wait(_) => None,
@@ -56,7 +56,7 @@ impl<'a> Wanted<'a> {
     ///
     /// # Errors
     /// `invalid_onboarding_request` for what is none.
-    pub(super) fn after<T: FromStr>(&self) -> Result<Option<T>, ApiError> {
+    pub(super) fn after<T: FromStr>(&self) -> Result<Option<T>, Refusal> {
         self.after.map(|value| value.parse().map_err(|_| refused(self.takes))).transpose()
     }
 }
@@ -67,10 +67,10 @@ fn number(text: &str, least: u64, most: u64) -> Option<u64> {
     plain.then(|| text.parse().ok()).flatten().filter(|number| (least..=most).contains(number))
 }
 
-fn refused(takes: &[Query]) -> ApiError {
+fn refused(takes: &[Query]) -> Refusal {
     let takes: Vec<String> = takes.iter().map(ToString::to_string).collect();
     let message = format!("what follows the path is no more than {}, each once at most", takes.join(", "));
-    ApiError::new(Code::InvalidOnboardingRequest, &message)
+    Refusal::new(Code::InvalidOnboardingRequest, message)
 }
 
 #[cfg(test)]

@@ -9,11 +9,11 @@ const NAME_MAX: usize = 17;
 /// A value that matters is a length of at most 19 digits or the word `chunked`.
 const VALUE_MAX: usize = 24;
 /// Longest head in bytes: a proof header of 24 KiB with room for the rest.
-pub(super) const HEAD_MAX: usize = 32 * 1024;
+pub(crate) const HEAD_MAX: usize = 32 * 1024;
 
 /// What may be sent on after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// One reading, and a body of exactly this many bytes.
     Length(u64),
     /// One reading, and a body in chunks: where it ends only the parser knows.
@@ -24,7 +24,7 @@ pub(super) enum Verdict {
 
 /// Why a head has not one reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BadHead {
+pub(crate) enum BadHead {
     TooLong,
     LineFeed,
     CarriageReturn,
@@ -46,7 +46,7 @@ pub(super) enum BadHead {
 
 impl BadHead {
     /// For the log.
-    pub(super) const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::TooLong => "head too long",
             Self::LineFeed => "bare line feed",
@@ -71,7 +71,7 @@ impl BadHead {
 
 /// A head as far as it has arrived.
 #[derive(Debug, Default)]
-pub(super) struct HeadScan {
+pub(crate) struct HeadScan {
     size: usize,
     lines: usize,
     line: Line,
@@ -95,7 +95,7 @@ struct Line {
 
 impl HeadScan {
     /// Takes bytes of the head. When the head ends among them: how many of them belong to it, and the verdict.
-    pub(super) fn push(&mut self, bytes: &[u8]) -> Option<(usize, Verdict)> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Option<(usize, Verdict)> {
         for (at, byte) in bytes.iter().enumerate() {
             let ended = self.byte(*byte);
             self.previous = *byte;
@@ -135,7 +135,17 @@ impl HeadScan {
     }
 
     fn line_end(&mut self) -> bool {
-        let line = std::mem::take(&mut self.line);
+        let mut line = std::mem::take(&mut self.line);
+        let is_last = self.judge(&line);
+        // The next line reuses the buffers: every heartbeat passes through here.
+        line.name.clear();
+        line.value.clear();
+        self.line = Line { length: 0, in_value: false, ..line };
+        is_last
+    }
+
+    /// Takes a whole line, and says whether it ends the head.
+    fn judge(&mut self, line: &Line) -> bool {
         self.lines += 1;
         if line.length == 0 {
             if self.lines == 1 {

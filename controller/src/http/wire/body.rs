@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 /// The body of an answer.
 #[derive(Debug)]
-pub(super) enum Body {
+pub(crate) enum Body {
     /// All of it.
     Whole(Full<Bytes>),
     /// A file that is part of the program.
@@ -21,7 +21,7 @@ pub(super) enum Body {
 
 /// Pieces that come one after the other. Who makes them waits while none is read: their channel bounds what is in memory.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(crate) struct Pieces {
     from: mpsc::Receiver<Bytes>,
     /// Bytes still to come; nothing where there is no end.
     left: Option<u64>,
@@ -29,7 +29,7 @@ pub(super) struct Pieces {
 
 impl Pieces {
     /// Those of `from`, `length` bytes in all where that is known: one that ends before is cut, not taken for whole.
-    pub(super) const fn new(from: mpsc::Receiver<Bytes>, length: Option<u64>) -> Self {
+    pub(crate) const fn new(from: mpsc::Receiver<Bytes>, length: Option<u64>) -> Self {
         Self { from, left: length }
     }
 
@@ -43,13 +43,9 @@ impl Pieces {
             (Some(piece), None) => Some(Ok(Frame::data(piece))),
             (Some(piece), Some(left)) => {
                 let rest = u64::try_from(piece.len()).ok().and_then(|length| left.checked_sub(length));
-                Some(rest.map_or_else(
-                    || Err(io::ErrorKind::InvalidData.into()),
-                    |rest| {
-                        *left = rest;
-                        Ok(Frame::data(piece))
-                    },
-                ))
+                let Some(rest) = rest else { return Some(Err(io::ErrorKind::InvalidData.into())) };
+                *left = rest;
+                Some(Ok(Frame::data(piece)))
             }
         })
     }
@@ -57,7 +53,7 @@ impl Pieces {
 
 impl Body {
     /// What is there at once; nothing of what goes on.
-    pub(super) fn whole(self) -> Bytes {
+    pub(crate) fn whole(self) -> Bytes {
         match self {
             Self::Whole(body) | Self::File(body) => body.into_inner().unwrap_or_default(),
             Self::Pieces(_) => Bytes::new(),
@@ -71,23 +67,21 @@ impl hyper::body::Body for Body {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
-            Self::Whole(body) | Self::File(body) => {
-                hyper::body::Body::poll_frame(Pin::new(body), cx).map_err(|never| match never {})
-            }
+            Self::Whole(body) | Self::File(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
             Self::Pieces(pieces) => pieces.poll_next(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(body) | Self::File(body) => hyper::body::Body::is_end_stream(body),
+            Self::Whole(body) | Self::File(body) => body.is_end_stream(),
             Self::Pieces(pieces) => pieces.left == Some(0),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(body) | Self::File(body) => hyper::body::Body::size_hint(body),
+            Self::Whole(body) | Self::File(body) => body.size_hint(),
             Self::Pieces(pieces) => pieces.left.map_or_else(SizeHint::default, SizeHint::with_exact),
         }
     }

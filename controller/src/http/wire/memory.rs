@@ -9,20 +9,20 @@ use super::head::HEAD_MAX;
 use crate::config::Config;
 
 /// Connections over the socket at most: an operator has a few, a runaway script must not have all descriptors.
-pub(super) const OPERATORS_MAX: usize = 64;
+pub(crate) const OPERATORS_MAX: usize = 64;
 /// Connections at most: a scraper has one or two. The next one takes the place of the oldest, so that nobody on this
 /// machine blinds the others by holding all of them.
-pub(super) const OBSERVERS_MAX: usize = 16;
+pub(crate) const OBSERVERS_MAX: usize = 16;
 const KIB: usize = 1024;
 /// What the unit gives.
 const UNIT_MAX: usize = 1024 * KIB * KIB;
 
 /// What waits to be written over TLS.
-pub(super) const TLS_OUT: usize = 16 * KIB;
+pub(crate) const TLS_OUT: usize = 16 * KIB;
 /// What the system keeps of a connection before anybody reads it, as asked for: it takes up to twice as much.
-pub(super) const SOCKET_IN: u32 = 32 * 1024;
+pub(crate) const SOCKET_IN: u32 = 32 * 1024;
 /// What the system keeps of an answer before it has left: the same.
-pub(super) const SOCKET_OUT: u32 = 32 * 1024;
+pub(crate) const SOCKET_OUT: u32 = 32 * 1024;
 
 /// A TLS record that is not whole yet, in a list that doubles, and what the former one held. A handshake takes 64 KiB, but
 /// nothing else is there during one.
@@ -69,7 +69,7 @@ mod tests {
     use lucia_proto::base::limits::{DEVICES_DEFAULT, TASKS_DEFAULT};
 
     /// The unit, as it is shipped.
-    const UNIT: &str = include_str!("../../../systemd/lucia-controller.service");
+    const UNIT: &str = include_str!("../../../../systemd/lucia-controller.service");
 
     // spec: HT-214
     #[test]

@@ -2,18 +2,19 @@
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -21,8 +22,9 @@ use tokio_rustls::TlsAcceptor;
 use super::head::HEAD_MAX;
 use super::memory::{SOCKET_IN, SOCKET_OUT, TLS_OUT};
 use super::pace::{Ended, LINGER, Pace, Paced, RequestWait, Watch};
-use super::serve::Served;
-use super::site::{Edge, Peer, stopped};
+use crate::http::serve::Served;
+use crate::http::site::{Edge, Peer, stopped};
+use crate::lock::lock;
 
 /// Header lines of a request at most.
 const HEADERS_MAX: usize = 64;
@@ -49,6 +51,32 @@ pub fn bind_tls(address: SocketAddr) -> io::Result<TcpListener> {
 /// to drain is over.
 pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, edge: Edge) {
     let acceptor = TlsAcceptor::from(tls);
+    let serve = |(stream, address): (TcpStream, SocketAddr), connections: &mut JoinSet<()>| {
+        let source = address.ip();
+        // Turned away before the handshake: a place is cheaper than a public-key operation.
+        let Some(permit) = edge.shared.gate.enter(source, Instant::now()) else { return };
+        let peer = Peer::Network(Arc::new(permit), source);
+        let (acceptor, edge) = (acceptor.clone(), edge.clone());
+        connections.spawn(async move {
+            let _ = stream.set_nodelay(true);
+            match timeout(edge.shared.timeouts.handshake, acceptor.accept_with(stream, bounded)).await {
+                Ok(Ok(stream)) => connection(stream, edge, peer).await,
+                Ok(Err(error)) => ended(source, &error.to_string()),
+                Err(_) => ended(source, "no TLS handshake in time"),
+            }
+        });
+    };
+    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+}
+
+/// Hands each connection to `serve`, `most` at a time, until the stop signal. Then closes the listener, which `accept`
+/// owns, and gives calls in progress the time to drain.
+pub(crate) async fn listen<T>(
+    edge: &Edge,
+    most: usize,
+    mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,
+    mut serve: impl FnMut(T, &mut JoinSet<()>),
+) {
     let mut stop = edge.shared.stop.clone();
     let mut connections = JoinSet::new();
     loop {
@@ -56,42 +84,20 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, ed
             biased;
             () = stopped(&mut stop) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept() => match accepted {
-                Ok((stream, address)) => {
-                    let source = address.ip();
-                    // Turned away before the handshake: a place is cheaper than a public-key operation.
-                    let Some(permit) = edge.shared.gate.enter(source, Instant::now()) else { continue };
-                    let peer = Peer::Network(Arc::new(permit), source);
-                    let (acceptor, edge) = (acceptor.clone(), edge.clone());
-                    connections.spawn(async move {
-                        let _ = stream.set_nodelay(true);
-                        match timeout(edge.shared.timeouts.handshake, acceptor.accept_with(stream, bounded)).await {
-                            Ok(Ok(stream)) => connection(stream, edge, peer).await,
-                            Ok(Err(error)) => ended(source, &error.to_string()),
-                            Err(_) => ended(source, "no TLS handshake in time"),
-                        }
-                    });
+            accepted = poll_fn(&mut accept), if connections.len() < most => match accepted {
+                Ok(accepted) => serve(accepted, &mut connections),
+                Err(error) => {
+                    tracing::warn!("cannot accept a connection: {error}");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
-                Err(error) => accept_failed(&error).await,
             },
         }
     }
-    drop(listener);
-    drain(connections, &edge).await;
-}
-
-/// Waits for what is still being answered, for the time to drain at most.
-pub(super) async fn drain(mut connections: JoinSet<()>, edge: &Edge) {
+    drop(accept);
     let all = async { while connections.join_next().await.is_some() {} };
     if timeout(edge.shared.timeouts.drain, all).await.is_err() {
         tracing::warn!("connections were cut: their calls did not end in time");
     }
-}
-
-/// The system could not give us a connection; the listener itself is fine.
-pub(super) async fn accept_failed(error: &io::Error) {
-    tracing::warn!("cannot accept a connection: {error}");
-    tokio::time::sleep(ACCEPT_PAUSE).await;
 }
 
 /// Keeps what waits to be written, encrypted, to what [`super::memory`] reckons with.
@@ -116,7 +122,7 @@ where
 }
 
 /// Serves one connection to its end.
-pub(super) async fn connection<S>(stream: S, edge: Edge, peer: Peer)
+pub(in crate::http) async fn connection<S>(stream: S, edge: Edge, peer: Peer)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -137,7 +143,7 @@ where
             match edge.answer(peer, Arc::clone(&pace), request).await {
                 Served::Now(answer) => Ok::<_, Infallible>(answer),
                 Served::Later(limit, answer) => {
-                    *later.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+                    *lock(later) = Some(answer);
                     pace.holding(limit);
                     // hyper is let go, and gets a request again when there is an answer to it.
                     std::future::pending().await
@@ -162,7 +168,7 @@ where
         }
         let mut ended_how = watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await;
         if let Ended::Held(mut held) = ended_how {
-            let Some(answer) = later.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+            let Some(answer) = lock(&later).take() else { return };
             let Some(answer) = watch.held(&mut held, answer).await else { return ended(from, "went while it waited") };
             let answer = Cell::new(Some(answer));
             let service = service_fn(move |_| ready(answer.take().ok_or_else(|| io::Error::other("answered"))));

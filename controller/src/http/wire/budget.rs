@@ -5,18 +5,19 @@
 //! are given back by dropping the [`Hold`], on whatever path a call ends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 
-use super::error::ApiError;
+use crate::lock::lock;
+use crate::refusal::Refusal;
 use crate::source::Source;
 
 /// A body or an answer up to this size is part of what its connection takes anyway: heartbeats ask for nothing here.
-pub(super) const SMALL: usize = 8 * 1024;
+pub(crate) const SMALL: usize = 8 * 1024;
 /// Everything larger, in all.
-pub(super) const BODIES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const BODIES_MAX: usize = 32 * 1024 * 1024;
 /// Of it, how much only those may take who proved who they are.
 const RESERVED: usize = 8 * 1024 * 1024;
 /// Of what strangers share, how much one source takes: as many sources fill it as fill the strangers' connections.
@@ -26,7 +27,7 @@ const PER_KNOWN: usize = 2 * 1024 * 1024;
 
 /// Whose bytes they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
+pub(crate) enum Holder {
     /// Somebody who proved nothing yet.
     Stranger(Source),
     /// A source that proved a node or an owner lately.
@@ -39,7 +40,7 @@ pub(super) enum Holder {
 
 /// The bytes there are.
 #[derive(Debug, Default)]
-pub(super) struct Budget(Mutex<Taken>);
+pub(crate) struct Budget(Mutex<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
@@ -50,31 +51,27 @@ struct Taken {
 
 /// Bytes that are taken, given back when dropped.
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(crate) struct Hold {
     budget: Arc<Budget>,
     holder: Holder,
     bytes: usize,
 }
 
 impl Budget {
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes `bytes` for `holder`; nothing where they are few.
     ///
     /// # Errors
     /// `too_many_requests` when this source has its part, `busy` when there are none left.
-    pub(super) fn take(
+    pub(crate) fn take(
         self: &Arc<Self>,
         holder: impl FnOnce() -> Holder,
         bytes: usize,
-    ) -> Result<Option<Hold>, ApiError> {
+    ) -> Result<Option<Hold>, Refusal> {
         if bytes <= SMALL {
             return Ok(None);
         }
         let holder = holder();
-        let mut guard = self.taken();
+        let mut guard = lock(&self.0);
         let taken = &mut *guard;
         let held = taken.by_holder.get(&holder).copied().unwrap_or(0);
         let (is_stranger, has_its_part) = match holder {
@@ -83,11 +80,11 @@ impl Budget {
         };
         if has_its_part {
             let message = "this address has as many bytes under way as it may; call again when they are answered";
-            return Err(ApiError::new(Code::TooManyRequests, message).closing());
+            return Err(Refusal::new(Code::TooManyRequests, message).closing());
         }
         if taken.all + bytes > BODIES_MAX || (is_stranger && taken.strangers + bytes > BODIES_MAX - RESERVED) {
             let message = "the controller has as many bytes under way as it takes; call again later";
-            return Err(ApiError::new(Code::Busy, message).closing());
+            return Err(Refusal::new(Code::Busy, message).closing());
         }
         taken.all += bytes;
         taken.strangers += if is_stranger { bytes } else { 0 };
@@ -98,7 +95,7 @@ impl Budget {
 
 impl Hold {
     /// `bytes`, which give it back when the last of them is written.
-    pub(super) fn around(self, bytes: Bytes) -> Bytes {
+    pub(crate) fn around(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(HeldBytes { bytes, _hold: self })
     }
 }
@@ -117,7 +114,7 @@ impl AsRef<[u8]> for HeldBytes {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let mut taken = self.budget.taken();
+        let mut taken = lock(&self.budget.0);
         taken.all = taken.all.saturating_sub(self.bytes);
         if matches!(self.holder, Holder::Stranger(_)) {
             taken.strangers = taken.strangers.saturating_sub(self.bytes);
@@ -166,12 +163,12 @@ mod tests {
         }
         assert_eq!(budget.take(|| Holder::Stranger(ip(99)), BODY_MAX).unwrap_err().code, Code::Busy);
         assert!(budget.take(|| Holder::Stranger(ip(99)), SMALL).unwrap().is_none(), "what is small takes nothing");
-        assert!(budget.taken().all <= BODIES_MAX - RESERVED);
+        assert!(lock(&budget.0).all <= BODIES_MAX - RESERVED);
         let nodes: Vec<_> = (100..180).map(|n| budget.take(|| Holder::Known(ip(n)), BODY_MAX)).collect();
         assert!(nodes.iter().all(Result::is_ok), "eighty nodes at once find room");
         assert!(budget.take(|| Holder::Operator, RESERVED / 8).is_ok());
         drop((one, flood, nodes));
-        let taken = budget.taken();
+        let taken = lock(&budget.0);
         assert_eq!((taken.all, taken.strangers, taken.by_holder.len()), (0, 0, 0));
     }
 

@@ -12,13 +12,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use lucia_proto::base::limits::SOURCES_MAX;
 use tokio::time::Instant;
 
 use crate::config::{Connections, Network};
+use crate::lock::lock;
 use crate::metrics::Places;
 use crate::source::{Bucket, Buckets, Rate, Source};
 
@@ -37,7 +38,7 @@ const CALLS_WINDOW: Duration = Duration::from_secs(4);
 
 /// The places for connections.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     limits: Connections,
     proxies: Vec<Network>,
     taken: Mutex<Taken>,
@@ -198,7 +199,7 @@ struct Prover {
 
 /// A place, given back when dropped.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(crate) struct Permit {
     gate: Arc<Gate>,
     source: Source,
     /// A listed proxy, which stands for many.
@@ -208,7 +209,7 @@ pub(super) struct Permit {
 }
 
 impl Gate {
-    pub(super) fn new(limits: Connections, proxies: Vec<Network>) -> Arc<Self> {
+    pub(crate) fn new(limits: Connections, proxies: Vec<Network>) -> Arc<Self> {
         let most = u32::try_from(limits.per_source.saturating_mul(4)).unwrap_or(u32::MAX);
         let rate = Rate::new(most, CALLS_WINDOW);
         Arc::new(Self {
@@ -223,16 +224,12 @@ impl Gate {
         })
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A place for a connection from `source`, if there is one. A listed proxy stands for many, so it has no limit of
     /// its own and counts as known.
-    pub(super) fn enter(self: &Arc<Self>, from: IpAddr, now: Instant) -> Option<Permit> {
+    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr, now: Instant) -> Option<Permit> {
         let proxy = self.proxies.iter().any(|network| network.contains(from.to_canonical()));
         let source = Source::of(from);
-        let mut taken = self.taken();
+        let mut taken = lock(&self.taken);
         let known = proxy || taken.known(source, now).is_some();
         let from_here = taken.by_source.get(&source).copied().unwrap_or(0);
         let for_unknown = self.limits.max.saturating_sub(self.limits.reserved);
@@ -261,7 +258,7 @@ impl Gate {
         if taken.known(source, now).is_some() {
             return taken.known_calls.take(&source, since);
         }
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).take(&source, since)
+        lock(&self.calls).take(&source, since)
     }
 
     fn since(&self, now: Instant) -> Duration {
@@ -270,8 +267,8 @@ impl Gate {
 
     /// Where nodes called from before the start: they are known at once, so that a flood at a restart finds no fleet of
     /// strangers.
-    pub(super) fn remember(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) {
-        let mut taken = self.taken();
+    pub(crate) fn remember(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) {
+        let mut taken = lock(&self.taken);
         let room = KNOWN_MAX.saturating_sub(taken.known.len());
         for address in addresses.into_iter().take(room) {
             taken.known.entry(Source::of(address)).or_insert_with(|| Known::new(now)).seen = now;
@@ -279,19 +276,14 @@ impl Gate {
     }
 
     /// How many places are taken.
-    pub(super) fn places(&self) -> Places {
-        let taken = self.taken();
-        let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        Places {
-            all: number(taken.all),
-            unknown: number(taken.unknown),
-            max: number(self.limits.max),
-            refused: self.refused_total.load(Ordering::Relaxed),
-        }
+    pub(crate) fn places(&self) -> Places {
+        let taken = lock(&self.taken);
+        let refused = self.refused_total.load(Ordering::Relaxed);
+        Places { all: taken.all, unknown: taken.unknown, max: self.limits.max, refused }
     }
 
     /// Connections turned away since the last time this was asked.
-    pub(super) fn take_refused(&self) -> u64 {
+    pub(crate) fn take_refused(&self) -> u64 {
         self.refused.swap(0, Ordering::Relaxed)
     }
 }
@@ -299,34 +291,34 @@ impl Gate {
 impl Permit {
     /// Whether `source`, which calls over this connection, proved a node lately, or did so over this very connection. A
     /// proxy is known, and whoever it stands for is not by that.
-    pub(super) fn knows(&self, source: IpAddr, now: Instant) -> bool {
-        let taken = self.gate.taken();
+    pub(crate) fn knows(&self, source: IpAddr, now: Instant) -> bool {
+        let taken = lock(&self.gate.taken);
         let source = Source::of(source);
-        let own = source == self.source && !*self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = source == self.source && !*lock(&self.unknown);
         own || taken.known(source, now).is_some()
     }
 
     /// Who was proven over this connection, by a number that is theirs alone; nobody behind a proxy.
-    pub(super) fn prover(&self) -> Option<u64> {
+    pub(crate) fn prover(&self) -> Option<u64> {
         self.prover.get().map(|prover| prover.number)
     }
 
     /// Whether one more call over this connection, of `from`, is answered: somebody proven has a rate of their own, and all
     /// others of one source have one together.
-    pub(super) fn may_call(&self, from: IpAddr, now: Instant) -> bool {
+    pub(crate) fn may_call(&self, from: IpAddr, now: Instant) -> bool {
         match self.prover.get() {
             Some(prover) => prover.calls.take(self.gate.rate, self.gate.since(now)),
-            None => self.gate.counts(&mut self.gate.taken(), Source::of(from), now),
+            None => self.gate.counts(&mut lock(&self.gate.taken), Source::of(from), now),
         }
     }
 
     /// A call over this connection, of `from`, proved a node, or somebody of the roster, whose `name` is told unless a token
     /// spoke for them: the source is known from now on, and this place no longer counts among those of strangers, as far
     /// as they may have both. A proxy does not become known by whom it stands for.
-    pub(super) fn proved(&self, from: IpAddr, name: Option<&str>, now: Instant) {
+    pub(crate) fn proved(&self, from: IpAddr, name: Option<&str>, now: Instant) {
         let source = if self.is_proxy { Source::of(from) } else { self.source };
         let since = self.gate.since(now);
-        let mut guard = self.gate.taken();
+        let mut guard = lock(&self.gate.taken);
         let taken = &mut *guard;
         let listed = name.unwrap_or_default();
         if !taken.has_room_for(listed, now, since) {
@@ -344,7 +336,7 @@ impl Permit {
         }
         let is_proxy_itself = self.is_proxy && source == self.source;
         let known = !is_proxy_itself && taken.remember(listed, source, now, since);
-        let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unknown = lock(&self.unknown);
         if *unknown && (known || self.prover.get().is_some()) {
             *unknown = false;
             taken.unknown = taken.unknown.saturating_sub(1);
@@ -354,9 +346,9 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.gate.taken();
+        let mut taken = lock(&self.gate.taken);
         taken.all = taken.all.saturating_sub(1);
-        let unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let unknown = lock(&self.unknown);
         taken.unknown = taken.unknown.saturating_sub(usize::from(*unknown));
         if !self.is_proxy && self.prover.get().is_none() {
             taken.leave(self.source);
@@ -408,7 +400,7 @@ mod tests {
         tokio::time::advance(KNOWN_FOR).await;
         assert!(gate.enter(ip(1), Instant::now()).is_none(), "not for longer than any other");
         gate.remember((0..2 * 16 * 1024).map(|n| ip(2000 + n)), Instant::now());
-        assert!(gate.taken().known.len() <= KNOWN_MAX);
+        assert!(lock(&gate.taken).known.len() <= KNOWN_MAX);
     }
 
     #[tokio::test(start_paused = true)]
@@ -465,7 +457,7 @@ mod tests {
         let one: Vec<_> = (0..500).filter_map(|_| prove("one")).collect();
         assert_eq!(one.len(), PER_PROVER + 64);
         drop((rack, one));
-        let taken = gate.taken();
+        let taken = lock(&gate.taken);
         assert_eq!((taken.all, taken.by_source.len()), (0, 0), "all places come back");
     }
 
@@ -548,7 +540,7 @@ mod tests {
         proxy.proved(at, Some("other"), now);
         assert!(proxy.knows(ip(5), now));
         assert!(!proxy.knows(ip(6), now), "whoever else calls through the proxy is not known by that");
-        assert!(!gate.taken().known.contains_key(&Source::of(at)), "nor is the proxy");
+        assert!(!lock(&gate.taken).known.contains_key(&Source::of(at)), "nor is the proxy");
     }
 
     // spec: HT-368
@@ -557,7 +549,8 @@ mod tests {
         let gate = gate(2048, 64, 512);
         let now = Instant::now();
         let prove = |n: u32| gate.enter(net(n), now).map(|place| place.proved(net(n), Some("node"), now));
-        let known = || (0..32).filter(|n| gate.taken().known.contains_key(&Source::of(net(*n)))).collect::<Vec<_>>();
+        let known =
+            || (0..32).filter(|n| lock(&gate.taken).known.contains_key(&Source::of(net(*n)))).collect::<Vec<_>>();
         for n in [0, 1, 2, 3, 0, 4] {
             prove(n).unwrap();
         }
@@ -590,7 +583,7 @@ mod tests {
         gate.remember([ip(1)], now);
         assert!(gate.enter(ip(1), now).is_some(), "another node finds a place");
         drop(held);
-        let taken = gate.taken();
+        let taken = lock(&gate.taken);
         assert_eq!((taken.all, taken.unknown, taken.by_source.len()), (0, 0, 0), "all places come back");
     }
 
@@ -598,7 +591,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn bytes_of_a_proven_node_are_its_own_from_whatever_source() {
         use super::super::budget::Holder;
-        use super::super::site::{Peer, holder};
+        use crate::http::site::{Peer, holder};
         let gate = gate(1000, 64, 25);
         let now = Instant::now();
         let whose = |n: u32, name: Option<&str>| {
@@ -623,7 +616,7 @@ mod tests {
         let proxy = gate.enter("10.9.0.1".parse().unwrap(), Instant::now()).unwrap();
         let prove = |n: u32| proxy.proved(net(n), Some(&format!("node{n}")), Instant::now());
         let sizes = || {
-            let taken = gate.taken();
+            let taken = lock(&gate.taken);
             (taken.by_prover.len(), taken.known.len())
         };
         (0..20_000).for_each(prove);
