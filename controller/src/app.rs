@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
+use crate::failure::{Failure, failed};
 use crate::http::{
-    Edge, SocketError, Timeouts, beyond_unit, bind_operator, bind_tls, serve_observers, serve_operator, serve_tls,
-    stopped,
+    Edge, Timeouts, beyond_unit, bind_operator, bind_tls, serve_observers, serve_operator, serve_tls, stopped,
 };
-use crate::parts::{OpenError, Parts};
+use crate::parts::Parts;
 use crate::refusal::chain;
-use crate::tls::{EndpointCertificate, TlsError, server_config};
+use crate::tls::{EndpointCertificate, server_config};
 
 /// Time between two turns of [`Parts::tick`] and looks at the certificate.
 const TICK: Duration = Duration::from_secs(1);
@@ -29,67 +28,18 @@ const TICK: Duration = Duration::from_secs(1);
 /// Why a controller does not run, or no longer.
 #[derive(Debug, Error)]
 pub enum AppError {
-    /// The system has no randomness.
-    #[error("the system gives no random bytes")]
-    Random,
-    /// The state.
-    #[error("the controller's state cannot be opened")]
-    State(#[source] OpenError),
-    /// The endpoint's key.
-    #[error("the endpoint's key cannot be used")]
-    Tls(#[source] TlsError),
-    /// The operator's socket.
-    #[error("the operator's socket cannot be used")]
-    Socket(#[source] SocketError),
-    /// The TLS port.
-    #[error(
-        "cannot listen on {address}; is another program there, or does `listen` name an address of another machine? A port \
-         other than 8443 takes SocketBindAllow= in the unit: systemctl edit lucia-controller"
-    )]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// What the system said.
-        #[source]
-        err: io::Error,
-    },
-    /// The port of metrics.
-    #[error(
-        "cannot listen on {address} (metrics.listen); is another program there? A port other than 9464 takes \
-         SocketBindAllow= in the unit: systemctl edit lucia-controller"
-    )]
-    Metrics {
-        /// The address.
-        address: SocketAddr,
-        /// What the system said.
-        #[source]
-        err: io::Error,
-    },
-    /// The signals.
-    #[error("cannot wait for signals")]
-    Signals(#[source] io::Error),
+    /// It cannot start, or a part of it ended by itself.
+    #[error(transparent)]
+    Failed(#[from] Failure),
     /// A write failed in such a way that nobody knows what the disk holds (threats.md F-6).
     #[error(
         "the journal could not be written, and what its disk holds now is open; look at the disk (dmesg). The next start \
          reads what is there"
     )]
     Doubtful,
-    /// A part of the controller ended though nobody stopped it.
-    #[error("{part} ended by itself, which it never should; the log above says why")]
-    Ended {
-        /// Which part.
-        part: &'static str,
-    },
-    /// `--ready-file` cannot be written.
-    #[error("cannot write {path}")]
-    ReadyFile {
-        /// The path.
-        path: PathBuf,
-        /// What the system said.
-        #[source]
-        err: io::Error,
-    },
 }
+
+const NO_KEY: &str = "the endpoint's key cannot be used";
 
 /// A controller that is open and bound, and serves nobody yet.
 pub struct App {
@@ -109,7 +59,7 @@ impl App {
     /// See [`AppError`]; nothing is served then.
     pub async fn open(config: &Config, clock: Arc<dyn Clock>, timeouts: Timeouts) -> Result<Self, AppError> {
         let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|_| AppError::Random)?;
+        getrandom::fill(&mut secret).map_err(Failure::no_randomness)?;
         let now = clock.now();
         if let Some(mebibytes) = beyond_unit(config) {
             tracing::warn!(
@@ -117,23 +67,27 @@ impl App {
                  set MemoryMax={mebibytes}M with systemctl edit lucia-controller"
             );
         }
-        let controller = Arc::new(Parts::open(config, clock, secret).map_err(AppError::State)?);
-        let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(AppError::Tls)?;
+        let parts = Parts::open(config, clock, secret).map_err(failed("the controller's state cannot be opened"))?;
+        let controller = Arc::new(parts);
+        let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(failed(NO_KEY))?;
         let certificate = Arc::new(certificate);
-        let operator = bind_operator(&config.socket).map_err(AppError::Socket)?;
-        let listen = |err| AppError::Listen { address: config.listen, err };
-        let tls = bind_tls(config.listen).map_err(listen)?;
+        let operator = bind_operator(&config.socket).map_err(failed("the operator's socket cannot be used"))?;
+        let no_port = format!(
+            "cannot listen on {}; is another program there, or does `listen` name an address of another machine? A port \
+             other than 8443 takes SocketBindAllow= in the unit: systemctl edit lucia-controller",
+            config.listen
+        );
+        let tls = bind_tls(config.listen).map_err(failed(&no_port))?;
         let metrics = match config.metrics {
-            Some(address) => {
-                let failed = |err| AppError::Metrics { address, err };
-                Some(TcpListener::bind(address).await.map_err(failed)?)
-            }
+            Some(address) => Some(TcpListener::bind(address).await.map_err(failed(format!(
+                "cannot listen on {address} (metrics.listen); is another program there? A port other than 9464 takes \
+                 SocketBindAllow= in the unit: systemctl edit lucia-controller"
+            )))?),
             None => None,
         };
         let (stop, stop_signal) = watch::channel(false);
         // The port that was given where 0 was asked for: the page's own address names it.
-        let mut bound = config.clone();
-        bound.listen = tls.local_addr().map_err(listen)?;
+        let bound = Config { listen: tls.local_addr().map_err(failed(no_port))?, ..config.clone() };
         let edge = Edge::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
         Ok(Self { controller, certificate, edge, tls, operator, metrics, stop })
     }
@@ -166,25 +120,13 @@ impl App {
     /// A part of it ended by itself.
     pub async fn serve(self, notify: &Notify) -> Result<(), AppError> {
         let Self { controller, certificate, edge, tls, operator, metrics, stop } = self;
-        let tls_config = server_config(Arc::clone(&certificate)).map_err(AppError::Tls)?;
+        let tls_config = server_config(Arc::clone(&certificate)).map_err(failed(NO_KEY))?;
         let mut stop_signal = stop.subscribe();
         let mut parts = JoinSet::new();
-        let operator_edge = edge.clone();
-        parts.spawn(async move {
-            serve_operator(operator, operator_edge).await;
-            "the operator's side"
-        });
-        let live_edge = edge.clone();
-        parts.spawn(async move {
-            live_edge.live().await;
-            "what tells the page of changes"
-        });
+        parts.spawn(named("the operator's side", serve_operator(operator, edge.clone())));
+        parts.spawn(named("what tells the page of changes", edge.clone().live()));
         if let Some(listener) = metrics {
-            let observed = edge.clone();
-            parts.spawn(async move {
-                serve_observers(listener, observed).await;
-                "metrics and health"
-            });
+            parts.spawn(named("metrics and health", serve_observers(listener, edge.clone())));
         }
         let mut waiting = Some((tls, tls_config));
         let mut tick = interval(TICK);
@@ -202,7 +144,9 @@ impl App {
                         break;
                     }
                     let _ = stop.send(true);
-                    return Err(AppError::Ended { part: part.unwrap_or("a part") });
+                    let part = part.unwrap_or("a part");
+                    let what = format!("{part} ended by itself, which it never should; the log above says why");
+                    return Err(Failure::new(what).into());
                 }
                 _ = watchdog.tick() => notify.alive(),
                 _ = tick.tick() => {
@@ -214,11 +158,7 @@ impl App {
                     if certificate.not_after().is_some()
                         && let Some((listener, config)) = waiting.take()
                     {
-                        let edge = edge.clone();
-                        parts.spawn(async move {
-                            serve_tls(listener, config, edge).await;
-                            "the TLS side"
-                        });
+                        parts.spawn(named("the TLS side", serve_tls(listener, config, edge.clone())));
                     }
                     if status != said {
                         tracing::info!("{status}");
@@ -242,15 +182,15 @@ impl App {
     }
 }
 
+/// Runs a part, and gives its name when it ends.
+async fn named(name: &'static str, part: impl Future<Output = ()>) -> &'static str {
+    part.await;
+    name
+}
+
 /// Lets time pass once, and says how the endpoint stands, and whether the journal can still be written.
 async fn turn(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, edge: &Edge) -> (String, bool) {
-    let refused = edge.take_refused();
-    if refused > 0 {
-        tracing::warn!(refused, "connections were turned away: too many at once");
-    }
-    if let Some(counted) = edge.take_counted() {
-        tracing::warn!("refused as well, without a line each: {counted}");
-    }
+    edge.log_counted();
     let (controller, certificate) = (Arc::clone(controller), Arc::clone(certificate));
     let status = tokio::task::spawn_blocking(move || {
         controller.tick();

@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::{App, AppError};
 use crate::config::{Config, DEFAULT_FILE};
+use crate::failure::failed;
 use crate::http::Timeouts;
 use crate::parts::read_root;
 use crate::refusal::chain;
@@ -161,12 +162,8 @@ fn verify(config: &Path) -> Result<(), Exit> {
     let report = verify_audit(&load(config)?)?;
     let AuditReport { path, files, bytes, chain, torn } = report;
     let files = counted(u64::try_from(files).unwrap_or(u64::MAX), "file");
-    say(&format!(
-        "{}: {} whole, head {}; {files}, {bytes} bytes",
-        path.display(),
-        counted(chain.entries, "line"),
-        chain.head
-    ));
+    let lines = counted(chain.entries, "line");
+    say(&format!("{}: {lines} whole, head {}; {files}, {bytes} bytes", path.display(), chain.head));
     if torn > 0 {
         say(&format!("{torn} bytes after it have no end: a line that is being written, or one that a crash cut off"));
     }
@@ -207,7 +204,8 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
         // Calls that wait for the disk take turns at one journal: more threads would only wait in more memory.
         .max_blocking_threads(16)
         .build()
-        .map_err(AppError::Signals)
+        .map_err(failed("cannot start the runtime"))
+        .map_err(AppError::from)
         .and_then(|runtime| runtime.block_on(serve(&config, ready_file)));
     result.map_err(|error| {
         tracing::error!("{}", lucia_proto::base::text::shown(&chain(&error)));
@@ -216,19 +214,17 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
 }
 
 async fn serve(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(AppError::Signals)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(AppError::Signals)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed("cannot wait for signals"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("cannot wait for signals"))?;
     let notify = Notify::from_environment();
     let app = App::open(config, Arc::new(SystemClock), Timeouts::default()).await?;
-    let listen = |err| AppError::Listen { address: config.listen, err };
-    let address = app.address().map_err(listen)?;
+    let address = app.address().map_err(failed("the system does not say which port was bound"))?;
     if let Some(address) = app.metrics_address() {
         tracing::info!(%address, "metrics and health, for this machine alone");
     }
     tracing::info!(%address, socket = %config.socket.display(), "lucia-controller {}", env!("CARGO_PKG_VERSION"));
     if let Some(path) = ready_file {
-        let ready = |err| AppError::ReadyFile { path: path.to_owned(), err };
-        fs::write(path, address.to_string()).map_err(ready)?;
+        fs::write(path, address.to_string()).map_err(failed(format!("cannot write {}", path.display())))?;
     }
     let stop = app.stopper();
     tokio::spawn(async move {

@@ -11,7 +11,8 @@ use lucia_proto::files::journal::inventory_room;
 use lucia_proto::orders::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
-use thiserror::Error;
+
+use crate::failure::{Failure, failed};
 
 pub use network::{BadNetwork, Network};
 
@@ -122,54 +123,24 @@ impl From<LogLevel> for tracing::Level {
     }
 }
 
-/// Why the settings are refused.
-#[derive(Debug, Error)]
-pub enum BadConfig {
-    /// Not TOML, a setting that does not exist, or a value of the wrong kind.
-    #[error("the settings cannot be read")]
-    Toml(#[source] toml::de::Error),
-    /// A setting has a value that cannot work.
-    #[error("{setting} {rule}")]
-    Setting {
-        /// Its name in the file.
-        setting: &'static str,
-        /// What it must be.
-        rule: String,
-    },
-}
-
 /// The file as it is written.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct Raw {
-    #[serde(default = "default_listen")]
     listen: SocketAddr,
     names: Vec<String>,
-    #[serde(default)]
     page_origin: String,
-    #[serde(default = "default_state_dir")]
     state_dir: PathBuf,
-    #[serde(default = "default_root_file")]
     root_file: PathBuf,
-    #[serde(default = "default_socket")]
     socket: PathBuf,
-    #[serde(default = "default_group")]
     group: String,
-    #[serde(default = "default_worker_user")]
     worker_user: String,
-    #[serde(default = "default_source_binding")]
     source_binding: SourceBinding,
-    #[serde(default)]
     trusted_proxies: Vec<String>,
-    #[serde(default = "default_allowed_networks")]
     allowed_networks: Vec<String>,
-    #[serde(default)]
     limits: Limits,
-    #[serde(default)]
     connections: Connections,
-    #[serde(default)]
     metrics: RawMetrics,
-    #[serde(default)]
     log: Log,
 }
 
@@ -184,15 +155,15 @@ impl Config {
     ///
     /// # Errors
     /// Not TOML, an unknown setting, or a value that cannot work; the message names the setting.
-    pub fn parse(text: &str) -> Result<Self, BadConfig> {
-        let raw: Raw = toml::from_str(text).map_err(BadConfig::Toml)?;
+    pub fn parse(text: &str) -> Result<Self, Failure> {
+        let raw: Raw = toml::from_str(text).map_err(failed("the settings cannot be read"))?;
         let names = raw
             .names
             .iter()
             .map(|name| EndpointName::parse(name))
             .collect::<Result<Vec<_>, _>>()
             .and_then(EndpointNames::new)
-            .map_err(|error| BadConfig::Setting { setting: "names", rule: format!("is refused: {error}") })?;
+            .map_err(|error| Failure::new(format!("names is refused: {error}")))?;
         for (setting, path) in [("state-dir", &raw.state_dir), ("root-file", &raw.root_file), ("socket", &raw.socket)] {
             if !path.is_absolute() {
                 return wrong(setting, "must be an absolute path");
@@ -257,16 +228,16 @@ impl Config {
     }
 }
 
-fn page(text: &str) -> Result<Option<PageOrigin>, BadConfig> {
+fn page(text: &str) -> Result<Option<PageOrigin>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
-    let refused = |error| BadConfig::Setting { setting: "page-origin", rule: format!("must be empty, or {error}") };
+    let refused = |error| Failure::new(format!("page-origin must be empty, or {error}"));
     text.parse().map(Some).map_err(refused)
 }
 
 /// Whoever reaches that port reads it, so only this machine may.
-fn metrics(text: &str) -> Result<Option<SocketAddr>, BadConfig> {
+fn metrics(text: &str) -> Result<Option<SocketAddr>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -280,16 +251,16 @@ fn metrics(text: &str) -> Result<Option<SocketAddr>, BadConfig> {
     }
 }
 
-fn networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network>, BadConfig> {
+fn networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network>, Failure> {
     texts
         .iter()
         .map(|text| text.parse::<Network>())
         .collect::<Result<_, _>>()
-        .map_err(|error| BadConfig::Setting { setting, rule: format!("is refused: {error}") })
+        .map_err(|error| Failure::new(format!("{setting} is refused: {error}")))
 }
 
-fn wrong<T>(setting: &'static str, rule: &str) -> Result<T, BadConfig> {
-    Err(BadConfig::Setting { setting, rule: rule.to_owned() })
+fn wrong<T>(setting: &'static str, rule: &str) -> Result<T, Failure> {
+    Err(Failure::new(format!("{setting} {rule}")))
 }
 
 impl Default for Limits {
@@ -310,41 +281,33 @@ impl Default for Log {
     }
 }
 
-fn default_listen() -> SocketAddr {
-    SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, 8443))
-}
-
-fn default_state_dir() -> PathBuf {
-    PathBuf::from("/var/lib/lucia/controller")
-}
-
-fn default_root_file() -> PathBuf {
-    PathBuf::from("/etc/lucia/root.pem")
-}
-
-fn default_socket() -> PathBuf {
-    PathBuf::from("/run/lucia/controller.sock")
-}
-
-fn default_group() -> String {
-    "lucia-enrollment".to_owned()
-}
-
-fn default_worker_user() -> String {
-    "lucia-worker".to_owned()
-}
-
-const fn default_source_binding() -> SourceBinding {
-    SourceBinding::Strict
+impl Default for Raw {
+    fn default() -> Self {
+        Self {
+            listen: SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, 8443)),
+            // There is no default: a file without names is refused.
+            names: Vec::new(),
+            page_origin: String::new(),
+            state_dir: "/var/lib/lucia/controller".into(),
+            root_file: "/etc/lucia/root.pem".into(),
+            socket: "/run/lucia/controller.sock".into(),
+            group: "lucia-enrollment".to_owned(),
+            worker_user: "lucia-worker".to_owned(),
+            source_binding: SourceBinding::Strict,
+            trusted_proxies: Vec::new(),
+            allowed_networks: PRIVATE_NETWORKS.map(str::to_owned).to_vec(),
+            limits: Limits::default(),
+            connections: Connections::default(),
+            metrics: RawMetrics::default(),
+            log: Log::default(),
+        }
+    }
 }
 
 /// Private networks of both protocols and the machine itself: a controller on the open internet discovers nobody
 /// unless told so.
-fn default_allowed_networks() -> Vec<String> {
-    ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "fc00::/7", "fe80::/10", "::1/128"]
-        .map(str::to_owned)
-        .to_vec()
-}
+const PRIVATE_NETWORKS: [&str; 7] =
+    ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "fc00::/7", "fe80::/10", "::1/128"];
 
 /// Most devices anyone may ask for; whether the journal holds them depends on the tasks as well.
 const DEVICES_MAX: usize = 6000;

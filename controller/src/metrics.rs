@@ -75,104 +75,90 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
     let MetricsInput { readings, refusals, places, started_at, certificate_until, .. } = seen;
     let (nodes, health, counters) = (&readings.nodes, seen.health(), &readings.counters);
     let mut page = Page(String::with_capacity(8192));
-    page.family("build_info", Kind::Gauge, "Version of the running controller; always 1.");
-    page.sample("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
-    page.one("start_time_seconds", Kind::Gauge, "Unix time of its start.", started_at.secs());
-    page.one("ready", Kind::Gauge, "Whether /health/ready says so.", u8::from(health.is_ready()));
+    let version = [(env!("CARGO_PKG_VERSION"), 1)];
+    page.by("build_info", "version", "Version of the running controller; always 1.", version);
+    page.one("start_time_seconds", "Unix time of its start.", started_at.secs());
+    page.one("ready", "Whether /health/ready says so.", u8::from(health.is_ready()));
 
-    page.family("nodes", Kind::Gauge, "Nodes by how they look: online within two minutes of a heartbeat.");
-    for (state, count) in [
+    let states = [
         ("online", nodes.online),
         ("stale", nodes.stale),
         ("awaiting_heartbeat", nodes.awaiting),
         ("barred", nodes.barred),
-    ] {
-        page.sample("nodes", &[("state", state)], count);
-    }
-    page.one("nodes_frozen", Kind::Gauge, "Nodes whose identity was seen twice, undecided.", nodes.frozen);
-    page.one("nodes_lapsed", Kind::Gauge, "Nodes whose last known certificate is over.", nodes.lapsed);
-    page.family("nodes_directory", Kind::Gauge, "Nodes by how they stand to the directory, where there is one.");
-    let directory =
+    ];
+    page.by("nodes", "state", "Nodes by how they look: online within two minutes of a heartbeat.", states);
+    page.one("nodes_frozen", "Nodes whose identity was seen twice, undecided.", nodes.frozen);
+    page.one("nodes_lapsed", "Nodes whose last known certificate is over.", nodes.lapsed);
+    let states =
         [("ready", nodes.directory_ready), ("waiting", nodes.directory_waiting), ("failed", nodes.directory_failed)];
-    for (state, count) in directory {
-        page.sample("nodes_directory", &[("state", state)], count);
-    }
-    page.one("records_unwritten", Kind::Gauge, "Nodes with a heartbeat that is not on the disk yet.", nodes.unwritten);
-    page.family("devices", Kind::Gauge, "Devices of the journal, nodes among them, by phase.");
-    for (phase, count) in &readings.phases {
-        page.sample("devices", &[("phase", &snake(&format!("{phase:?}")))], count);
-    }
-    page.one("devices_limit", Kind::Gauge, "Most devices, as limits.devices says.", readings.limits.devices);
-    page.one("tasks", Kind::Gauge, "Installation tasks of the journal, ended ones among them.", readings.tasks);
-    page.one("tasks_limit", Kind::Gauge, "Most tasks, as limits.tasks says.", readings.limits.tasks);
-    page.one("window_open", Kind::Gauge, "Whether machines may introduce themselves.", u8::from(readings.window_open));
+    page.by("nodes_directory", "state", "Nodes by how they stand to the directory, where there is one.", states);
+    page.one("records_unwritten", "Nodes with a heartbeat that is not on the disk yet.", nodes.unwritten);
+    let phases = readings.phases.iter().map(|(phase, count)| (snake(&format!("{phase:?}")), count));
+    page.by("devices", "phase", "Devices of the journal, nodes among them, by phase.", phases);
+    page.one("devices_limit", "Most devices, as limits.devices says.", readings.limits.devices);
+    page.one("tasks", "Installation tasks of the journal, ended ones among them.", readings.tasks);
+    page.one("tasks_limit", "Most tasks, as limits.tasks says.", readings.limits.tasks);
+    page.one("window_open", "Whether machines may introduce themselves.", u8::from(readings.window_open));
 
-    page.one("events_total", Kind::Counter, "Events of the journal since the start.", readings.events);
-    page.one("journal_writes_total", Kind::Counter, "Writes of the journal since the start.", readings.writes);
+    page.one("events_total", "Events of the journal since the start.", readings.events);
+    page.one("journal_writes_total", "Writes of the journal since the start.", readings.writes);
     let help = "Generation of the journal: lower only after a restore.";
-    page.one("journal_generation", Kind::Gauge, help, readings.generation);
-    page.one("journal_writable", Kind::Gauge, "0 once a failed write ended all writing.", u8::from(health.journal));
+    page.one("journal_generation", help, readings.generation);
+    page.one("journal_writable", "0 once a failed write ended all writing.", u8::from(health.journal));
     let (lines, bytes) = readings.audit;
-    page.one("audit_lines", Kind::Gauge, "Lines of the audit.", lines);
-    page.one("audit_bytes", Kind::Gauge, "Bytes of all files of the audit, which nothing deletes.", bytes);
-    page.one("worker_ready", Kind::Gauge, "Whether the worker was heard from and can issue.", u8::from(health.worker));
+    page.one("audit_lines", "Lines of the audit.", lines);
+    page.one("audit_bytes", "Bytes of all files of the audit, which nothing deletes.", bytes);
+    page.one("worker_ready", "Whether the worker was heard from and can issue.", u8::from(health.worker));
     if let Some(at) = readings.worker_checked_at {
-        page.one("worker_status_timestamp_seconds", Kind::Gauge, "Unix time of the worker's last status.", at.secs());
+        page.one("worker_status_timestamp_seconds", "Unix time of the worker's last status.", at.secs());
     }
     if let Some(until) = certificate_until {
         let help = "Unix time at which the endpoint's certificate ends.";
-        page.one("certificate_expiry_timestamp_seconds", Kind::Gauge, help, until.secs());
+        page.one("certificate_expiry_timestamp_seconds", help, until.secs());
     }
 
-    page.one("heartbeats_total", Kind::Counter, "Heartbeats accepted since the start.", counters.heartbeats);
+    page.one("heartbeats_total", "Heartbeats accepted since the start.", counters.heartbeats);
     let help = "Signatures verified and chains built since the start.";
-    page.one("public_key_operations_total", Kind::Counter, help, counters.public_key_operations);
-    page.one("used_challenges", Kind::Gauge, "Used challenges remembered now.", counters.used_challenges);
-    page.family("refusals_total", Kind::Counter, "Calls refused since the start, by code.");
-    for (code, count) in *refusals {
-        page.sample("refusals_total", &[("code", code.as_str())], count);
-    }
+    page.one("public_key_operations_total", help, counters.public_key_operations);
+    page.one("used_challenges", "Used challenges remembered now.", counters.used_challenges);
+    let codes = refusals.iter().map(|(code, count)| (code.as_str(), count));
+    page.by("refusals_total", "code", "Calls refused since the start, by code.", codes);
     let known = places.all.saturating_sub(places.unknown);
-    page.family("connections", Kind::Gauge, "Connections of nodes; known: from addresses that proved one lately.");
-    for (source, count) in [("known", known), ("unknown", places.unknown)] {
-        page.sample("connections", &[("source", source)], count);
-    }
-    page.one("connections_limit", Kind::Gauge, "Most connections, as connections.max says.", places.max);
+    let sources = [("known", known), ("unknown", places.unknown)];
+    page.by("connections", "source", "Connections of nodes; known: from addresses that proved one lately.", sources);
+    page.one("connections_limit", "Most connections, as connections.max says.", places.max);
     let help = "Connections turned away since the start, for want of a place.";
-    page.one("connections_refused_total", Kind::Counter, help, places.refused);
+    page.one("connections_refused_total", help, places.refused);
     page.0
-}
-
-#[derive(Clone, Copy)]
-enum Kind {
-    Counter,
-    Gauge,
 }
 
 /// The text as it grows. Writing to a String cannot fail.
 struct Page(String);
 
 impl Page {
-    fn family(&mut self, name: &str, kind: Kind, help: &str) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-        };
+    /// Counters, and nothing else, have names that end in `_total`.
+    fn family(&mut self, name: &str, help: &str) {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.0, "# HELP lucia_controller_{name} {help}\n# TYPE lucia_controller_{name} {kind}");
     }
 
-    /// Label values are words of this program: nothing in them needs escaping.
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        let _ = write!(self.0, "lucia_controller_{name}");
-        for (at, (label, word)) in labels.iter().enumerate() {
-            let _ = write!(self.0, "{}{label}=\"{word}\"", if at == 0 { "{" } else { "," });
-        }
-        let _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
+    fn one(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, help);
+        let _ = writeln!(self.0, "lucia_controller_{name} {value}");
     }
 
-    fn one(&mut self, name: &str, kind: Kind, help: &str, value: impl Display) {
-        self.family(name, kind, help);
-        self.sample(name, &[], value);
+    /// One series for each value of `label`. Those are words of this program: nothing in them needs escaping.
+    fn by(
+        &mut self,
+        name: &str,
+        label: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (impl Display, impl Display)>,
+    ) {
+        self.family(name, help);
+        for (word, value) in rows {
+            let _ = writeln!(self.0, "lucia_controller_{name}{{{label}=\"{word}\"}} {value}");
+        }
     }
 }
 

@@ -69,9 +69,9 @@ impl Refusal {
         Self::logged(Code::ChallengeRefused, "Sign again over the challenge in Lucia-Challenge.", log)
     }
 
-    /// The system gives no random bytes.
-    pub(crate) fn no_randomness(error: getrandom::Error) -> Self {
-        Self::logged(Code::Busy, "The controller has no random bytes.", error.to_string())
+    /// What a person asks for cannot be done as asked.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Code::InvalidOnboardingRequest, message)
     }
 
     /// The disk.

@@ -9,64 +9,36 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
-use lucia_durable::{DirError, DirRules, FileName, FileRules, Loaded, PrivateDir, ReadError, WriteError, crash_point};
+use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir, crash_point};
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
-use lucia_proto::base::pem::{self, PemError};
+use lucia_proto::base::pem::{self};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
-use lucia_proto::pki::key::{KeyError, NodeKey};
+use lucia_proto::pki::key::NodeKey;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use thiserror::Error;
 use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
+use crate::failure::{Failure, failed};
 use crate::lock::{read, write};
+use crate::random;
 use crate::refusal::chain;
+use crate::store::layout::name;
 
 /// Mode of both files.
 const MODE: u32 = 0o600;
 /// A key in PEM: 241 characters in truth.
 const KEY_PEM_MAX: u64 = 1024;
 
-/// Why there is no key or certificate to serve with.
-#[derive(Debug, Error)]
-pub enum TlsError {
-    /// The directory `tls`.
-    #[error("the directory of the endpoint's key cannot be used")]
-    Dir(#[source] DirError),
-    /// A file in it.
-    #[error("the endpoint's key or certificate cannot be read")]
-    Read(#[source] ReadError),
-    /// A file in it.
-    #[error("the endpoint's key or certificate cannot be written")]
-    Write(#[source] WriteError),
-    /// The key file holds something else.
-    #[error("{path} is not a private key; move it away and a new one is made")]
-    Key {
-        /// The path.
-        path: String,
-        /// What is wrong.
-        #[source]
-        source: KeyError,
-    },
-    /// The system has no randomness.
-    #[error("the system gives no random bytes")]
-    Random,
-    /// The certificate is not PEM.
-    #[error("the endpoint's certificate is not a chain in PEM")]
-    Pem(#[source] PemError),
-    /// The certificate is of another key, or not one at all.
-    #[error("the endpoint's certificate is not one of the endpoint's key")]
-    Certificate,
-    /// TLS itself.
-    #[error("TLS cannot be set up")]
-    Tls(#[source] rustls::Error),
-}
+const UNREADABLE: &str = "the endpoint's key or certificate cannot be read";
+const UNWRITABLE: &str = "the endpoint's key or certificate cannot be written";
+const NOT_OURS: &str = "the endpoint's certificate is not one of the endpoint's key";
+const NO_TLS: &str = "TLS cannot be set up";
 
 /// The certificate that is served, whichever it is at the moment.
 pub struct EndpointCertificate {
@@ -101,15 +73,16 @@ impl EndpointCertificate {
     /// # Errors
     /// A key that cannot be used stops the start, since a new one would be another endpoint. A certificate that
     /// cannot be used does not: the worker signs another.
-    pub fn open(state_dir: &Path, names: EndpointNames) -> Result<Self, TlsError> {
-        let dir = PrivateDir::create(&state_dir.join("tls"), DirRules::private()).map_err(TlsError::Dir)?;
+    pub fn open(state_dir: &Path, names: EndpointNames) -> Result<Self, Failure> {
+        let dir = PrivateDir::create(&state_dir.join("tls"), DirRules::private())
+            .map_err(failed("the directory of the endpoint's key cannot be used"))?;
         let key = load_key(&dir)?;
-        let pkcs8 = key.to_pem().map_err(|source| TlsError::Key { path: "the key in memory".to_owned(), source })?;
-        let der = pem::one(&pkcs8, "PRIVATE KEY", usize::MAX).map_err(TlsError::Pem)?;
+        let pkcs8 = key.to_pem().map_err(failed(NO_TLS))?;
+        let der = pem::one(&pkcs8, "PRIVATE KEY", usize::MAX).map_err(failed(NO_TLS))?;
         let signing =
-            ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).map_err(TlsError::Tls)?;
+            ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).map_err(failed(NO_TLS))?;
         let csr = csr::endpoint_build(&names, &key);
-        let endpoint = Self { dir, file: name("endpoint.pem"), names, key, csr, signing, current: RwLock::new(None) };
+        let endpoint = Self { dir, file: name("endpoint.pem")?, names, key, csr, signing, current: RwLock::new(None) };
         if let Err(error) = endpoint.reload() {
             tracing::warn!("the endpoint's certificate file is not used: {}", chain(&error));
         }
@@ -132,27 +105,23 @@ impl EndpointCertificate {
     ///
     /// # Errors
     /// The file cannot be used; what is served stays.
-    pub fn reload(&self) -> Result<bool, TlsError> {
+    pub fn reload(&self) -> Result<bool, Failure> {
         let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
-        match self.dir.read(&self.file, max, FileRules::private()).map_err(TlsError::Read)? {
-            Loaded::Missing => Ok(false),
-            Loaded::Found(bytes) => {
-                let text = String::from_utf8(bytes).map_err(|_| TlsError::Certificate)?;
-                if self.serves(&text) {
-                    return Ok(false);
-                }
-                let current = self.certified(text)?;
-                self.serve(current);
-                Ok(true)
-            }
+        let loaded = self.dir.read(&self.file, max, FileRules::private()).map_err(failed(UNREADABLE))?;
+        let Loaded::Found(bytes) = loaded else { return Ok(false) };
+        let text = String::from_utf8(bytes).map_err(failed(NOT_OURS))?;
+        if self.serves(&text) {
+            return Ok(false);
         }
+        self.serve(self.certified(text)?);
+        Ok(true)
     }
 
     /// Keeps the worker's answer and serves it. Says whether it was a new one.
     ///
     /// # Errors
     /// It is not a certificate of our key, or cannot be written; what is served stays.
-    pub fn take(&self, chain: &str) -> Result<bool, TlsError> {
+    pub fn take(&self, chain: &str) -> Result<bool, Failure> {
         if self.serves(chain) {
             return Ok(false);
         }
@@ -162,9 +131,8 @@ impl EndpointCertificate {
             // An older answer than what a person put in place, or than a former answer: nothing to gain.
             return Ok(false);
         }
-        crash_point!("controller/endpoint-answered", self.dir.path())
-            .map_err(|crashed| TlsError::Write(WriteError::Crashed { path: self.dir.path_of(&self.file), crashed }))?;
-        self.dir.replace(&self.file, chain.as_bytes(), MODE).map_err(TlsError::Write)?;
+        crash_point!("controller/endpoint-answered", self.dir.path()).map_err(failed(UNWRITABLE))?;
+        self.dir.replace(&self.file, chain.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
         self.serve(current);
         Ok(true)
     }
@@ -190,15 +158,16 @@ impl EndpointCertificate {
         })
     }
 
-    fn certified(&self, chain: String) -> Result<Current, TlsError> {
-        let ders = pem::many(&chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).map_err(TlsError::Pem)?;
-        let leaf = ders.first().ok_or(TlsError::Certificate)?;
-        let leaf = x509_cert::Certificate::from_der(leaf).map_err(|_| TlsError::Certificate)?;
+    fn certified(&self, chain: String) -> Result<Current, Failure> {
+        let ders = pem::many(&chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX)
+            .map_err(failed("the endpoint's certificate is not a chain in PEM"))?;
+        let leaf = ders.first().ok_or_else(|| Failure::new(NOT_OURS))?;
+        let leaf = x509_cert::Certificate::from_der(leaf).map_err(failed(NOT_OURS))?;
         let not_after = leaf.tbs_certificate().validity().not_after.to_unix_duration().as_secs();
         let ours = self.is_for_our_names(&leaf);
         let certificates = ders.into_iter().map(CertificateDer::from).collect();
         let certified = CertifiedKey::new(certificates, Arc::clone(&self.signing));
-        certified.keys_match().map_err(|_| TlsError::Certificate)?;
+        certified.keys_match().map_err(failed(NOT_OURS))?;
         Ok(Current { pem: chain, certified: Arc::new(certified), not_after: UnixTime::from_secs(not_after), ours })
     }
 }
@@ -222,40 +191,29 @@ impl ResolvesServerCert for EndpointCertificate {
     }
 }
 
-fn load_key(dir: &PrivateDir) -> Result<NodeKey, TlsError> {
-    let file = name("endpoint.key");
-    let wrong = |source| TlsError::Key { path: dir.path_of(&file).display().to_string(), source };
-    if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).map_err(TlsError::Read)? {
+fn load_key(dir: &PrivateDir) -> Result<NodeKey, Failure> {
+    let file = name("endpoint.key")?;
+    let cure = format!("{} is not a private key; move it away and a new one is made", dir.path_of(&file).display());
+    if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).map_err(failed(UNREADABLE))? {
         let text = zeroize::Zeroizing::new(bytes);
-        let text = std::str::from_utf8(&text).map_err(|_| wrong(KeyError::NotPrivateKey))?;
-        return NodeKey::from_pem(text).map_err(wrong);
+        let text = std::str::from_utf8(&text).map_err(failed(&cure))?;
+        return NodeKey::from_pem(text).map_err(failed(cure));
     }
-    let mut bytes = zeroize::Zeroizing::new([0; 32]);
-    let key = loop {
-        getrandom::fill(bytes.as_mut_slice()).map_err(|_| TlsError::Random)?;
-        if let Some(key) = NodeKey::from_random(&bytes) {
-            break key;
-        }
-    };
-    let text = key.to_pem().map_err(wrong)?;
-    dir.create_new(&file, text.as_bytes(), MODE).map_err(TlsError::Write)?;
+    let key = random::key()?;
+    let text = key.to_pem().map_err(failed(cure))?;
+    dir.create_new(&file, text.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
     Ok(key)
-}
-
-/// A name that is a constant of this file.
-fn name(text: &'static str) -> FileName {
-    FileName::new(text).unwrap_or_else(|_| unreachable!("a constant of this file"))
 }
 
 /// The rules of the listener: TLS 1.2 and 1.3, HTTP/1.1 alone, no tickets and no session to resume, so that each
 /// connection is a whole handshake and nothing of a former one can be replayed.
 ///
 /// # Errors
-/// [`TlsError::Tls`], which no build of ours gives.
-pub fn server_config(certificate: Arc<EndpointCertificate>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+/// None in any build of ours.
+pub fn server_config(certificate: Arc<EndpointCertificate>) -> Result<Arc<rustls::ServerConfig>, Failure> {
     let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(TlsError::Tls)?
+        .map_err(failed(NO_TLS))?
         .with_no_client_auth()
         .with_cert_resolver(certificate);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lucia_durable::{FileName, FileRules, Loaded, Owner, PrivateDir};
+use lucia_durable::{FileName, PrivateDir};
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
@@ -15,9 +15,10 @@ use lucia_proto::node::enrollment::{
 };
 use lucia_proto::pki::key::Fingerprint;
 
+use super::files::{Answers, Outbox};
 use super::worker;
 use crate::refusal::{Refusal, chain};
-use crate::store::layout::{LayoutError, Responses, SHARED_FILE, file_of, name, node_of};
+use crate::store::layout::{Responses, file_of, id_of};
 
 /// An unanswered request is given up after this long; asking again then makes a new one.
 const REQUEST_LIFETIME: std::time::Duration = std::time::Duration::from_secs(10 * 60);
@@ -30,8 +31,8 @@ const ENDPOINT: &str = "endpoint.json";
 /// The directories of the queue. Callers serialise their calls.
 #[derive(Debug)]
 pub(crate) struct Queue {
-    requests: PrivateDir,
-    removals: PrivateDir,
+    requests: Outbox,
+    removals: Outbox,
     responses: Responses,
 }
 
@@ -99,12 +100,12 @@ fn is_kept(request: &EnrollmentRequest, now: UnixTime) -> bool {
 
 impl Queue {
     pub(crate) const fn new(requests: PrivateDir, removals: PrivateDir, responses: Responses) -> Self {
-        Self { requests, removals, responses }
+        Self { requests: Outbox(requests), removals: Outbox(removals), responses }
     }
 
     /// Where requests lie, for messages.
     pub(crate) fn path(&self) -> &Path {
-        self.requests.path()
+        self.requests.0.path()
     }
 
     /// Where the worker's files are.
@@ -118,8 +119,8 @@ impl Queue {
     /// `enrollment_mismatch` when an open request asks for something else; `node_worker_unavailable`;
     /// `node_enrollment_failed` with the worker's words until the refused request runs out.
     pub(crate) fn prepare(&self, wanted: &Wanted, now: UnixTime) -> Result<Option<SignedAnswer>, Refusal> {
-        let file = file_of(&wanted.node_id).map_err(Refusal::persistence)?;
-        let bytes = self.read(&self.requests, &file, Owner::Us, QUEUE_FILE_MAX)?;
+        let file = file_of(&wanted.node_id);
+        let bytes = self.requests.read(&file, QUEUE_FILE_MAX)?;
         let there = bytes.as_deref().and_then(|bytes| EnrollmentRequest::from_bytes(bytes).ok());
         match decide(there.as_ref(), wanted, now) {
             Decision::Refuse(field) => Err(Refusal::new(
@@ -154,7 +155,7 @@ impl Queue {
         }
     }
 
-    fn ask(&self, wanted: &Wanted, file: &FileName, now: UnixTime) -> Result<(), Refusal> {
+    fn ask(&self, wanted: &Wanted, file: &str, now: UnixTime) -> Result<(), Refusal> {
         let csr_pem = PemText::try_from(wanted.csr_pem.clone())
             .map_err(|error| Refusal::new(Code::EnrollmentMismatch, format!("csrPem: not {error}.")))?;
         let request = EnrollmentRequest {
@@ -167,11 +168,11 @@ impl Queue {
             expires_at: now.plus(REQUEST_LIFETIME),
         };
         let bytes = request.to_bytes().map_err(Refusal::persistence)?;
-        self.requests.replace(file, &bytes, SHARED_FILE).map_err(Refusal::persistence)
+        self.requests.write(file, &bytes)
     }
 
     /// The answer to these request bytes: of this node and task, acknowledging exactly them.
-    fn answer(&self, wanted: &Wanted, file: &FileName, request: &[u8]) -> Result<Option<SignedAnswer>, Refusal> {
+    fn answer(&self, wanted: &Wanted, file: &str, request: &[u8]) -> Result<Option<SignedAnswer>, Refusal> {
         let Some(bytes) = self.read_answer(file, ANSWER_FILE_MAX)? else { return Ok(None) };
         let answer = EnrollmentAnswerFile::from_bytes(&bytes)
             .map_err(|error| worker::unavailable(format!("the worker's answer {file} is refused: {error}")))?;
@@ -182,22 +183,16 @@ impl Queue {
         if answer.node_id != wanted.node_id || answer.task_id != wanted.task_id {
             return Err(worker::unavailable(format!("the worker's answer {file} is of another node or task")));
         }
-        match answer.answer {
-            Some(answer) => Ok(Some(answer)),
-            None => Err(failed(answer.message.as_str())),
-        }
+        answer.answer.map(Some).ok_or_else(|| failed(answer.message.as_str()))
     }
 
     /// The request of this node that lies in the queue; nothing when none lies there.
     pub(crate) fn asked(&self, id: &NodeId) -> Option<QueuedRequest> {
-        let file = file_of(id).ok()?;
-        let bytes = self.read(&self.requests, &file, Owner::Us, QUEUE_FILE_MAX).ok()??;
+        let file = file_of(id);
+        let bytes = self.requests.read(&file, QUEUE_FILE_MAX).ok()??;
         let request = EnrollmentRequest::from_bytes(&bytes).ok()?;
-        let answer = self.read_answer(&file, ANSWER_FILE_MAX).ok().flatten();
-        let answer = answer.and_then(|bytes| EnrollmentAnswerFile::from_bytes(&bytes).ok());
         // That it came to the request too late is no judgement of it: the next request gets one.
-        let answer = answer
-            .filter(|answer| answer.request_hash == request_hash(&bytes) && answer.checked_at < request.expires_at);
+        let answer = self.answer_to(&file, &bytes).filter(|answer| answer.checked_at < request.expires_at);
         Some(QueuedRequest {
             hostname: request.hostname,
             since: request.expires_at.minus(REQUEST_LIFETIME),
@@ -208,48 +203,42 @@ impl Queue {
 
     /// Says that a node is gone: before the journal says so.
     pub(crate) fn announce_removal(&self, id: &NodeId) -> Result<(), Refusal> {
-        let file = file_of(id).map_err(Refusal::persistence)?;
         let removal = Removal { schema_version: Version, node_id: id.clone() };
-        let bytes = removal.to_bytes().map_err(Refusal::persistence)?;
-        self.removals.replace(&file, &bytes, SHARED_FILE).map_err(Refusal::persistence)
+        self.removals.write(&file_of(id), &removal.to_bytes().map_err(Refusal::persistence)?)
     }
 
     /// Takes back what was announced, since the node is there (again).
     pub(crate) fn withdraw_removal(&self, id: &NodeId) -> Result<(), Refusal> {
-        let file = file_of(id).map_err(Refusal::persistence)?;
-        self.removals.remove(&file).map(drop).map_err(Refusal::persistence)
+        self.removals.remove(&file_of(id))
     }
 
     /// Nodes whose removal is announced.
     pub(crate) fn removals(&self) -> Result<Vec<NodeId>, Refusal> {
-        let listing = self.removals.list(DEVICES_MAX * 8).map_err(Refusal::persistence)?;
-        Ok(listing.names.iter().filter_map(node_of).collect())
+        Ok(self.removals.list(DEVICES_MAX * 8)?.iter().filter_map(id_of).collect())
     }
 
     /// Deletes a node's request, if there is one.
     pub(crate) fn forget(&self, id: &NodeId) -> Result<(), Refusal> {
-        let file = file_of(id).map_err(Refusal::persistence)?;
-        self.requests.remove(&file).map(drop).map_err(Refusal::persistence)
+        self.requests.remove(&file_of(id))
     }
 
-    /// Whether the worker answered these request bytes, with a signature or with a refusal.
-    fn is_answered(&self, file: &FileName, request: &[u8]) -> bool {
-        let bytes = self.read_answer(file, ANSWER_FILE_MAX).ok().flatten();
-        let answer = bytes.and_then(|bytes| EnrollmentAnswerFile::from_bytes(&bytes).ok());
-        answer.is_some_and(|answer| answer.request_hash == request_hash(request))
+    /// What the worker answered to these request bytes, a signature or a refusal.
+    fn answer_to(&self, file: &str, request: &[u8]) -> Option<EnrollmentAnswerFile> {
+        let answer = EnrollmentAnswerFile::from_bytes(&self.read_answer(file, ANSWER_FILE_MAX).ok()??).ok()?;
+        (answer.request_hash == request_hash(request)).then_some(answer)
     }
 
     /// Deletes requests that ran out, and those that are not requests at all.
     pub(crate) fn expire(&self, now: UnixTime) -> Result<(), Refusal> {
-        let listing = self.requests.list(DEVICES_MAX * 2).map_err(Refusal::persistence)?;
-        for file in listing.names.iter().filter(|file| node_of(file).is_some()) {
-            let bytes = self.read(&self.requests, file, Owner::Us, QUEUE_FILE_MAX)?.unwrap_or_default();
+        let files = self.requests.list(DEVICES_MAX * 2)?;
+        for file in files.iter().filter(|file| id_of::<NodeId>(file).is_some()).map(FileName::as_str) {
+            let bytes = self.requests.read(file, QUEUE_FILE_MAX)?.unwrap_or_default();
             let request = EnrollmentRequest::from_bytes(&bytes).ok();
             let stays = request.is_some_and(|request| {
-                request.expires_at > now || (is_kept(&request, now) && self.is_answered(file, &bytes))
+                request.expires_at > now || (is_kept(&request, now) && self.answer_to(file, &bytes).is_some())
             });
             if !stays {
-                self.requests.remove(file).map_err(Refusal::persistence)?;
+                self.requests.remove(file)?;
             }
         }
         Ok(())
@@ -257,36 +246,28 @@ impl Queue {
 
     /// Removes what a crash left in the controller's own directories.
     pub(crate) fn clean(&self) -> Result<(), Refusal> {
-        for dir in [&self.requests, &self.removals] {
-            dir.remove_leftovers(DEVICES_MAX * 8).map_err(Refusal::persistence)?;
-        }
-        Ok(())
+        self.requests.clean(DEVICES_MAX * 8)?;
+        self.removals.clean(DEVICES_MAX * 8)
     }
 
     /// Asks for the endpoint's certificate; the same CSR is the same request.
     pub(crate) fn endpoint_request(&self, csr_pem: &str) -> Result<(), Refusal> {
-        let file = name(ENDPOINT).map_err(Refusal::persistence)?;
         let csr_pem = PemText::try_from(csr_pem.to_owned())
             .map_err(|error| Refusal::new(Code::InvalidBody, format!("The endpoint's CSR is not {error}.")))?;
         let request = EndpointRequest { schema_version: Version, csr_pem };
         let bytes = request.to_bytes().map_err(Refusal::persistence)?;
-        if self.read(&self.requests, &file, Owner::Us, QUEUE_FILE_MAX)?.as_deref() == Some(bytes.as_slice()) {
+        if self.requests.read(ENDPOINT, QUEUE_FILE_MAX)?.as_deref() == Some(bytes.as_slice()) {
             return Ok(());
         }
-        self.requests.replace(&file, &bytes, SHARED_FILE).map_err(Refusal::persistence)
+        self.requests.write(ENDPOINT, &bytes)
     }
 
     /// The answer to that.
     pub(crate) fn endpoint_answer(&self, now: UnixTime) -> Result<Option<String>, Refusal> {
-        let file = name(ENDPOINT).map_err(Refusal::persistence)?;
-        let Some(request) = self.read(&self.requests, &file, Owner::Us, QUEUE_FILE_MAX)? else { return Ok(None) };
-        let answer = match self.read_answer(&file, QUEUE_FILE_MAX)? {
-            None => None,
-            Some(bytes) => Some(
-                EndpointAnswer::from_bytes(&bytes)
-                    .map_err(|error| worker::unavailable(format!("the worker's answer {file} is refused: {error}")))?,
-            ),
-        };
+        let Some(request) = self.requests.read(ENDPOINT, QUEUE_FILE_MAX)? else { return Ok(None) };
+        let answer = self.read_answer(ENDPOINT, QUEUE_FILE_MAX)?.as_deref().map(EndpointAnswer::from_bytes).transpose();
+        let answer = answer
+            .map_err(|error| worker::unavailable(format!("the worker's answer {ENDPOINT} is refused: {error}")))?;
         match answer.filter(|answer| answer.request_hash == request_hash(&request)) {
             None => worker::available(&self.responses, now).map(|()| None),
             Some(EndpointAnswer { certificate_pem: Some(pem), .. }) => Ok(Some(pem.as_str().to_owned())),
@@ -294,29 +275,15 @@ impl Queue {
         }
     }
 
-    fn read(&self, dir: &PrivateDir, file: &FileName, owner: Owner, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        let rules = FileRules { mode: SHARED_FILE, owner };
-        let max = u64::try_from(max).unwrap_or(u64::MAX);
-        dir.read(file, max, rules).map(Loaded::found).map_err(Refusal::persistence)
-    }
-
-    fn read_answer(&self, file: &FileName, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        let dir = self.responses.open().map_err(|error| worker::unavailable(chain(&error)))?;
-        let rules = FileRules { mode: SHARED_FILE, owner: self.responses.owner() };
-        let max = u64::try_from(max).unwrap_or(u64::MAX);
-        dir.read(file, max, rules).map(Loaded::found).map_err(|error| worker::unavailable(chain(&error)))
+    fn read_answer(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
+        let answers = Answers::open(&self.responses).map_err(|error| chain(&error));
+        answers.and_then(|answers| answers.read(file, max)).map_err(worker::unavailable)
     }
 }
 
 /// The worker refused.
 fn failed(message: &str) -> Refusal {
     Refusal::new(Code::NodeEnrollmentFailed, format!("The enrollment worker refused: {message}"))
-}
-
-impl From<LayoutError> for Refusal {
-    fn from(error: LayoutError) -> Self {
-        Self::persistence(&error)
-    }
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Whether the enrollment worker is there: `enrollment-responses/enrollment-worker.json`.
 
-use lucia_durable::{FileRules, Loaded};
-use lucia_people::host_api::WorkerView;
+use lucia_people::host_api::{Message, WorkerView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
 
+use super::files::Answers;
 use crate::refusal::{Refusal, chain};
-use crate::store::layout::{Responses, SHARED_FILE, name};
+use crate::store::layout::Responses;
 
 /// The worker's status file.
 const STATUS: &str = "enrollment-worker.json";
@@ -21,30 +21,17 @@ pub(crate) fn available(responses: &Responses, now: UnixTime) -> Result<(), Refu
 
 /// How the worker looks to a person.
 pub(crate) fn view(responses: &Responses, now: UnixTime) -> WorkerView {
-    match status(responses) {
-        Err(log) => {
-            WorkerView { ready: false, checked_at: None, message: lucia_people::host_api::Message::fitted(&log) }
-        }
-        Ok(status) => {
-            let fresh = status.fresh(now);
-            let message = fresh.err().and_then(|error| lucia_people::host_api::Message::fitted(&error.to_string()));
-            WorkerView { ready: fresh.is_ok(), checked_at: Some(status.checked_at), message }
-        }
-    }
+    let status = status(responses);
+    let checked_at = status.as_ref().ok().map(|status| status.checked_at);
+    let trouble = status.and_then(|status| status.fresh(now).map_err(|error| error.to_string())).err();
+    WorkerView { ready: trouble.is_none(), checked_at, message: trouble.and_then(|text| Message::fitted(&text)) }
 }
 
 fn status(responses: &Responses) -> Result<WorkerStatus, String> {
-    let dir = responses.open().map_err(|error| chain(&error))?;
-    let file = name(STATUS).map_err(|error| chain(&error))?;
-    let max = u64::try_from(WORKER_STATUS_MAX).unwrap_or(u64::MAX);
-    let rules = FileRules { mode: SHARED_FILE, owner: responses.owner() };
-    match dir.read(&file, max, rules).map_err(|error| chain(&error))? {
-        Loaded::Missing => {
-            Err(format!("the enrollment worker has written no {}", responses.path().join(STATUS).display()))
-        }
-        Loaded::Found(bytes) => WorkerStatus::from_bytes(&bytes)
-            .map_err(|error| format!("{} is refused: {error}", dir.path_of(&file).display())),
-    }
+    let path = responses.path.join(STATUS);
+    let bytes = Answers::open(responses).map_err(|error| chain(&error))?.read(STATUS, WORKER_STATUS_MAX)?;
+    let bytes = bytes.ok_or_else(|| format!("the enrollment worker has written no {}", path.display()))?;
+    WorkerStatus::from_bytes(&bytes).map_err(|error| format!("{} is refused: {error}", path.display()))
 }
 
 /// Refusal of a call that needs the worker.

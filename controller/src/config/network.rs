@@ -23,11 +23,7 @@ impl Network {
     /// Whether `address` lies in it.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        match (self.first, address.to_canonical()) {
-            (IpAddr::V4(first), IpAddr::V4(address)) => first == masked_v4(address, self.prefix),
-            (IpAddr::V6(first), IpAddr::V6(address)) => first == masked_v6(address, self.prefix),
-            _ => false,
-        }
+        masked(address.to_canonical(), self.prefix) == self.first
     }
 }
 
@@ -51,22 +47,20 @@ impl FromStr for Network {
             }
             Some(_) => return Err(bad()),
         };
-        let masked = match first {
-            IpAddr::V4(first) => IpAddr::V4(masked_v4(first, prefix)),
-            IpAddr::V6(first) => IpAddr::V6(masked_v6(first, prefix)),
-        };
-        if masked == first && first.to_canonical() == first { Ok(Self { first, prefix }) } else { Err(bad()) }
+        if masked(first, prefix) == first && first.to_canonical() == first {
+            Ok(Self { first, prefix })
+        } else {
+            Err(bad())
+        }
     }
 }
 
-fn masked_v4(address: Ipv4Addr, prefix: u8) -> Ipv4Addr {
-    let mask = u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0);
-    Ipv4Addr::from_bits(address.to_bits() & mask)
-}
-
-fn masked_v6(address: Ipv6Addr, prefix: u8) -> Ipv6Addr {
-    let mask = u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
-    Ipv6Addr::from_bits(address.to_bits() & mask)
+/// The first `prefix` bits of an address.
+fn masked(address: IpAddr, prefix: u8) -> IpAddr {
+    match address {
+        IpAddr::V4(v4) => IpAddr::V4(v4 & !Ipv4Addr::from_bits(u32::MAX.unbounded_shr(prefix.into()))),
+        IpAddr::V6(v6) => IpAddr::V6(v6 & !Ipv6Addr::from_bits(u128::MAX.unbounded_shr(prefix.into()))),
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use lucia_people::sign_in::SessionView;
 use lucia_people::why::Why;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::DRAFTS_MAX;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::orders::owner::{PageOrigin, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
@@ -108,7 +107,7 @@ impl DocumentCall {
                         Some(task) => task.hostname.to_string(),
                         None => format!("Machine {}", device.verification_code),
                     };
-                    return written(render(&Device::new(frame(&title), device, admission(parts, id)?.as_ref())));
+                    return written(render(&Device::new(frame(&title), device, admission(parts, id).as_ref())));
                 }
                 let unknown = |refusal: Refusal| {
                     let words = "This machine does not wait for a decision.";
@@ -134,7 +133,7 @@ impl DocumentCall {
             Page::Order => {
                 let code = self.target.code.as_ref().ok_or_else(not_there)?;
                 let view = parts.orders.draft(code)?;
-                let line = line_of(parts, code)?;
+                let (line, ..) = parts.orders.select(|id, _| id.code() == *code).pop().ok_or_else(not_there)?;
                 let read = view.draft.read();
                 let read =
                     read.map_err(|error| Refusal::logged(Code::NotFound, "It cannot be read.", chain(&error)))?;
@@ -146,7 +145,7 @@ impl DocumentCall {
             }
             Page::Keys => {
                 let nodes = parts.nodes().nodes;
-                render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes)?, &nodes))
+                render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes))
             }
             Page::Owners => {
                 let roster = parts.people.verified_roster();
@@ -186,70 +185,21 @@ fn written(text: Result<String, PageError>) -> Result<String, Refusal> {
     text.map_err(|error| Refusal::logged(Code::Busy, "The page cannot be written.", chain(&error)))
 }
 
-/// Every order there is, newest first, one answer's worth at a time until `see` has seen enough.
-fn orders(parts: &Parts, mut see: impl FnMut(DraftLine) -> bool) -> Result<(), Refusal> {
-    let mut after = None;
-    // One answer may have a single order: one for very many nodes.
-    for _ in 0..=DRAFTS_MAX {
-        let drafts = parts.orders.drafts(after.as_ref())?.drafts;
-        let Some(last) = drafts.last().map(|line| line.code.clone()) else { return Ok(()) };
-        for line in drafts {
-            if !see(line) {
-                return Ok(());
-            }
-        }
-        after = Some(last);
-    }
-    Ok(())
-}
-
-/// Where the order of this code stands.
-fn line_of(parts: &Parts, code: &VerificationCode) -> Result<DraftLine, Refusal> {
-    let mut found = None;
-    orders(parts, |line| {
-        let is_it = line.code == *code;
-        found = is_it.then_some(line);
-        !is_it
-    })?;
-    found.ok_or_else(|| Refusal::new(Code::DraftNotFound, format!("There is no draft {code}.")))
-}
-
 /// The newest order that admits this machine, unless nothing comes of it any more.
-fn admission(parts: &Parts, id: &NodeId) -> Result<Option<DraftLine>, Refusal> {
-    let mut found = None;
-    orders(parts, |line| {
-        let counts = match line.state {
-            DraftState::Drafted | DraftState::Signed | DraftState::Done => true,
-            DraftState::Refused | DraftState::Replaced | DraftState::NobodyLeft | DraftState::Expired => false,
-        };
-        let is_its = || {
-            let view = parts.orders.draft(&line.code).ok()?;
-            let read = view.draft.read().ok()?;
-            Some(read.intent().nodes.contains(id))
-        };
-        let is_it = counts && line.kind == OrderKind::Admit && is_its().unwrap_or(false);
-        found = is_it.then_some(line);
-        !is_it
-    })?;
-    Ok(found)
+fn admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
+    let orders = parts.orders.select(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
+    orders.into_iter().map(|(line, ..)| line).find(|line| match line.state {
+        DraftState::Drafted | DraftState::Signed | DraftState::Done => true,
+        DraftState::Refused | DraftState::Replaced | DraftState::NobodyLeft | DraftState::Expired => false,
+    })
 }
 
 /// What was ordered about the keys of each account, by account.
-fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Result<Vec<OrderedKeys>, Refusal> {
+fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
     let there: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
-    let mut lines = Vec::new();
-    orders(parts, |line| {
-        if line.kind == OrderKind::SshKey {
-            lines.push(line);
-        }
-        true
-    })?;
     let mut accounts: BTreeMap<AccountName, OrderedKeys> = BTreeMap::new();
-    for line in lines {
-        // It may have been thrown away since.
-        let Ok(view) = parts.orders.draft(&line.code) else { continue };
-        let Ok(read) = view.draft.read() else { continue };
-        let (Body::SshKey(keys), Terms::State { revision, .. }) = (read.body(), &read.intent().terms) else { continue };
+    for (line, head, body) in parts.orders.select(|_, head| head.kind == OrderKind::SshKey) {
+        let (Body::SshKey(keys), Terms::State { revision, .. }) = (body, head.terms) else { continue };
         let account = keys.account.clone();
         let row =
             accounts.entry(account.clone()).or_insert(OrderedKeys { account, given: None, waiting: None, next: 1 });
@@ -265,20 +215,15 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Result<Vec<OrderedKeys>, R
             | DraftState::Refused
             | DraftState::Replaced
             | DraftState::NobodyLeft => {
-                if row.given.as_ref().is_none_or(|given| given.revision < *revision) {
-                    row.given = Some(GivenKeys {
-                        keys: keys.clone(),
-                        nodes: read.intent().nodes.len(),
-                        gone: read.intent().nodes.iter().filter(|node| !there.contains(node)).count(),
-                        revision: *revision,
-                        code: line.code,
-                        state: line.state,
-                    });
+                if row.given.as_ref().is_none_or(|given| given.revision < revision) {
+                    let (nodes, gone) =
+                        (head.nodes.len(), head.nodes.iter().filter(|node| !there.contains(node)).count());
+                    row.given = Some(GivenKeys { keys, nodes, gone, revision, code: line.code, state: line.state });
                 }
             }
         }
     }
-    Ok(accounts.into_values().filter(|row| row.given.is_some() || row.waiting.is_some()).collect())
+    accounts.into_values().filter(|row| row.given.is_some() || row.waiting.is_some()).collect()
 }
 
 /// The newest events of one machine, newest first.

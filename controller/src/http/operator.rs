@@ -3,59 +3,34 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::unistd::Uid;
-use thiserror::Error;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 use super::site::{Edge, Peer};
 use super::wire::accept::{connection, listen};
 use super::wire::memory::OPERATORS_MAX;
-
-/// Why there is no socket.
-#[derive(Debug, Error)]
-pub enum SocketError {
-    /// Something that is not a socket is in the way.
-    #[error("{path} is there and is not a socket; move it away")]
-    NotSocket {
-        /// The path.
-        path: PathBuf,
-    },
-    /// Another program answers there.
-    #[error("another program answers on {path}; is a controller running?")]
-    InUse {
-        /// The path.
-        path: PathBuf,
-    },
-    /// The system refused.
-    #[error("cannot make the socket {path}")]
-    Io {
-        /// The path.
-        path: PathBuf,
-        /// What it said.
-        #[source]
-        err: io::Error,
-    },
-}
+use crate::failure::{Failure, failed};
 
 /// Makes the socket, in place of one that nobody answers on any more.
 ///
 /// # Errors
-/// See [`SocketError`].
-pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
-    let fail = |err| SocketError::Io { path: path.to_owned(), err };
+/// Something else is in the way, another program answers there, or the system refuses.
+pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
+    let at = path.display();
+    let fail = |error| failed(format!("cannot make the socket {at}"))(error);
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(fail(error)),
-        Ok(found) if !found.file_type().is_socket() => return Err(SocketError::NotSocket { path: path.to_owned() }),
-        Ok(_) => {
-            if std::os::unix::net::UnixStream::connect(path).is_ok() {
-                return Err(SocketError::InUse { path: path.to_owned() });
-            }
-            fs::remove_file(path).map_err(fail)?;
+        Ok(found) if !found.file_type().is_socket() => {
+            return Err(Failure::new(format!("{at} is there and is not a socket; move it away")));
         }
+        Ok(_) if std::os::unix::net::UnixStream::connect(path).is_ok() => {
+            return Err(Failure::new(format!("another program answers on {at}; is a controller running?")));
+        }
+        Ok(_) => fs::remove_file(path).map_err(fail)?,
     }
     let listener = UnixListener::bind(path).map_err(fail)?;
     // Until here the umask decides; whoever connects in between is judged by the kernel's word all the same.

@@ -91,16 +91,15 @@ impl Edge {
         Self { shared: Arc::clone(&self.shared), held: None }
     }
 
-    /// Connections turned away since this was last asked.
-    #[must_use]
-    pub fn take_refused(&self) -> u64 {
-        self.shared.gate.take_refused()
-    }
-
-    /// Refusals that got no line of their own since this was last asked, by code.
-    #[must_use]
-    pub fn take_counted(&self) -> Option<String> {
-        self.shared.refusals.take_counted()
+    /// Logs the connections and calls that were refused without a line of their own since the last time.
+    pub(crate) fn log_counted(&self) {
+        let refused = self.shared.gate.take_refused();
+        if refused > 0 {
+            tracing::warn!(refused, "connections were turned away: too many at once");
+        }
+        if let Some(counted) = self.shared.refusals.take_counted() {
+            tracing::warn!("refused as well, without a line each: {counted}");
+        }
     }
 }
 

@@ -256,8 +256,7 @@ fn documents() -> Vec<(&'static str, String)> {
     let text = |document: Result<String, PageError>| document.unwrap();
     let (view, event) = (node(), event());
     let why = Why::of(&view, &[draft_line(DraftState::Refused)]);
-    let certificate =
-        CertificateFacts { from: time(NOW - 60), until: time(NOW + 60), serial: "01".to_owned(), sha256: Digest::ZERO };
+    let certificate = CertificateFacts { from: time(NOW - 60), serial: "01".to_owned(), sha256: Digest::ZERO };
     let facts = ServerFacts { view: &view, why: &why, events: &[event], certificate: Some(&certificate), agent: None };
     let lines = [draft_line(DraftState::Drafted)];
     let part = AuditPart { entries: vec![entry()], last: 1 };

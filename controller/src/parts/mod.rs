@@ -74,7 +74,7 @@ impl Parts {
     /// Another controller holds the lease; state that is corrupt, torn, foreign or open to others; no root.
     pub fn open(config: &Config, clock: Arc<dyn Clock>, secret: [u8; 32]) -> Result<Self, OpenError> {
         let root = read_root(&config.root_file)?;
-        let layout = Layout::open(config).map_err(OpenError::Layout)?;
+        let layout = Layout::open(config)?;
         note_unsigned_keys(&config.state_dir);
         let Layout { onboarding, requests, removals, identities, responses, .. } = layout;
         let (orders, owner_requests) = (layout.orders, layout.owner_requests);
@@ -85,7 +85,7 @@ impl Parts {
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.guard()));
         let journal = Arc::new(Keeper::new(file, journal));
-        let verifier = Arc::new(Verifier::new(root).map_err(OpenError::Random)?);
+        let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&secret, config.source_binding, Arc::clone(&clock)));
         let now = clock.now();
         // Always closed at the start: an operator who opened it may not know that it was restarted.

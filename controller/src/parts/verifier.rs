@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ROOT_PEM_MAX;
 use lucia_proto::pki::chain::Root;
-use lucia_proto::pki::key::{NodeKey, NodePublicKey};
-use zeroize::Zeroizing;
+use lucia_proto::pki::key::NodePublicKey;
 
-use super::open_error::OpenError;
+use crate::failure::{Failure, failed};
+use crate::random;
 
 /// The fleet's root, and a key that nobody has.
 pub struct Verifier {
@@ -22,14 +22,8 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    pub(super) fn new(root: Root) -> Result<Self, getrandom::Error> {
-        loop {
-            let mut random = Zeroizing::new([0; 32]);
-            getrandom::fill(random.as_mut_slice())?;
-            if let Some(key) = NodeKey::from_random(&random) {
-                return Ok(Self { root, dummy: key.public().clone(), operations: AtomicU64::new(0) });
-            }
-        }
+    pub(super) fn new(root: Root) -> Result<Self, Failure> {
+        Ok(Self { root, dummy: random::key()?.public().clone(), operations: AtomicU64::new(0) })
     }
 
     pub(super) const fn root(&self) -> &Root {
@@ -59,11 +53,12 @@ impl Verifier {
 /// The fleet's root, which came from outside the controller.
 ///
 /// # Errors
-/// [`OpenError::ReadRoot`], [`OpenError::Root`].
-pub fn read_root(path: &Path) -> Result<Root, OpenError> {
-    let failed = |source| OpenError::ReadRoot { path: path.to_owned(), source };
+/// It cannot be read, or is not a root.
+pub fn read_root(path: &Path) -> Result<Root, Failure> {
+    let at = path.display();
+    let cure = format!("root-file {at} cannot be read; copy the root there that `lucia-enrollment-worker init` made");
     let mut text = String::new();
     let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(failed)?;
-    Root::from_pem(&text).map_err(|source| OpenError::Root { path: path.to_owned(), source })
+    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(failed(cure))?;
+    Root::from_pem(&text).map_err(failed(format!("root-file {at} is not a root CA")))
 }

@@ -9,17 +9,18 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{AppendError, AppendFile, DirError, FileName, PrivateDir};
-use lucia_people::audit::AuditError;
-use lucia_people::audit::{AuditActor, AuditEntry};
+use lucia_durable::{AppendError, AppendFile, FileName, PrivateDir};
+use lucia_people::audit::{AuditActor, AuditEntry, AuditError};
 use lucia_proto::base::acts::Act;
-use lucia_proto::base::limits::{AUDIT_FILE_MAX, AUDIT_FILES_MAX, AUDIT_LINE_MAX};
+use lucia_proto::base::json;
+use lucia_proto::base::limits::{AUDIT_FILE_MAX, AUDIT_FILES_MAX, AUDIT_LINE_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use thiserror::Error;
 
-use super::layout::{Layout, LayoutError, name};
+use super::layout::{Layout, name};
 use crate::config::Config;
+use crate::failure::{Failure, failed};
 
 /// The first file.
 const FIRST: &str = "audit.jsonl";
@@ -32,12 +33,9 @@ const STRIDE: u64 = 256;
 /// Why the audit cannot be read or written.
 #[derive(Debug, Error)]
 pub enum AuditLogError {
-    /// The directory.
-    #[error("the directory of the audit cannot be used")]
-    Layout(#[source] LayoutError),
-    /// The directory cannot be looked at.
-    #[error("the directory of the audit cannot be looked at")]
-    Dir(#[source] DirError),
+    /// Its directory, or one entry.
+    #[error(transparent)]
+    Failed(#[from] Failure),
     /// It is not there.
     #[error("{path} is not there: nothing was ever recorded, or somebody took it away")]
     Missing {
@@ -75,18 +73,6 @@ pub enum AuditLogError {
         /// The last line before it that is there.
         whole: u64,
     },
-    /// More files than are read.
-    #[error("{path} holds more files than an audit has; move away what is none of it")]
-    TooMany {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// An entry cannot be made a line.
-    #[error("an entry of the audit cannot be written")]
-    Entry(#[source] AuditError),
-    /// A file name of ours is refused.
-    #[error("the file of the audit has no name")]
-    Name(#[source] LayoutError),
 }
 
 /// One file of it.
@@ -166,12 +152,12 @@ impl AuditLog {
     }
 
     /// Makes the next file, to which lines are added from then on. One that a crash left empty is that file.
-    fn begin_file(&mut self) -> Result<&mut Part, AuditLogError> {
+    fn begin_file(&mut self) -> Result<(), AuditLogError> {
         let before = self.chain.entries;
         let name = file_after(before)?;
         let file = AppendFile::open(&self.dir, &name, MODE).map_err(AuditLogError::File)?;
         self.parts.push(Part { file, path: self.dir.path_of(&name), before, places: Vec::new() });
-        self.parts.last_mut().ok_or(AuditLogError::Stopped)
+        Ok(())
     }
 
     /// Adds lines, after those that wait, with one wait for the disk. What cannot be written waits.
@@ -192,7 +178,8 @@ impl AuditLog {
             if chain.entries.saturating_sub(part.before).is_multiple_of(STRIDE) {
                 places.push(part.file.len().saturating_add(u64::try_from(text.len()).unwrap_or(u64::MAX)));
             }
-            text.push_str(&lucia_people::audit::add(&mut chain, note.clone()).map_err(AuditLogError::Entry)?);
+            let line = lucia_people::audit::add(&mut chain, note.clone());
+            text.push_str(&line.map_err(failed("an entry of the audit cannot be written"))?);
         }
         if let Err(error) = part.file.append(text.as_bytes()) {
             self.broken = !matches!(error, AppendError::Full { .. });
@@ -234,13 +221,9 @@ impl Part {
                 number += 1;
                 if number > after && entries.len() < limit {
                     // The chain was checked at the start; a line that was changed since is seen here.
-                    let entry = lucia_proto::base::json::from_slice(
-                        line,
-                        AUDIT_LINE_MAX,
-                        lucia_proto::base::limits::JSON_DEPTH_MAX,
-                    )
-                    .map_err(|source| AuditLogError::Entry(AuditError::Line { number, source }))?;
-                    entries.push(entry);
+                    let entry = json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX);
+                    let entry = entry.map_err(|source| AuditError::Line { number, source });
+                    entries.push(entry.map_err(failed("an entry of the audit cannot be read"))?);
                 }
             }
             offset = offset.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
@@ -250,9 +233,9 @@ impl Part {
 }
 
 /// The file whose first line comes after so many.
-fn file_after(lines: u64) -> Result<FileName, AuditLogError> {
+fn file_after(lines: u64) -> Result<FileName, Failure> {
     let text = if lines == 0 { FIRST.to_owned() } else { format!("audit-{:020}.jsonl", lines + 1) };
-    name(&text).map_err(AuditLogError::Name)
+    name(&text)
 }
 
 /// How many lines come before those of this file; nothing for what is none of ours.
@@ -266,10 +249,11 @@ fn lines_before(file: &FileName) -> Option<u64> {
 }
 
 /// The files there are, in their order.
-fn names(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, AuditLogError> {
-    let listing = dir.list(AUDIT_FILES_MAX).map_err(AuditLogError::Dir)?;
+fn names(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
+    let listing = dir.list(AUDIT_FILES_MAX).map_err(failed("the directory of the audit cannot be looked at"))?;
     if !listing.complete {
-        return Err(AuditLogError::TooMany { path: dir.path().to_owned() });
+        let path = dir.path().display();
+        return Err(Failure::new(format!("{path} holds more files than an audit has; move away what is none of it")));
     }
     let mut names: Vec<_> = listing.names.into_iter().filter_map(|name| Some((lines_before(&name)?, name))).collect();
     names.sort();
@@ -323,7 +307,7 @@ impl Part {
 /// # Errors
 /// See [`AuditLogError`].
 pub fn verify_audit(config: &Config) -> Result<AuditReport, AuditLogError> {
-    let dir = Layout::audit(config).map_err(AuditLogError::Layout)?;
+    let dir = Layout::audit(config).map_err(failed("the directory of the audit cannot be used"))?;
     let mut parts = Vec::new();
     let chain = read(&dir, &names(&dir)?, &mut parts)?;
     let (files, bytes) = (parts.len(), parts.iter().map(|part| part.file.len()).sum());

@@ -29,9 +29,8 @@ pub(crate) struct StoredBarred {
 /// The list, if one was ever taken.
 pub(crate) fn read(dir: &PrivateDir) -> Result<Option<StoredBarred>, JsonFileError> {
     let Some(signed) = LIST.read::<SignedBarred>(dir, FILE)? else { return Ok(None) };
-    let path = dir.path_of(&LIST.name(FILE)?);
     let list: List<Fingerprint> = json::from_slice(signed.parts().payload(), LIST_PAYLOAD_MAX, JSON_DEPTH_MAX)
-        .map_err(|source| JsonFileError::Damaged { path, without: LIST.without, source })?;
+        .map_err(LIST.damaged(dir, FILE))?;
     let mut keys = list.entries;
     keys.sort_unstable();
     Ok(Some(StoredBarred { signed, keys }))

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileName, Lease, LeaseError, Marker, PrivateDir, ReadError, RuleBreach, WriteError};
-use lucia_proto::files::journal::{Journal, JournalError};
-use thiserror::Error;
+use lucia_durable::{FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
+use lucia_proto::files::journal::Journal;
 
 use super::journal_file::{ENTRIES_MAX, JournalFileError, MARKER, Names, read};
-use super::layout::{Layout, LayoutError, SHARED_FILE};
+use super::layout::{Layout, SHARED_FILE};
 use crate::config::Config;
+use crate::failure::{Failure, failed};
 use crate::refusal::chain;
 
 /// What `doctor` found.
@@ -70,14 +70,8 @@ pub enum Generation {
 impl Generation {
     /// 0 is the current one, 1 to 3 are the former ones.
     #[must_use]
-    pub const fn from_number(number: u8) -> Option<Self> {
-        match number {
-            0 => Some(Self::Current),
-            1 => Some(Self::First),
-            2 => Some(Self::Second),
-            3 => Some(Self::Third),
-            _ => None,
-        }
+    pub fn from_number(number: u8) -> Option<Self> {
+        [Self::Current, Self::First, Self::Second, Self::Third].get(usize::from(number)).copied()
     }
 
     fn file(self, names: &Names) -> &FileName {
@@ -91,42 +85,18 @@ impl Generation {
     }
 }
 
-/// Why nothing can be looked at or restored.
-#[derive(Debug, Error)]
-pub enum DoctorError {
-    /// The directory.
-    #[error(
-        "the journal's directory cannot be used; run this as the controller's user \
-         (runuser -u lucia-controller -- lucia-controller doctor)"
-    )]
-    Layout(#[source] LayoutError),
-    /// A controller runs on it, or the lease is not usable.
-    #[error("the journal's lease is not to be had")]
-    Lease(#[source] LeaseError),
-    /// The chosen generation is not there.
-    #[error("{path} is not there")]
-    Missing {
-        /// Which file.
-        path: PathBuf,
-    },
-    /// The chosen generation is not whole either.
-    #[error("the chosen generation cannot be restored")]
-    NotWhole(#[source] JournalFileError),
-    /// It could not be put in place.
-    #[error("the journal cannot be written")]
-    Write(#[source] WriteError),
-    /// It could not be put in JSON.
-    #[error("the journal cannot be put in JSON")]
-    Json(#[source] JournalError),
-}
+const NO_DIRECTORY: &str = "the journal's directory cannot be used; run this as the controller's user \
+                            (runuser -u lucia-controller -- lucia-controller doctor)";
+const NO_LEASE: &str = "the journal's lease is not to be had";
+const UNWRITABLE: &str = "the journal cannot be written";
 
 /// Looks at the journal without changing anything; a running controller does not mind.
 ///
 /// # Errors
 /// The directory cannot be opened at all.
-pub fn doctor(config: &Config) -> Result<Report, DoctorError> {
-    let dir = Layout::onboarding(config).map_err(DoctorError::Layout)?;
-    let names = Names::new().map_err(DoctorError::Layout)?;
+pub fn doctor(config: &Config) -> Result<Report, Failure> {
+    let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
+    let names = Names::new()?;
     let look = |file: &FileName| Finding { path: dir.path_of(file), health: health(&dir, file) };
     let state = look(&names.state);
     let former: Vec<Finding> = names.former.iter().map(look).collect();
@@ -208,25 +178,25 @@ const fn may_be_whole(error: &ReadError) -> bool {
 ///
 /// # Errors
 /// A controller runs; the generation is not whole; the disk. Nothing is changed then.
-pub fn restore(config: &Config, generation: Generation) -> Result<(), DoctorError> {
-    let dir = Layout::onboarding(config).map_err(DoctorError::Layout)?;
-    let names = Names::new().map_err(DoctorError::Layout)?;
+pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
+    let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
+    let names = Names::new()?;
     let mut lease =
-        Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").map_err(DoctorError::Lease)?;
-    dir.remove_leftovers(ENTRIES_MAX).map_err(DoctorError::Write)?;
+        Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").map_err(failed(NO_LEASE))?;
+    dir.remove_leftovers(ENTRIES_MAX).map_err(failed(UNWRITABLE))?;
     let file = generation.file(&names);
     let journal = read(&dir, file)
-        .map_err(DoctorError::NotWhole)?
-        .ok_or_else(|| DoctorError::Missing { path: dir.path_of(file) })?;
+        .map_err(failed("the chosen generation cannot be restored"))?
+        .ok_or_else(|| Failure::new(format!("{} is not there", dir.path_of(file).display())))?;
     if generation != Generation::Current {
-        let bytes = journal.to_bytes().map_err(DoctorError::Json)?;
+        let bytes = journal.to_bytes().map_err(failed(UNWRITABLE))?;
         let max = u64::try_from(lucia_proto::base::limits::JOURNAL_MAX).unwrap_or(u64::MAX);
         // One that cannot even be read as bytes (another's, too large) is left to the message of the write.
         if let Ok(lucia_durable::Loaded::Found(former)) = dir.read(&names.state, max, super::journal_file::rules()) {
-            let kept = super::layout::name("state.json.before-restore").map_err(DoctorError::Layout)?;
-            dir.replace(&kept, &former, SHARED_FILE).map_err(DoctorError::Write)?;
+            let kept = super::layout::name("state.json.before-restore")?;
+            dir.replace(&kept, &former, SHARED_FILE).map_err(failed(UNWRITABLE))?;
         }
-        dir.replace(&names.state, &bytes, SHARED_FILE).map_err(DoctorError::Write)?;
+        dir.replace(&names.state, &bytes, SHARED_FILE).map_err(failed(UNWRITABLE))?;
     }
-    lease.confirm(&dir).map_err(DoctorError::Lease)
+    lease.confirm(&dir).map_err(failed(NO_LEASE))
 }

@@ -2,61 +2,23 @@
 //!
 //! What an owner signed must not be lost in silence: a file that cannot be read stops the start, and says what cures it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use lucia_durable::{DirError, FileName, PrivateDir, WriteError};
+use lucia_durable::PrivateDir;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::{Draft, DraftError, OrderId, OrderSignature};
+use lucia_proto::orders::{Draft, OrderId, OrderSignature};
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use super::json_file::{JsonFile, JsonFileError};
+use super::layout::file_of;
 
 const ORDER: JsonFile = JsonFile { what: "an order", without: "this order alone is forgotten", max: DRAFT_FILE_MAX };
 /// Entries of the directory that are looked at: every draft, the leftover of a crash beside each, and the mark.
 const ENTRIES_MAX: usize = 2 * DRAFTS_MAX + 16;
-
-/// Why drafts cannot be read or written.
-#[derive(Debug, Error)]
-pub enum DraftsError {
-    /// A file.
-    #[error(transparent)]
-    File(#[from] JsonFileError),
-    /// The directory cannot be listed.
-    #[error("the directory of orders cannot be listed")]
-    Dir(#[source] DirError),
-    /// One cannot be removed.
-    #[error("an order cannot be removed")]
-    Remove(#[source] WriteError),
-    /// Nobody could sign what is in it.
-    #[error("{path} holds no order: restore it from a backup, or move it away, then this order alone is forgotten")]
-    NoOrder {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        #[source]
-        source: DraftError,
-    },
-    /// It is another order's.
-    #[error("{path} holds order {found}; it was renamed or copied: move it away")]
-    Other {
-        /// The file.
-        path: PathBuf,
-        /// The order in it.
-        found: OrderId,
-    },
-    /// More files than there can be orders.
-    #[error("{path} holds more files than there can be orders; move away what is none")]
-    TooMany {
-        /// The directory.
-        path: PathBuf,
-    },
-}
 
 /// One draft, as its file has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,42 +80,28 @@ impl DraftFiles {
     }
 
     /// Every draft. One that cannot be read is an error, not a missing one.
-    pub(crate) fn load(&self) -> Result<Vec<DraftRow>, DraftsError> {
-        ORDER.clean(&self.dir, ENTRIES_MAX)?;
-        let listing = self.dir.list(ENTRIES_MAX).map_err(DraftsError::Dir)?;
-        let ids: Vec<OrderId> = listing.names.iter().filter_map(id_of).collect();
-        if !listing.complete || ids.len() > DRAFTS_MAX {
-            return Err(DraftsError::TooMany { path: self.dir.path().to_owned() });
-        }
+    pub(crate) fn load(&self) -> Result<Vec<DraftRow>, JsonFileError> {
+        let ids = ORDER.ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
         ids.iter().filter_map(|id| self.read(id).transpose()).collect()
     }
 
-    fn read(&self, id: &OrderId) -> Result<Option<DraftRow>, DraftsError> {
+    fn read(&self, id: &OrderId) -> Result<Option<DraftRow>, JsonFileError> {
         let Some(row) = ORDER.read::<DraftRow>(&self.dir, &file_of(id))? else { return Ok(None) };
-        let path = || self.dir.path().join(file_of(id));
         let found = OrderId::of(&row.draft.intent_json);
         if found != *id {
-            return Err(DraftsError::Other { path: path(), found });
+            return Err(JsonFileError::Other { path: self.dir.path().join(file_of(id)), found: found.to_string() });
         }
-        row.draft.read().map_err(|source| DraftsError::NoOrder { path: path(), source })?;
+        row.draft.read().map_err(ORDER.damaged(&self.dir, &file_of(id)))?;
         Ok(Some(row))
     }
 
     /// Replaces one.
-    pub(crate) fn write(&self, id: &OrderId, row: &DraftRow) -> Result<(), DraftsError> {
-        Ok(ORDER.write(&self.dir, &file_of(id), row)?)
+    pub(crate) fn write(&self, id: &OrderId, row: &DraftRow) -> Result<(), JsonFileError> {
+        ORDER.write(&self.dir, &file_of(id), row)
     }
 
     /// Removes one, if it is there.
-    pub(crate) fn remove(&self, id: &OrderId) -> Result<(), DraftsError> {
-        self.dir.remove(&ORDER.name(&file_of(id))?).map(drop).map_err(DraftsError::Remove)
+    pub(crate) fn remove(&self, id: &OrderId) -> Result<(), JsonFileError> {
+        ORDER.remove(&self.dir, &file_of(id))
     }
-}
-
-fn file_of(id: &OrderId) -> String {
-    format!("{id}.json")
-}
-
-fn id_of(file: &FileName) -> Option<OrderId> {
-    file.as_str().strip_suffix(".json")?.parse().ok()
 }

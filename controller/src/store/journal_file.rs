@@ -15,7 +15,8 @@ use lucia_proto::base::limits::JOURNAL_MAX;
 use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
 
-use super::layout::{LayoutError, SHARED_FILE, name};
+use super::layout::{SHARED_FILE, name};
+use crate::failure::{Failure, failed};
 
 /// First line of the lease once there is state.
 pub(crate) const MARKER: &[u8] = b"Lucia.Onboarding.v1";
@@ -78,7 +79,7 @@ pub enum JournalFileError {
     Write(#[source] WriteError),
     /// A file name of ours is refused.
     #[error("the journal has no name")]
-    Name(#[source] LayoutError),
+    Name(#[source] Failure),
 }
 
 impl JournalFileError {
@@ -110,12 +111,12 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    pub(crate) fn new() -> Result<Self, LayoutError> {
+    pub(crate) fn new() -> Result<Self, Failure> {
         let former = |at| name(&format!("{STATE}.{at}"));
         Ok(Self {
             state: name(STATE)?,
             former: [former(1)?, former(2)?, former(3)?],
-            lease: FileName::hidden(LEASE).map_err(LayoutError::Name)?,
+            lease: FileName::hidden(LEASE).map_err(failed("the lease has no name"))?,
         })
     }
 }
@@ -128,12 +129,9 @@ pub(crate) const fn rules() -> FileRules {
 /// Reads one of the journal's files; `None` when it is not there.
 pub(crate) fn read(dir: &PrivateDir, file: &FileName) -> Result<Option<Journal>, JournalFileError> {
     let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-    match dir.read_as(file, max, rules(), Format::version(4)).map_err(JournalFileError::Read)? {
-        Loaded::Missing => Ok(None),
-        Loaded::Found(bytes) => Journal::from_bytes(&bytes)
-            .map(Some)
-            .map_err(|source| JournalFileError::Damaged { path: dir.path_of(file), source }),
-    }
+    let bytes = dir.read_as(file, max, rules(), Format::version(4)).map_err(JournalFileError::Read)?.found();
+    let journal = bytes.as_deref().map(Journal::from_bytes).transpose();
+    journal.map_err(|source| JournalFileError::Damaged { path: dir.path_of(file), source })
 }
 
 /// Whether nobody left anything where no controller ever started, but for `ours` hidden files.

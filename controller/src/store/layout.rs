@@ -19,53 +19,22 @@
 //! What leads to others is root's, as lucia.tmpfiles lays it: whoever has the controller's user could else move away, or
 //! replace by a link, what the worker and its unit rely on. Where nobody laid it (a container, a test) it is made here.
 
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::str::FromStr;
 
-use lucia_durable::{BadName, DirError, DirRules, FileName, Owner, PrivateDir, RuleBreach};
-use lucia_proto::base::ids::NodeId;
-use nix::unistd::{Gid, Group, Uid, User};
-use thiserror::Error;
+use lucia_durable::{DirError, DirRules, FileName, Owner, PrivateDir, RuleBreach};
+use nix::unistd::{Group, Uid, User};
 
 use crate::config::Config;
+use crate::failure::{Failure, failed};
 
 /// Mode of what the worker may read: setgid, so that files get the shared group.
 const SHARED: u32 = 0o2750;
 /// Mode of a file the worker may read.
 pub(crate) const SHARED_FILE: u32 = 0o640;
 
-/// Why the directories cannot be used.
-#[derive(Debug, Error)]
-pub enum LayoutError {
-    /// A name in the settings is not known to this machine.
-    #[error(
-        "{setting} = {name:?}: this machine has no such {what}; create it (systemd-sysusers), or correct the setting"
-    )]
-    Unknown {
-        /// The setting.
-        setting: &'static str,
-        /// Its value.
-        name: String,
-        /// `user` or `group`.
-        what: &'static str,
-    },
-    /// The machine's user database does not answer.
-    #[error("cannot look up {setting} = {name:?}")]
-    Lookup {
-        /// The setting.
-        setting: &'static str,
-        /// Its value.
-        name: String,
-        /// What the system said.
-        #[source]
-        source: nix::Error,
-    },
-    /// A directory is missing, another's, or too open.
-    #[error("the state directory cannot be used")]
-    Dir(#[source] DirError),
-    /// A name of ours is not a file name.
-    #[error("a file name of this program is refused; this is a mistake in the program, report it")]
-    Name(#[source] BadName),
-}
+const UNUSABLE: &str = "the state directory cannot be used";
 
 /// The opened directories.
 #[derive(Debug)]
@@ -86,13 +55,13 @@ pub(crate) struct Layout {
 /// The worker's directory: opened anew each time, since it is the worker's to make and may come later.
 #[derive(Clone, Debug)]
 pub(crate) struct Responses {
-    path: PathBuf,
-    rules: DirRules,
+    pub(crate) path: PathBuf,
+    pub(crate) rules: DirRules,
 }
 
 impl Layout {
     /// Makes what is missing of the controller's own directories and opens all of them.
-    pub(crate) fn open(config: &Config) -> Result<Self, LayoutError> {
+    pub(crate) fn open(config: &Config) -> Result<Self, Failure> {
         let group = group(config)?;
         let shared = DirRules { mode: SHARED, owner: Owner::Us, group };
         let roots = DirRules { owner: Owner::Uid(0), ..shared };
@@ -106,7 +75,7 @@ impl Layout {
         let owner_responses = Responses { path: nodes.path().join("owner-responses"), rules };
         if worker == Owner::Us {
             for dir in [&responses, &owner_responses] {
-                PrivateDir::create(&dir.path, dir.rules).map_err(LayoutError::Dir)?;
+                PrivateDir::create(&dir.path, dir.rules).map_err(failed(UNUSABLE))?;
             }
         }
         Ok(Self {
@@ -125,31 +94,14 @@ impl Layout {
     }
 
     /// Opens the directory of the audit alone, as it is.
-    pub(crate) fn audit(config: &Config) -> Result<PrivateDir, LayoutError> {
-        PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).map_err(LayoutError::Dir)
+    pub(crate) fn audit(config: &Config) -> Result<PrivateDir, Failure> {
+        PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).map_err(failed(UNUSABLE))
     }
 
     /// Opens the journal's directory alone, as it is: for `doctor`.
-    pub(crate) fn onboarding(config: &Config) -> Result<PrivateDir, LayoutError> {
+    pub(crate) fn onboarding(config: &Config) -> Result<PrivateDir, Failure> {
         let rules = DirRules { mode: SHARED, owner: Owner::Us, group: group(config)? };
-        PrivateDir::open(&config.state_dir.join("onboarding"), rules).map_err(LayoutError::Dir)
-    }
-}
-
-impl Responses {
-    /// The directory now.
-    pub(crate) fn open(&self) -> Result<PrivateDir, DirError> {
-        PrivateDir::open(&self.path, self.rules)
-    }
-
-    /// Whose answers count.
-    pub(crate) const fn owner(&self) -> Owner {
-        self.rules.owner
-    }
-
-    /// Where it should be, for messages.
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
+        PrivateDir::open(&config.state_dir.join("onboarding"), rules).map_err(failed(UNUSABLE))
     }
 }
 
@@ -157,55 +109,54 @@ impl Responses {
 fn leading(
     roots: Result<PrivateDir, DirError>,
     ours: impl FnOnce() -> Result<PrivateDir, DirError>,
-) -> Result<PrivateDir, LayoutError> {
+) -> Result<PrivateDir, Failure> {
     match roots {
         Err(DirError::Missing { .. } | DirError::Refused { breach: RuleBreach::Owner { .. }, .. }) => ours(),
         // Root itself has both in one.
         _ if Uid::effective().is_root() => ours(),
         other => other,
     }
-    .map_err(LayoutError::Dir)
+    .map_err(failed(UNUSABLE))
 }
 
-fn sub(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, LayoutError> {
-    dir.create_subdir(&name(text)?, rules).map_err(LayoutError::Dir)
+fn sub(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
+    dir.create_subdir(&name(text)?, rules).map_err(failed(UNUSABLE))
 }
 
 /// A file name of ours.
-pub(crate) fn name(text: &str) -> Result<FileName, LayoutError> {
-    FileName::new(text).map_err(LayoutError::Name)
+pub(crate) fn name(text: &str) -> Result<FileName, Failure> {
+    FileName::new(text)
+        .map_err(failed("a file name of this program is refused; this is a mistake in the program, report it"))
 }
 
-/// The file of one node.
-pub(crate) fn file_of(id: &NodeId) -> Result<FileName, LayoutError> {
-    name(&format!("{id}.json"))
+/// The file of one node or order.
+pub(crate) fn file_of(id: &impl Display) -> String {
+    format!("{id}.json")
 }
 
-/// The node whose file this is; nothing for other files.
-pub(crate) fn node_of(file: &FileName) -> Option<NodeId> {
+/// The node or order whose file this is; nothing for other files.
+pub(crate) fn id_of<T: FromStr>(file: &FileName) -> Option<T> {
     file.as_str().strip_suffix(".json")?.parse().ok()
 }
 
-fn group(config: &Config) -> Result<Option<u32>, LayoutError> {
+fn group(config: &Config) -> Result<Option<u32>, Failure> {
     let Some(name) = &config.group else { return Ok(None) };
-    let lookup = |source| LayoutError::Lookup { setting: "group", name: name.clone(), source };
-    let unknown = || LayoutError::Unknown { setting: "group", name: name.clone(), what: "group" };
-    if let Ok(id) = name.parse() {
-        return Ok(Some(id));
-    }
-    let group = Group::from_name(name).map_err(lookup)?.ok_or_else(unknown)?;
-    Ok(Some(Gid::as_raw(group.gid)))
+    number("group", name, "group", || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()))).map(Some)
 }
 
-fn worker(config: &Config) -> Result<Owner, LayoutError> {
+fn worker(config: &Config) -> Result<Owner, Failure> {
     let Some(name) = &config.worker_user else { return Ok(Owner::Us) };
-    let lookup = |source| LayoutError::Lookup { setting: "worker-user", name: name.clone(), source };
-    let unknown = || LayoutError::Unknown { setting: "worker-user", name: name.clone(), what: "user" };
+    number("worker-user", name, "user", || Ok(User::from_name(name)?.map(|user| user.uid.as_raw()))).map(Owner::Uid)
+}
+
+/// The id of the user or group that a setting gives by number or by name.
+fn number(setting: &str, name: &str, what: &str, find: impl Fn() -> nix::Result<Option<u32>>) -> Result<u32, Failure> {
     if let Ok(id) = name.parse() {
-        return Ok(Owner::Uid(id));
+        return Ok(id);
     }
-    let user = User::from_name(name).map_err(lookup)?.ok_or_else(unknown)?;
-    Ok(Owner::Uid(user.uid.as_raw()))
+    let found = find().map_err(failed(format!("cannot look up {setting} = {name:?}")))?;
+    let cure = "create it (systemd-sysusers), or correct the setting";
+    found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {what}; {cure}")))
 }
 
 #[cfg(test)]

@@ -17,10 +17,6 @@ pub(crate) mod tokens;
 mod doctor;
 
 pub use audit_log::{AuditLogError, AuditReport, verify_audit};
-pub use doctor::{DoctorError, Finding, Generation, Health, Report, doctor, restore};
-pub use drafts::DraftsError;
+pub use doctor::{Finding, Generation, Health, Report, doctor, restore};
 pub use journal_file::JournalFileError;
 pub use json_file::JsonFileError;
-pub use layout::LayoutError;
-pub use passkeys::PasskeysError;
-pub use records::RecordError;

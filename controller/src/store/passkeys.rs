@@ -3,17 +3,14 @@
 //! They are the controller's affair and stand in no roster: they sign no intents, and whoever forges this file can look
 //! and draft on the page, and order nothing that a node or the worker checks (design.md O2).
 
-use std::path::PathBuf;
-
 use lucia_durable::PrivateDir;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::limits::{OWNERS_MAX, PASSKEYS_FILE_MAX, PASSKEYS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::{CredentialId, OwnerId};
-use lucia_proto::pki::key::{Fingerprint, KeyError, NodePublicKey, VerificationCode};
+use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use super::json_file::{JsonFile, JsonFileError};
 
@@ -23,23 +20,6 @@ const PASSKEYS: JsonFile =
     JsonFile { what: "the passkeys", without: "everybody adds a passkey anew", max: PASSKEYS_FILE_MAX };
 /// Rows of all people together.
 const ROWS_MAX: usize = OWNERS_MAX * PASSKEYS_PER_OWNER_MAX;
-
-/// Why the passkeys cannot be read or written.
-#[derive(Debug, Error)]
-pub enum PasskeysError {
-    /// Their file.
-    #[error(transparent)]
-    File(#[from] JsonFileError),
-    /// A passkey's key is none.
-    #[error("{path} holds a key that is none: restore it from a backup, or move it away")]
-    Key {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        #[source]
-        source: KeyError,
-    },
-}
 
 /// The file's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,17 +72,15 @@ pub(crate) struct Passkeys {
 
 impl Passkeys {
     /// Reads the list, if there ever was one.
-    pub(crate) fn open(dir: PrivateDir) -> Result<Self, PasskeysError> {
+    pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
         PASSKEYS.clean(&dir, 16)?;
-        let path = PASSKEYS.name(FILE).map(|file| dir.path_of(&file))?;
         let rows = PASSKEYS.read(&dir, FILE)?.map_or_else(Vec::new, |read: File| read.passkeys);
         let read = |row: StoredPasskey| {
-            let key = NodePublicKey::from_pem(&row.public_key_pem)
-                .map_err(|source| PasskeysError::Key { path: path.clone(), source })?;
+            let key = NodePublicKey::from_pem(&row.public_key_pem).map_err(PASSKEYS.damaged(&dir, FILE))?;
             let StoredPasskey { owner, code, label, credential_id, added_at, confirmed_by, .. } = row;
             Ok(Passkey { owner, code, label, credential_id, key, added_at, confirmed_by })
         };
-        let list = rows.into_iter().map(read).collect::<Result<_, PasskeysError>>()?;
+        let list = rows.into_iter().map(read).collect::<Result<_, JsonFileError>>()?;
         Ok(Self { dir, list })
     }
 
@@ -124,7 +102,7 @@ impl Passkeys {
     }
 
     /// Adds one. Those of people whom `stays` does not name go when there are as many as there may be.
-    pub(crate) fn add(&mut self, passkey: Passkey, stays: impl Fn(&OwnerId) -> bool) -> Result<(), PasskeysError> {
+    pub(crate) fn add(&mut self, passkey: Passkey, stays: impl Fn(&OwnerId) -> bool) -> Result<(), JsonFileError> {
         let mut list = self.list.clone();
         if list.len() >= ROWS_MAX {
             list.retain(|there| stays(&there.owner));
@@ -134,7 +112,7 @@ impl Passkeys {
     }
 
     /// Removes the ones that `goes` names, and says how many those were.
-    pub(crate) fn remove(&mut self, goes: impl Fn(&Passkey) -> bool) -> Result<usize, PasskeysError> {
+    pub(crate) fn remove(&mut self, goes: impl Fn(&Passkey) -> bool) -> Result<usize, JsonFileError> {
         let list: Vec<Passkey> = self.list.iter().filter(|passkey| !goes(passkey)).cloned().collect();
         let gone = self.list.len() - list.len();
         if gone > 0 {
@@ -144,7 +122,7 @@ impl Passkeys {
     }
 
     /// The disk first, then memory: what signs somebody in does so after a restart as well.
-    fn keep(&mut self, list: Vec<Passkey>) -> Result<(), PasskeysError> {
+    fn keep(&mut self, list: Vec<Passkey>) -> Result<(), JsonFileError> {
         let row = |passkey: &Passkey| StoredPasskey {
             owner: passkey.owner.clone(),
             code: passkey.code.clone(),

@@ -3,7 +3,6 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use lucia_proto::base::code::Code;
 use lucia_proto::calls::Query;
 
 use crate::refusal::Refusal;
@@ -70,7 +69,7 @@ fn number(text: &str, least: u64, most: u64) -> Option<u64> {
 fn refused(takes: &[Query]) -> Refusal {
     let takes: Vec<String> = takes.iter().map(ToString::to_string).collect();
     let message = format!("what follows the path is no more than {}, each once at most", takes.join(", "));
-    Refusal::new(Code::InvalidOnboardingRequest, message)
+    Refusal::invalid(message)
 }
 
 #[cfg(test)]

@@ -98,15 +98,8 @@ impl Audit {
         };
         let refused = done.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, act.action);
-        let note = AuditEntry {
-            from,
-            via,
-            node: act.node.clone(),
-            intent: act.intent,
-            token: act.token.clone(),
-            refused,
-            ..note
-        };
+        let AuditedChange { node, intent, token, .. } = act.clone();
+        let note = AuditEntry { from, via, node, intent, token, refused, ..note };
         self.note(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).refused(&by.actor(), note, self.clock.since_boot()),

@@ -16,6 +16,7 @@ use super::Enrollment;
 use crate::bridge::queue::Queue;
 use crate::lock::lock;
 use crate::parts::journal::{self, Approval, Renamed};
+use crate::random;
 use crate::refusal::Refusal;
 
 impl Enrollment {
@@ -82,9 +83,7 @@ impl Enrollment {
     /// See [`Refusal`]; nothing is changed then.
     pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &str) -> Result<(), Refusal> {
         self.may_be_approved(id)?;
-        let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(Refusal::no_randomness)?;
-        let task_id = TaskId::from_random(random);
+        let task_id = TaskId::from_random(random::bytes::<16>()?);
         let approval = Approval { id, form, actor, task_id, own_names: &self.names, tasks_max: self.limits.tasks };
         let now = self.clock.now();
         let queue = lock(&self.queue);

@@ -44,12 +44,10 @@ impl NodeCounts {
             SnapshotState::Barred => self.barred += 1,
             SnapshotState::AwaitingHeartbeat => self.awaiting += 1,
         }
-        let lineage = record.and_then(|record| record.lineage.as_ref());
-        self.frozen += u64::from(frozen || lineage.is_some_and(|lineage| lineage.frozen_at.is_some()));
+        self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
         self.lapsed += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
-        let heartbeat = record.and_then(|record| record.last_heartbeat.as_ref());
-        match heartbeat.and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
+        match state.heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
             Some(DirectoryState::Ready) => self.directory_ready += 1,
             Some(DirectoryState::Waiting) => self.directory_waiting += 1,
             Some(DirectoryState::Failed) => self.directory_failed += 1,

@@ -54,23 +54,20 @@ impl Fleet {
         let now = self.clock.now();
         let (known, heartbeat, under) =
             self.node_call::<Heartbeat>(id, Purpose::Heartbeat, call, Lapsed::Refused, from, now)?;
-        let called = lock(&known.state).called(under);
-        if called.is_some_and(|name| name != heartbeat.hostname) {
+        if lock(&known.state).called(under).is_some_and(|name| *name != heartbeat.hostname) {
             let log = format!("a heartbeat of node {id} has another name than its certificate");
-            return Err(Refusal::logged(
-                Code::InvalidBody,
-                "reportJson: hostname: not the name in the certificate.",
-                log,
-            ));
+            return Err(
+                Refusal::new(Code::InvalidBody, "reportJson: hostname: not the name in the certificate.").log(log)
+            );
         }
         if !lock(&known.state).managed {
             self.journal.change(|journal| journal::heard(journal, id, now))?;
         }
         let hostname = self.named(id, &known, under);
         let from = from.to_canonical();
-        let mut state = lock(&known.state);
+        let state = &mut *lock(&known.state);
         let heartbeat = heartbeat.into_report();
-        let heard = self.hear(id, &mut state, call, &heartbeat, from, now);
+        let heard = self.hear(id, state, call, &heartbeat, from, now);
         state.dirty = true;
         let (Some(heard), Some(record)) = (heard, &mut state.record) else {
             return Err(Refusal::identity(format!("node {id} was removed")));
@@ -105,9 +102,7 @@ impl Fleet {
         }
         record.last_seen_at = Some(now);
         state.samples.push(&heartbeat, now);
-        if let Some(record) = &mut state.record {
-            record.last_heartbeat = Some(heartbeat);
-        }
+        record.last_heartbeat = Some(heartbeat);
         state.managed = true;
         Ok(accepted)
     }
@@ -146,8 +141,6 @@ impl Fleet {
     /// What the machine of a node calls itself, where that is another name than the node's.
     pub(crate) fn reported_name(&self, id: &NodeId) -> Result<Option<Hostname>, Refusal> {
         let known = self.nodes.get(id).ok_or_else(|| Refusal::unknown_node(id))?;
-        let state = lock(&known.state);
-        let heartbeat = state.record.as_ref().and_then(|record| record.last_heartbeat.as_ref());
-        Ok(heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone()))
+        Ok(lock(&known.state).heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
     }
 }

@@ -1,12 +1,11 @@
 //! Frozen identities: from a heartbeat that shows one to the journal, and what an operator decides (design.md I8).
 
 use lucia_people::host_api::KeepForm;
-use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::shown;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{Holder, KeptRow};
+use lucia_proto::files::journal::KeptRow;
 use lucia_proto::node::enrollment::Lineage;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::NodeCall;
@@ -16,6 +15,7 @@ use super::clones::{self, Claim, Heard, Unkept, Verdict};
 use super::nodes::NodeState;
 use crate::lock::lock;
 use crate::parts::{challenges, journal};
+use crate::random;
 use crate::refusal::Refusal;
 
 impl Fleet {
@@ -32,9 +32,8 @@ impl Fleet {
         let NodeState { record, thread, first, .. } = state;
         let record = record.as_mut()?;
         let told = Claim::of(heartbeat, from, challenges::order(&call.proof.challenge_id));
-        let mut random = [0; 32];
         // Without randomness the chain stands still, and no heartbeat is lost for it.
-        let fresh = getrandom::fill(&mut random).is_ok().then(|| Digest::of(&random));
+        let fresh = random::bytes().ok().map(|bytes: [u8; 32]| Digest::of(&bytes));
         let is_new = clones::is_new(record.lineage.as_ref(), &told);
         let heard = clones::hear(&mut record.lineage, thread, &told, fresh, now);
         if is_new && !*first {
@@ -60,7 +59,7 @@ impl Fleet {
         for id in waiting {
             let holders = self.nodes.get(&id).and_then(|known| {
                 let state = lock(&known.state);
-                state.record.as_ref().and_then(|record| record.lineage.as_ref()).filter(is_frozen).map(clones::pair)
+                state.lineage().filter(|lineage| lineage.frozen_at.is_some()).map(clones::pair)
             });
             let written = holders.map_or(Ok(()), |holders| {
                 self.journal.change(|journal| journal::freeze(journal, &id, holders, self.clock.now()))
@@ -108,29 +107,16 @@ impl Fleet {
     }
 }
 
-fn is_frozen(lineage: &&Lineage) -> bool {
-    lineage.frozen_at.is_some()
-}
-
 fn refused(id: &NodeId, form: &KeepForm, why: Unkept) -> Refusal {
     let start = &form.start_id;
     match why {
         Unkept::NotFrozen => journal::not_frozen(id),
-        Unkept::NoSuch => Refusal::new(
-            Code::InvalidOnboardingRequest,
-            format!("startId: no holder of node {id} has the start {start}; luciactl node shows those there are."),
-        ),
-        Unkept::Twice => Refusal::new(
-            Code::InvalidOnboardingRequest,
-            format!(
-                "startId: two holders of node {id} have the start {start}; restart the agent on the one that stays, \
+        Unkept::NoSuch => Refusal::invalid(format!(
+            "startId: no holder of node {id} has the start {start}; luciactl node shows those there are."
+        )),
+        Unkept::Twice => Refusal::invalid(format!(
+            "startId: two holders of node {id} have the start {start}; restart the agent on the one that stays, \
                  which gives it a start of its own, or split."
-            ),
-        ),
+        )),
     }
-}
-
-/// Who speaks for a node now, for people.
-pub(super) fn holder(lineage: &Lineage) -> Option<Holder> {
-    lineage.heard.first().cloned()
 }

@@ -13,7 +13,7 @@ mod nodes;
 mod records;
 mod view;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
@@ -27,9 +27,10 @@ use lucia_proto::orders::lists::Barred;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey};
 
 use super::challenges::Challenges;
-use super::journal::Keeper;
+use super::journal::{Keeper, has_name};
 use super::open_error::OpenError;
 use super::verifier::Verifier;
+use crate::failure::failed;
 use crate::lock::{lock, read, write};
 use crate::store::records::Records;
 use nodes::Nodes;
@@ -75,10 +76,11 @@ impl Fleet {
         let mut known = load_records(&files, &devices)?;
         let mut to_freeze = BTreeSet::new();
         for device in &devices.devices {
-            let key = NodePublicKey::from_pem(device.public_key_pem.as_str())
-                .map_err(|source| OpenError::Key { id: device.device_id.clone(), source })?;
-            let record = known.iter().position(|record| record.node_id == device.device_id);
-            let mut record = record.map(|at| known.swap_remove(at));
+            let id = &device.device_id;
+            let key = NodePublicKey::from_pem(device.public_key_pem.as_str()).map_err(failed(format!(
+                "device {id} has no usable key in the journal; `lucia-controller doctor` shows how to go back"
+            )))?;
+            let mut record = known.remove(id);
             if let Some(record) = &mut record
                 && clones::settle(&mut record.lineage, device.frozen.as_ref(), device.kept.as_ref())
             {
@@ -198,22 +200,20 @@ impl Fleet {
 
 /// The records of the journal's devices. One that the journal does not know is what a crash left of a removal; one of
 /// another installation is what it left of an approval: neither may be inherited.
-fn load_records(files: &Records, journal: &Journal) -> Result<Vec<IdentityRecord>, OpenError> {
-    let (mut kept, mut stale) = (Vec::new(), Vec::new());
+fn load_records(files: &Records, journal: &Journal) -> Result<BTreeMap<NodeId, IdentityRecord>, OpenError> {
+    let mut kept = BTreeMap::new();
     for record in files.load().map_err(OpenError::Record)? {
         let known = journal.device(&record.node_id).is_some_and(|device| {
             device.fingerprint == record.public_key_fingerprint
                 && device.task_id.as_ref() == Some(&record.task_id)
-                && [&device.hostname, &device.former_hostname]
-                    .into_iter()
-                    .flatten()
-                    .any(|name| *name == record.hostname)
+                && has_name(device, &record.hostname)
         });
-        if known { kept.push(record) } else { stale.push(record.node_id) }
-    }
-    for id in stale {
-        tracing::warn!(node = %id, "the record of a removed node is deleted");
-        files.remove(&id).map_err(OpenError::Record)?;
+        if known {
+            kept.insert(record.node_id.clone(), record);
+        } else {
+            tracing::warn!(node = %record.node_id, "the record of a removed node is deleted");
+            files.remove(&record.node_id).map_err(OpenError::Record)?;
+        }
     }
     Ok(kept)
 }

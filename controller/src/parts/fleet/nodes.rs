@@ -12,7 +12,8 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::DeviceRow;
 use lucia_proto::node::challenge::Nonce;
-use lucia_proto::node::enrollment::IdentityRecord;
+use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
+use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::{Proof, ProofError, Purpose, Report, Verified};
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, ChainError, Usage};
@@ -73,6 +74,14 @@ pub(super) enum Under {
 }
 
 impl NodeState {
+    pub(super) fn heartbeat(&self) -> Option<&Heartbeat> {
+        self.record.as_ref()?.last_heartbeat.as_ref()
+    }
+
+    pub(super) fn lineage(&self) -> Option<&Lineage> {
+        self.record.as_ref()?.lineage.as_ref()
+    }
+
     /// What the journal says of its name.
     pub(super) fn follow_name(&mut self, device: Option<&DeviceRow>) {
         let named = |row: &DeviceRow| Some(Renaming { from: row.former_hostname.clone()?, to: row.hostname.clone()? });
@@ -83,11 +92,11 @@ impl NodeState {
     }
 
     /// The name in its certificate, which was found to be this one of its names.
-    pub(super) fn called(&self, under: Under) -> Option<Hostname> {
+    pub(super) fn called(&self, under: Under) -> Option<&Hostname> {
         match (&self.renaming, under) {
-            (Some(renaming), Under::Former) => Some(renaming.from.clone()),
-            (Some(renaming), Under::Approved) => Some(renaming.to.clone()),
-            (None, _) => self.record.as_ref().map(|record| record.hostname.clone()),
+            (Some(renaming), Under::Former) => Some(&renaming.from),
+            (Some(renaming), Under::Approved) => Some(&renaming.to),
+            (None, _) => self.record.as_ref().map(|record| &record.hostname),
         }
     }
 
@@ -215,10 +224,7 @@ impl Nodes {
         let (leaf, under) = match (read(&hostname), &renaming) {
             (Ok(leaf), _) => (leaf, Under::Approved),
             (Err(error), None) => return Err(refused(&error)),
-            (Err(error), Some(renaming)) => match read(&renaming.from) {
-                Ok(leaf) => (leaf, Under::Former),
-                Err(_) => return Err(refused(&error)),
-            },
+            (Err(error), Some(renaming)) => (read(&renaming.from).map_err(|_| refused(&error))?, Under::Former),
         };
         let roots = std::slice::from_ref(self.verifier.root());
         self.verifier.count();

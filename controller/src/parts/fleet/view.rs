@@ -9,15 +9,14 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{DeviceRow, FrozenRow, Journal};
-use lucia_proto::node::enrollment::Lineage;
 use lucia_proto::node::heartbeat::DirectoryReport;
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::node::state::SnapshotState;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 
+use super::Fleet;
 use super::nodes::NodeState;
-use super::{Fleet, holders};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::samples::LOADS;
@@ -47,8 +46,6 @@ pub struct ServerRow {
 pub struct CertificateFacts {
     /// Since when it counts.
     pub from: UnixTime,
-    /// Until when.
-    pub until: UnixTime,
     /// Its number, in hex.
     pub serial: String,
     /// The SHA-256 of it.
@@ -58,11 +55,7 @@ pub struct CertificateFacts {
 impl Fleet {
     /// Every node by hostname.
     pub(crate) fn lines(&self, now: UnixTime) -> Vec<NodeLine> {
-        let journal = self.journal.read();
-        let managed = journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed);
-        let mut nodes: Vec<NodeLine> = managed.filter_map(|device| self.line(device, now)).collect();
-        nodes.sort_by(|a, b| a.hostname.cmp(&b.hostname));
-        nodes
+        by_name(&self.journal.read()).into_iter().filter_map(|device| self.line(device, now)).collect()
     }
 
     /// One node with its last hour.
@@ -77,7 +70,7 @@ impl Fleet {
         let task_id = device.task_id.clone().ok_or_else(unknown)?;
         let refused = self.refuses(id);
         let view = self.with_state(device, |state| {
-            let heartbeat = state.record.as_ref().and_then(|record| record.last_heartbeat.as_ref());
+            let heartbeat = state.heartbeat();
             let view = NodeView {
                 server_time: now,
                 node: line(device, state, refused, now)?,
@@ -90,10 +83,10 @@ impl Fleet {
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())
                     .map_or_else(Vec::new, |runtime| runtime.gpus.clone()),
                 samples: state.samples.view(now),
-                holder: lineage(state).and_then(holders::holder),
+                holder: state.lineage().and_then(|lineage| lineage.heard.first().cloned()),
                 frozen: frozen(device, state),
                 kept: device.kept.clone(),
-                last_refused: lineage(state).and_then(|lineage| lineage.last_refused.clone()),
+                last_refused: state.lineage().and_then(|lineage| lineage.last_refused.clone()),
                 renames: renames(&journal, id),
                 orders: None,
             };
@@ -105,29 +98,17 @@ impl Fleet {
     /// Every node by hostname.
     pub(crate) fn servers(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
         let now = self.clock.now();
-        let journal = self.journal.read();
-        let managed = journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed);
-        let mut servers: Vec<_> = managed
-            .filter_map(|device| {
-                let barred = self.refuses(&device.device_id);
-                self.with_state(device, |state| {
-                    let (sample, loads) = (state.samples.last(now), state.samples.loads(now));
-                    let heartbeat = state.record.as_ref().and_then(|record| record.last_heartbeat.as_ref());
-                    let report = heartbeat.and_then(|heartbeat| heartbeat.orders.as_ref());
-                    let row = ServerRow {
-                        line: line(device, state, barred, now)?,
-                        sample,
-                        loads,
-                        directory: heartbeat.and_then(|heartbeat| heartbeat.directory.clone()),
-                        orders: None,
-                        refused: Vec::new(),
-                    };
-                    Some((row, report.cloned()))
-                })
+        let server = |device: &DeviceRow| {
+            let barred = self.refuses(&device.device_id);
+            self.with_state(device, |state| {
+                let line = line(device, state, barred, now)?;
+                let (sample, loads) = (state.samples.last(now), state.samples.loads(now));
+                let directory = state.heartbeat().and_then(|heartbeat| heartbeat.directory.clone());
+                let report = state.heartbeat().and_then(|heartbeat| heartbeat.orders.clone());
+                Some((ServerRow { line, sample, loads, directory, orders: None, refused: Vec::new() }, report))
             })
-            .collect();
-        servers.sort_by(|(a, _), (b, _)| a.line.hostname.cmp(&b.line.hostname));
-        servers
+        };
+        by_name(&self.journal.read()).into_iter().filter_map(server).collect()
     }
 
     /// What the last heartbeat of this node tells of its agent.
@@ -137,17 +118,15 @@ impl Fleet {
 
     fn agent(&self, device: &DeviceRow) -> Option<AgentLine> {
         self.with_state(device, |state| {
-            let heartbeat = state.record.as_ref()?.last_heartbeat.as_ref()?;
-            Some(AgentLine::new(device.device_id.clone(), device.hostname.clone()?, heartbeat))
+            Some(AgentLine::new(device.device_id.clone(), device.hostname.clone()?, state.heartbeat()?))
         })
     }
 
     /// The agents of at most `limit` nodes whose name comes after `after`; a node that was never heard has none.
     pub(crate) fn agents_after(&self, after: Option<&Hostname>, limit: usize) -> AgentsView {
         let journal = self.journal.read();
-        let managed = journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed);
-        let mut devices: Vec<_> = managed.filter(|device| device.hostname.as_ref() > after).collect();
-        devices.sort_by(|a, b| a.hostname.cmp(&b.hostname));
+        let mut devices = by_name(&journal);
+        devices.retain(|device| device.hostname.as_ref() > after);
         let next = (devices.len() > limit).then(|| devices.drain(limit..).count());
         let next = next.and_then(|_| devices.last()?.hostname.clone());
         let agents = devices.into_iter().filter_map(|device| self.agent(device)).collect();
@@ -164,12 +143,7 @@ impl Fleet {
             fingerprint: &record.public_key_fingerprint,
         };
         let leaf = Leaf::parse(record.certificate_pem.as_str()).ok()?.check(&rules).ok()?;
-        Some(CertificateFacts {
-            from: leaf.not_before(),
-            until: leaf.not_after(),
-            serial: leaf.serial(),
-            sha256: leaf.sha256(),
-        })
+        Some(CertificateFacts { from: leaf.not_before(), serial: leaf.serial(), sha256: leaf.sha256() })
     }
 
     /// The name in the certificate that a node got last.
@@ -189,11 +163,18 @@ impl Fleet {
     }
 }
 
+/// The nodes of the journal, in the order of their names.
+fn by_name(journal: &Journal) -> Vec<&DeviceRow> {
+    let mut nodes: Vec<_> = journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed).collect();
+    nodes.sort_by_key(|device| &device.hostname);
+    nodes
+}
+
 /// A node of a list; `refused` is one that the worker bars.
 fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> Option<NodeLine> {
     let record = state.record.as_ref();
     let last_seen_at = record.and_then(|record| record.last_seen_at);
-    let heartbeat = record.and_then(|record| record.last_heartbeat.as_ref());
+    let heartbeat = state.heartbeat();
     let new_hostname = heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone());
     Some(NodeLine {
         node_id: device.device_id.clone(),
@@ -212,13 +193,9 @@ fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> 
     })
 }
 
-fn lineage(state: &NodeState) -> Option<&Lineage> {
-    state.record.as_ref()?.lineage.as_ref()
-}
-
 /// The holders as they were last heard; those of the journal where no record tells.
 fn frozen(device: &DeviceRow, state: &NodeState) -> Option<FrozenRow> {
-    let heard = lineage(state).and_then(|lineage| {
+    let heard = state.lineage().and_then(|lineage| {
         let at = lineage.frozen_at?;
         Some(FrozenRow { at, holders: lineage.holders.clone() })
     });

@@ -33,12 +33,9 @@ pub(crate) struct Approval<'a> {
 pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTime) -> Result<(), Refusal> {
     let Approval { id, form, actor, task_id, own_names, tasks_max } = approval;
     if form.confirmation.as_deref() != form.disk_id.as_ref().map(|_| ERASE) {
-        return Err(Refusal::new(
-            Code::InvalidOnboardingRequest,
-            format!(
-                "confirmation: with a disk, which will be erased, this must be {ERASE:?}; without one it must be absent."
-            ),
-        ));
+        return Err(Refusal::invalid(format!(
+            "confirmation: with a disk, which will be erased, this must be {ERASE:?}; without one it must be absent."
+        )));
     }
     let device = journal.device(id).ok_or_else(|| not_found(id))?;
     if device.phase != DevicePhase::Discovered {
@@ -54,7 +51,7 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
         ));
     }
     if is_own(&form.hostname, own_names) {
-        return Err(Refusal::new(Code::InvalidOnboardingRequest, "hostname: this is the controller's own name."));
+        return Err(Refusal::invalid("hostname: this is the controller's own name."));
     }
     let replaced = replaced(journal, id, form)?;
     if let Some(holder) = holder(journal, &form.hostname).filter(|holder| Some(*holder) != replaced.as_ref()) {
@@ -99,13 +96,14 @@ pub(super) fn is_own(hostname: &Hostname, own_names: &EndpointNames) -> bool {
     })
 }
 
+/// Whether a device has this name; one that is being renamed has two.
+pub(crate) fn has_name(device: &DeviceRow, name: &Hostname) -> bool {
+    device.hostname.as_ref() == Some(name) || device.former_hostname.as_ref() == Some(name)
+}
+
 /// The device, node or device of a task that is not over which holds the name.
 pub(super) fn holder<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
-    let named = |device: &&DeviceRow| {
-        // Of a node that is renamed, both.
-        let names = [&device.hostname, &device.former_hostname];
-        device.phase.needs_task() && names.into_iter().flatten().any(|name| name == hostname)
-    };
+    let named = |device: &&DeviceRow| device.phase.needs_task() && has_name(device, hostname);
     let device = journal.devices.iter().find(named).map(|device| &device.device_id);
     let open = |task: &&TaskRow| !task.phase.is_ended() && task.hostname == *hostname;
     device.or_else(|| journal.tasks.iter().find(open).map(|task| &task.device_id))
@@ -132,7 +130,7 @@ fn held_by(journal: &Journal, holder: &NodeId, name: &Hostname) -> String {
 /// is not was removed before; the worker, whose ledger keeps the name for it, is told all the same.
 fn replaced(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option<NodeId>, Refusal> {
     let Some(old) = &form.replaces else { return Ok(None) };
-    let refuse = |why: String| Err(Refusal::new(Code::InvalidOnboardingRequest, format!("replaces: {why}.")));
+    let refuse = |why: String| Err(Refusal::invalid(format!("replaces: {why}.")));
     if old == id {
         return refuse("this is the device itself, which keeps its name with its key".to_owned());
     }
@@ -149,24 +147,21 @@ fn replaced(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option
 }
 
 fn check_disk(device: &DeviceRow, id: Option<&DiskId>) -> Result<(), Refusal> {
-    let refuse = |why: String| Err(Refusal::new(Code::IneligibleDisk, why));
+    let refuse = |why: &str| Err(Refusal::new(Code::IneligibleDisk, why));
     let id = match id {
         None if device.running => return Ok(()),
         None => {
-            return refuse(
-                "diskId: this machine runs an installer, which must be told which disk to erase.".to_owned(),
-            );
+            return refuse("diskId: this machine runs an installer, which must be told which disk to erase.");
         }
         Some(_) if device.running => {
             return refuse(
                 "diskId: this machine runs an installed system, which joins as it is; no disk of it may be erased. Approve it \
-                 without --disk."
-                    .to_owned(),
+                 without --disk.",
             );
         }
         Some(id) => id,
     };
-    let refuse = |why: &str| refuse(format!("Disk {id} {why}; luciactl onboarding shows the disks there are."));
+    let refuse = |why: &str| refuse(&format!("Disk {id} {why}; luciactl onboarding shows the disks there are."));
     match device.inventory.disk(id) {
         None => refuse("is not in the device's inventory"),
         Some(disk) if disk.is_removable => refuse("can be taken out"),
@@ -182,14 +177,8 @@ fn make_room(journal: &mut Journal, max: usize) -> Result<(), Refusal> {
         return Ok(());
     }
     let held = |id: &TaskId| journal.devices.iter().any(|device| device.task_id.as_ref() == Some(id));
-    match journal.tasks.iter().position(|task| task.phase.is_ended() && !held(&task.task_id)) {
-        Some(oldest) => {
-            journal.tasks.remove(oldest);
-            Ok(())
-        }
-        None => Err(Refusal::new(
-            Code::RegistryFull,
-            format!("The registry holds {max} installations; remove devices, or raise limits.tasks."),
-        )),
-    }
+    let oldest = journal.tasks.iter().position(|task| task.phase.is_ended() && !held(&task.task_id));
+    let full = format!("The registry holds {max} installations; remove devices, or raise limits.tasks.");
+    journal.tasks.remove(oldest.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?);
+    Ok(())
 }

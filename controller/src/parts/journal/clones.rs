@@ -4,17 +4,17 @@ use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{FrozenRow, Holder, Journal, KeptRow};
+use lucia_proto::files::journal::{Event, FrozenRow, Holder, Journal, KeptRow};
 use lucia_proto::node::phase::DevicePhase;
 
-use super::{CONTROLLER, Refusal, note_holders, remove};
+use super::{CONTROLLER, Refusal, event, note_about, remove, row};
 
 /// The identity was seen twice. One that is frozen already, or was removed meanwhile, stays as it is.
 pub(crate) fn freeze(journal: &mut Journal, id: &NodeId, holders: Vec<Holder>, now: UnixTime) -> Result<(), Refusal> {
     let node = journal.device_mut(id).filter(|device| device.phase == DevicePhase::Managed);
     let Some(node) = node.filter(|node| node.frozen.is_none()) else { return Ok(()) };
     node.frozen = Some(FrozenRow { at: now, holders: holders.clone() });
-    note_holders(journal, now, Act::Frozen, CONTROLLER, id, holders)
+    note_about(journal, id, Event { holders, ..event(now, Act::Frozen, CONTROLLER)? })
 }
 
 /// One holder stays.
@@ -27,17 +27,16 @@ pub(crate) fn keep(
 ) -> Result<(), Refusal> {
     frozen(journal, id)?;
     let holders = vec![kept.holder.clone()];
-    if let Some(node) = journal.device_mut(id) {
-        node.frozen = None;
-        node.kept = Some(kept);
-    }
-    note_holders(journal, now, Act::CloneKept, actor, id, holders)
+    let node = row(journal, id)?;
+    node.frozen = None;
+    node.kept = Some(kept);
+    note_about(journal, id, Event { holders, ..event(now, Act::CloneKept, actor)? })
 }
 
 /// None stays: the identity is removed.
 pub(crate) fn split(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
     let holders = frozen(journal, id)?.holders.clone();
-    note_holders(journal, now, Act::CloneSplit, actor, id, holders)?;
+    note_about(journal, id, Event { holders, ..event(now, Act::CloneSplit, actor)? })?;
     remove(journal, id, actor, now)
 }
 

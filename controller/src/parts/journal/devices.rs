@@ -8,13 +8,13 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DISCOVERED_PER_SOURCE_MAX, DISCOVERY_SESSION};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Journal};
+use lucia_proto::files::journal::{DeviceRow, Event, Journal};
 use lucia_proto::node::first_contact::Discovered;
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::{DeviceEvent, DevicePhase};
 use lucia_proto::pki::key::NodePublicKey;
 
-use super::{DEVICE, Refusal, not_found, note, note_removed, step};
+use super::{DEVICE, Refusal, event, not_found, note, note_about, row, step};
 use crate::config::Limits;
 use crate::source::Source;
 
@@ -164,11 +164,10 @@ fn reappear(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: U
     let over = device.phase == DevicePhase::Failed || device.expires_at <= now;
     if device.phase == DevicePhase::Failed {
         // What failed is over: a new attempt starts from nothing.
-        if let Some(device) = journal.device_mut(id) {
-            device.task_id = None;
-            device.hostname = None;
-            device.message = None;
-        }
+        let device = row(journal, id)?;
+        device.task_id = None;
+        device.hostname = None;
+        device.message = None;
     }
     let held = granted && journal.device(id).is_some_and(|device| device.task_id.is_some());
     // What was granted as one kind stays of that kind: an installed system may say who it is before it is a node.
@@ -176,14 +175,13 @@ fn reappear(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: U
     if changed {
         let event = if held { DeviceEvent::InventoryChangedAfterGrant } else { DeviceEvent::InventoryChanged };
         step(journal, id, event, Code::InvalidTransition)?;
-        if let Some(device) = journal.device_mut(id) {
-            device.inventory_revision = device.inventory_revision.saturating_add(1);
-            device.inventory_hash = hash;
-            device.running = if held { device.running } else { discovery.running };
-        }
+        let device = row(journal, id)?;
+        device.inventory_revision = device.inventory_revision.saturating_add(1);
+        device.inventory_hash = hash;
+        device.running = if held { device.running } else { discovery.running };
         note(journal, now, Act::InventoryChanged, DEVICE, Some(id), task.as_ref())?;
     }
-    let Some(device) = journal.device_mut(id) else { return Err(super::gone(id)) };
+    let device = row(journal, id)?;
     // Addresses may change without anyone deciding anew.
     device.inventory = discovery.inventory;
     device.address = discovery.address.to_canonical();
@@ -240,9 +238,12 @@ pub(crate) fn remove(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixT
     let device = journal
         .device(id)
         .ok_or_else(|| Refusal::new(Code::UnknownNode, format!("There is no node or device {id}.")))?;
-    let (task_id, hostname) = (device.task_id.clone(), device.hostname.clone());
+    let event = event(now, Act::Removed, actor)?;
+    // Nothing else knows its name afterwards; but an event has room for only one long text.
+    let hostname = device.hostname.clone().filter(|_| event.actor.as_str().len() <= 64);
+    note_about(journal, id, Event { hostname, ..event })?;
     forget(journal, id);
-    note_removed(journal, now, actor, (id, hostname, task_id))
+    Ok(())
 }
 
 fn forget(journal: &mut Journal, id: &NodeId) {

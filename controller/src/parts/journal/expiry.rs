@@ -8,7 +8,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::phase::{DeviceEvent, TaskPhase};
 
-use super::{CONTROLLER, Refusal, close_window, note, step};
+use super::{CONTROLLER, Refusal, close_window, note, row, step};
 
 /// Ends everything that is over at `now`. `window_over` says so of the window, which is measured by another clock.
 pub(crate) fn expire(journal: &mut Journal, window_over: bool, now: UnixTime) -> Result<(), Refusal> {
@@ -24,9 +24,7 @@ pub(crate) fn expire(journal: &mut Journal, window_over: bool, now: UnixTime) ->
             (DeviceEvent::AuthorityExpired, Act::ApprovalExpired, message)
         };
         step(journal, &id, event, Code::InvalidTransition)?;
-        if let Some(device) = journal.device_mut(&id) {
-            device.message = Text::fitted(message);
-        }
+        row(journal, &id)?.message = Text::fitted(message);
         note(journal, now, kind, CONTROLLER, Some(&id), Some(&task_id))?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use lucia_proto::node::first_contact::{Grant, Installation};
 use lucia_proto::node::phase::{DeviceEvent, DevicePhase, TaskPhase};
 use lucia_proto::node::report::{GrantRequest, Progress};
 
-use super::{DEVICE, Refusal, gone, note, step};
+use super::{DEVICE, Refusal, gone, note, row, step};
 
 /// The device and the task it has.
 fn with_task<'a>(journal: &'a Journal, id: &NodeId) -> Result<(&'a DeviceRow, &'a TaskRow), Refusal> {
@@ -133,9 +133,7 @@ pub(crate) fn progress(journal: &mut Journal, report: &Progress, now: UnixTime) 
         }
     }
     step(journal, id, event, Code::InvalidTransition)?;
-    if let Some(device) = journal.device_mut(id) {
-        device.message = Some(message);
-    }
+    row(journal, id)?.message = Some(message);
     if phase == report.phase {
         return Ok(());
     }
@@ -179,8 +177,6 @@ pub(crate) fn heard(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result
     let task_id = task.task_id.clone();
     enrolment(journal, id, &task_id, now)?;
     step(journal, id, DeviceEvent::HeartbeatVerified, Code::NotManaged)?;
-    if let Some(device) = journal.device_mut(id) {
-        device.message = None;
-    }
+    row(journal, id)?.message = None;
     note(journal, now, Act::Enrolled, DEVICE, Some(id), Some(&task_id))
 }

@@ -20,9 +20,8 @@ use lucia_durable::{LeaseError, crash_point};
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
-use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{Actor, Event, Holder, Journal, NewName};
+use lucia_proto::files::journal::{Actor, DeviceRow, Event, Journal};
 use lucia_proto::node::phase::DeviceEvent;
 use tokio::sync::watch;
 
@@ -30,7 +29,7 @@ use crate::lock::{lock, read, write};
 use crate::refusal::{Refusal, chain};
 use crate::store::journal_file::JournalFile;
 
-pub(super) use approvals::{Approval, approve};
+pub(super) use approvals::{Approval, approve, has_name};
 pub(super) use clones::{freeze, keep, not_frozen, split};
 pub(super) use devices::{Discovery, discover, dismiss, may_appear, moved, reject, remove, restore};
 pub(super) use expiry::{expire, is_anything_over};
@@ -93,11 +92,9 @@ impl Keeper {
         }
         if let Some(reason) = &writer.broken {
             let message = "The controller could not write its state and has to be restarted.";
-            return Err(Refusal::logged(
-                Code::PersistenceFailed,
-                message,
-                format!("nothing is written since: {reason}"),
-            ));
+            return Err(
+                Refusal::new(Code::PersistenceFailed, message).log(format!("nothing is written since: {reason}"))
+            );
         }
         journal.generation = journal.generation.saturating_add(1);
         let bytes = journal.to_bytes().map_err(Refusal::persistence)?;
@@ -138,24 +135,9 @@ impl Keeper {
     }
 }
 
-/// Appends an event about who holds an identity.
-fn note_holders(
-    journal: &mut Journal,
-    at: UnixTime,
-    kind: Act,
-    actor: &str,
-    id: &NodeId,
-    holders: Vec<Holder>,
-) -> Result<(), Refusal> {
-    let task_id = journal.device(id).and_then(|device| device.task_id.clone());
-    let actor = actor_named(actor)?;
-    let event = Event { device_id: Some(id.clone()), task_id, holders, ..Event::new(at, kind, actor) };
-    journal.record(event).map_err(Refusal::persistence)
-}
-
-fn actor_named(actor: &str) -> Result<Actor, Refusal> {
-    let unnamed = || Refusal::new(Code::InvalidOnboardingRequest, "Who does this must be named.");
-    Actor::fitted(actor).ok_or_else(unnamed)
+fn event(at: UnixTime, kind: Act, actor: &str) -> Result<Event, Refusal> {
+    let actor = Actor::fitted(actor).ok_or_else(|| Refusal::invalid("Who does this must be named."))?;
+    Ok(Event::new(at, kind, actor))
 }
 
 /// Appends an event.
@@ -167,32 +149,19 @@ fn note(
     device_id: Option<&NodeId>,
     task_id: Option<&TaskId>,
 ) -> Result<(), Refusal> {
-    let actor = actor_named(actor)?;
-    let (device_id, task_id) = (device_id.cloned(), task_id.cloned());
-    let event = Event { device_id, task_id, ..Event::new(at, kind, actor) };
+    let event = Event { device_id: device_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
     journal.record(event).map_err(Refusal::persistence)
 }
 
-/// Appends an event about a node's other name.
-fn note_names(journal: &mut Journal, at: UnixTime, actor: &str, id: &NodeId, new_name: NewName) -> Result<(), Refusal> {
+/// Appends an event about a device and its current task.
+fn note_about(journal: &mut Journal, id: &NodeId, event: Event) -> Result<(), Refusal> {
     let task_id = journal.device(id).and_then(|device| device.task_id.clone());
-    let (actor, device_id) = (actor_named(actor)?, Some(id.clone()));
-    let event = Event { device_id, task_id, names: Some(new_name), ..Event::new(at, Act::Renamed, actor) };
-    journal.record(event).map_err(Refusal::persistence)
+    journal.record(Event { device_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
 }
 
-/// Appends that a device was removed: under which name is known from nothing else afterwards.
-fn note_removed(
-    journal: &mut Journal,
-    at: UnixTime,
-    actor: &str,
-    (id, hostname, task_id): (&NodeId, Option<Hostname>, Option<TaskId>),
-) -> Result<(), Refusal> {
-    let (kind, actor, device_id) = (Act::Removed, actor_named(actor)?, Some(id.clone()));
-    // The room of an event is reckoned with one long text.
-    let hostname = hostname.filter(|_| actor.as_str().len() <= 64);
-    let event = Event { device_id, task_id, hostname, ..Event::new(at, kind, actor) };
-    journal.record(event).map_err(Refusal::persistence)
+/// The row of a device, to be changed.
+fn row<'a>(journal: &'a mut Journal, id: &NodeId) -> Result<&'a mut DeviceRow, Refusal> {
+    journal.device_mut(id).ok_or_else(|| gone(id))
 }
 
 /// Moves a device and its current task by one event, by the tables of `lucia_proto::node::phase`; a task that ended is let
@@ -206,12 +175,11 @@ fn step(journal: &mut Journal, id: &NodeId, event: DeviceEvent, code: Code) -> R
         task.phase = task.phase.on(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
         ended = task.phase.is_ended();
     }
-    if let Some(device) = journal.device_mut(id) {
-        device.phase = phase;
-        if ended && !phase.agrees_with(lucia_proto::node::phase::TaskPhase::Failed) {
-            device.task_id = None;
-            device.hostname = None;
-        }
+    let device = row(journal, id)?;
+    device.phase = phase;
+    if ended && !phase.agrees_with(lucia_proto::node::phase::TaskPhase::Failed) {
+        device.task_id = None;
+        device.hostname = None;
     }
     Ok(())
 }

@@ -1,15 +1,16 @@
 //! Another name for a node, durably.
 
+use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Journal, NewName};
+use lucia_proto::files::journal::{DeviceRow, Event, Journal, NewName};
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::pki::endpoint_names::EndpointNames;
 
 use super::approvals::{holder, is_own};
-use super::{Refusal, note_names};
+use super::{Refusal, event, note_about, row};
 
 /// A rename as the operator sent it, and what it is held against.
 pub(crate) struct Renamed<'a> {
@@ -44,14 +45,14 @@ pub(crate) fn rename(journal: &mut Journal, wanted: &Renamed<'_>, now: UnixTime)
         let message = format!("{hostname} is the name of {holder}; choose another one.");
         return Err(Refusal::new(Code::HostnameInUse, message));
     }
-    if let Some(device) = journal.device_mut(id) {
-        device.hostname = Some(hostname.clone());
-        device.former_hostname = Some(current.clone());
-    }
+    let device = row(journal, id)?;
+    device.hostname = Some(hostname.clone());
+    device.former_hostname = Some(current.clone());
     if let Some(task) = journal.task_mut(&task_id) {
         task.hostname = hostname.clone();
     }
-    note_names(journal, now, actor, id, NewName { from: current, to: hostname.clone() })
+    let names = Some(NewName { from: current, to: hostname.clone() });
+    note_about(journal, id, Event { names, ..event(now, Act::Renamed, actor)? })
 }
 
 /// Whether the node itself stands in the way of its new name.
@@ -83,7 +84,7 @@ fn may_be_called(
 }
 
 fn refused(why: &str) -> Refusal {
-    Refusal::new(Code::InvalidOnboardingRequest, format!("hostname: {why}."))
+    Refusal::invalid(format!("hostname: {why}."))
 }
 
 /// The node was heard under its new name: the one before is no longer its own.

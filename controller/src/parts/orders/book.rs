@@ -7,7 +7,7 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::progress::Entry;
 use crate::refusal::Refusal;
-use crate::store::DraftsError;
+use crate::store::JsonFileError;
 use crate::store::drafts::{DraftFiles, DraftRow};
 
 /// Every order there is, and its file.
@@ -18,7 +18,7 @@ pub(super) struct OrderBook {
 }
 
 impl OrderBook {
-    pub(super) fn open(files: DraftFiles) -> Result<Self, DraftsError> {
+    pub(super) fn open(files: DraftFiles) -> Result<Self, JsonFileError> {
         let mut orders = Self { files, entries: BTreeMap::new(), codes: BTreeMap::new() };
         for row in orders.files.load()? {
             // The file was read whole before.

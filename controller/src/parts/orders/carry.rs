@@ -153,9 +153,9 @@ impl Orders {
         }
         let mut answered = Vec::new();
         if !waiting.is_empty()
-            && let Ok(Some(answers)) = queue.answers()
+            && let Ok(answers) = queue.answers()
         {
-            let there = answers.list();
+            let there = answers.owner_files();
             for id in &waiting {
                 let file = OwnerFile::OrderHead(*id);
                 if !there.contains(&file) {
@@ -318,8 +318,8 @@ impl Orders {
             queue.ask(&OwnerFile::Freshness(node.clone()), &bytes)?;
             lock(&self.relay).written(&node, &nonce, since_boot);
         }
-        let Ok(Some(answers)) = queue.answers() else { return Ok(()) };
-        let there = if unanswered.is_empty() { BTreeSet::new() } else { answers.list() };
+        let Ok(answers) = queue.answers() else { return Ok(()) };
+        let there = if unanswered.is_empty() { BTreeSet::new() } else { answers.owner_files() };
         for (node, nonce) in unanswered {
             let file = OwnerFile::Freshness(node.clone());
             if !there.contains(&file) {

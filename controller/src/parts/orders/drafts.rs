@@ -29,11 +29,12 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
 use super::about::Given;
-use super::book::{entry, signed};
+use super::book::{OrderBook, entry, signed};
 use super::progress::{Entry, signers};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, By};
 use crate::parts::journal::removals;
+use crate::random;
 use crate::refusal::{Refusal, chain};
 use crate::store::drafts::DraftRow;
 
@@ -63,7 +64,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     let bytes = read.signed(Vec::new()).to_bytes().map_err(|error| refused(OrderCode::Malformed, chain(&error)))?;
     if bytes.len() + SIGNATURES_ROOM > SIGNED_INTENT_MAX {
         let message = "The draft is too long to be sent; name fewer nodes.";
-        return Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+        return Err(Refusal::invalid(message));
     }
     if intent.fleet != roster.roster().fleet {
         return Err(refused(OrderCode::OtherFleet, "the draft is for another fleet"));
@@ -175,13 +176,13 @@ impl Orders {
             let (now, roster) = (self.clock.now(), self.roster_or_none()?);
             check_draft(&draft, &roster, now)?;
             let by = Label::fitted(&by.actor());
-            let by = by.ok_or_else(|| Refusal::new(Code::InvalidOnboardingRequest, "This call names nobody."))?;
+            let by = by.ok_or_else(|| Refusal::invalid("This call names nobody."))?;
             let new = entry(DraftRow::new(draft, by, now));
             let new = new.ok_or_else(|| refused(OrderCode::Malformed, "a draft that was read cannot be read"))?;
             if new.has(Actor::Node)
                 && let Some(node) = new.intent.nodes.iter().find(|node| !self.fleet.is_there(node))
             {
-                return Err(Refusal::new(Code::UnknownNode, format!("There is no node {node}.")));
+                return Err(Refusal::unknown_node(node));
             }
             if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.node()) {
                 // What the machine calls itself has to agree before anybody signs.
@@ -210,17 +211,16 @@ impl Orders {
     /// # Errors
     /// As [`Self::add_draft`]; the operator owns no order.
     pub fn make_draft(&self, form: DraftForm, by: &By) -> Result<DraftView, Refusal> {
-        let invalid = |message: &str| Refusal::new(Code::InvalidOnboardingRequest, message);
-        let By::Owner { id: owner, .. } = by else { return Err(invalid("An order is an owner's: sign in as one.")) };
+        let By::Owner { id: owner, .. } = by else {
+            return Err(Refusal::invalid("An order is an owner's: sign in as one."));
+        };
         let now = self.clock.now();
         let terms = match (form.kind.is_state(), form.subject, form.revision) {
             (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
             (false, None, None) => {
-                let mut nonce = [0; 32];
-                getrandom::fill(&mut nonce).map_err(Refusal::no_randomness)?;
-                Terms::Once { not_after: now.plus(DRAFTED_FOR), nonce: Nonce::from_bytes(&nonce) }
+                Terms::Once { not_after: now.plus(DRAFTED_FOR), nonce: Nonce::from_bytes(&random::bytes::<32>()?) }
             }
-            _ => return Err(invalid("subject, revision: both of a state, and neither of what is done once.")),
+            _ => return Err(Refusal::invalid("subject, revision: both of a state, and neither of what is done once.")),
         };
         let DraftForm { kind, mut nodes, body, .. } = form;
         nodes.sort();
@@ -239,20 +239,32 @@ impl Orders {
     pub fn drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
-        let before = match after {
-            Some(code) => {
-                let entry = orders.of_code(code).ok_or_else(|| not_found(code))?;
-                Some((entry.row.at, entry.id))
-            }
-            None => None,
+        let before = after.map(|code| orders.of_code(code).ok_or_else(|| not_found(code))).transpose()?;
+        let before = before.map(|entry| (entry.row.at, entry.id));
+        let entries = newest(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
+        let mut told = 0;
+        let fits = |entry: &&&Entry| {
+            let first = told == 0;
+            told += 1 + entry.row.nodes.len() + entry.gone(|node| self.fleet.is_there(node)).len();
+            first || told <= DRAFTS_TOLD_PER_ANSWER_MAX
         };
-        let mut entries: Vec<&Entry> =
-            orders.all().filter(|entry| before.is_none_or(|before| (entry.row.at, entry.id) < before)).collect();
-        entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, entry.id)));
+        let drafts = self.lines(&orders, entries.iter().take_while(fits).take(DRAFTS_PER_ANSWER_MAX).copied(), now);
+        Ok(DraftsView { server_time: now, drafts })
+    }
+
+    /// Every order that `is_wanted` picks, the newest first, with its head and body.
+    pub(crate) fn select(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<(DraftLine, OrderHead, Body)> {
+        let orders = lock(&self.book);
+        let entries = newest(&orders, |entry| is_wanted(&entry.id, &entry.intent));
+        let lines = self.lines(&orders, entries.iter().copied(), self.clock.now());
+        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.intent.clone(), entry.body.clone())).collect()
+    }
+
+    fn lines<'a>(&self, orders: &OrderBook, entries: impl Iterator<Item = &'a Entry>, now: UnixTime) -> Vec<DraftLine> {
         let journal = self.journal.read();
         let removals = removals(&journal);
         let given = Given::of(orders.all());
-        let line = |entry: &&Entry| DraftLine {
+        let line = |entry: &Entry| DraftLine {
             code: entry.id.code(),
             intent: entry.id,
             kind: entry.kind(),
@@ -266,14 +278,7 @@ impl Orders {
             drafted_by: entry.row.drafted_by.clone(),
             outcomes: entry.outcomes(),
         };
-        let mut told = 0;
-        let fits = |entry: &&&Entry| {
-            let first = told == 0;
-            told += 1 + entry.row.nodes.len() + entry.gone(|node| self.fleet.is_there(node)).len();
-            first || told <= DRAFTS_TOLD_PER_ANSWER_MAX
-        };
-        let drafts = entries.iter().take_while(fits).take(DRAFTS_PER_ANSWER_MAX).map(line).collect();
-        Ok(DraftsView { server_time: now, drafts })
+        entries.map(line).collect()
     }
 
     /// One draft.
@@ -386,4 +391,10 @@ fn view(entry: &Entry) -> DraftView {
 
 fn not_found(code: &VerificationCode) -> Refusal {
     Refusal::new(Code::DraftNotFound, format!("There is no draft {code}."))
+}
+
+fn newest(orders: &OrderBook, is_wanted: impl Fn(&&Entry) -> bool) -> Vec<&Entry> {
+    let mut entries: Vec<&Entry> = orders.all().filter(is_wanted).collect();
+    entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, entry.id)));
+    entries
 }

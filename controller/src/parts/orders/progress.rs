@@ -232,18 +232,10 @@ impl Entry {
 
     /// Whether nothing becomes of it any more, so that it may make room for others.
     pub(super) fn is_ended(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> bool {
-        match self.state(now, is_there) {
-            DraftState::Drafted | DraftState::Signed => false,
-            DraftState::Done
-            | DraftState::Expired
-            | DraftState::Refused
-            | DraftState::Replaced
-            | DraftState::NobodyLeft => {
-                !self.waits_for_worker(now)
-                    && !self.waits_for_controller(now, is_there)
-                    && !self.intent.nodes.iter().any(|node| is_there(node) && self.waits_for_node(node, now))
-            }
-        }
+        self.state(now, is_there).is_over()
+            && !self.waits_for_worker(now)
+            && !self.waits_for_controller(now, is_there)
+            && !self.intent.nodes.iter().any(|node| is_there(node) && self.waits_for_node(node, now))
     }
 
     /// Why one more signature would change nothing: somebody refused it for another reason than that a second owner is
@@ -277,23 +269,17 @@ impl Entry {
 
     /// Notes an outcome of a node, in place of a former one. Whether that says anything new.
     pub(super) fn note_node(&mut self, outcome: Outcome) -> bool {
-        let former = self.row.nodes.iter_mut().find(|former| former.node_id == outcome.node_id);
-        match former {
-            // Its own word that it was carried out is the truth.
-            Some(former) if is_overtaken(former) && is_done(&outcome) => {
-                *former = outcome;
-                true
-            }
-            Some(former) if is_final(former) || former.refused == outcome.refused => false,
-            Some(former) => {
-                *former = outcome;
-                true
-            }
-            None => {
-                self.row.nodes.push(outcome);
-                true
-            }
+        let Some(former) = self.row.nodes.iter_mut().find(|former| former.node_id == outcome.node_id) else {
+            self.row.nodes.push(outcome);
+            return true;
+        };
+        // Its own word that it was carried out is the truth.
+        let corrects = is_overtaken(former) && is_done(&outcome);
+        let is_news = corrects || (!is_final(former) && former.refused != outcome.refused);
+        if is_news {
+            *former = outcome;
         }
+        is_news
     }
 
     /// Where `end_by` ended it, at a node that may have carried it out before.

@@ -17,7 +17,7 @@ use super::super::tests::bench::{World, code, start};
 use super::super::tests::owners::{fleet, publish};
 use crate::lock::lock;
 use crate::parts::{OpenError, Refusal};
-use crate::store::{DraftsError, JsonFileError};
+use crate::store::JsonFileError;
 
 mod about;
 mod room;
@@ -255,8 +255,8 @@ fn a_damaged_order_stops_the_start_and_says_what_cures_it() {
         std::fs::write(&path, text).unwrap();
         let refused = refused();
         let is_right = match &refused {
-            DraftsError::NoOrder { .. } => is_read,
-            DraftsError::File(JsonFileError::Damaged { .. }) => !is_read,
+            JsonFileError::Damaged { source, .. } if is_read => source.is::<lucia_proto::orders::DraftError>(),
+            JsonFileError::Damaged { source, .. } => source.is::<lucia_proto::base::json::JsonError>(),
             _ => false,
         };
         assert!(is_right && refused.to_string().contains("move"), "{name}: {refused:?}");
@@ -264,7 +264,7 @@ fn a_damaged_order_stops_the_start_and_says_what_cures_it() {
     std::fs::rename(&path, &other).unwrap();
     std::fs::write(&other, &good).unwrap();
     let copied = refused();
-    assert!(matches!(&copied, DraftsError::Other { found, .. } if *found == id), "{copied:?}");
+    assert!(matches!(&copied, JsonFileError::Other { found, .. } if *found == id.to_string()), "{copied:?}");
     // What the advice says cures.
     std::fs::remove_file(&other).unwrap();
     drop(start(&config, &clock, 9).unwrap());

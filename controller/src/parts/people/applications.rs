@@ -89,7 +89,7 @@ impl People {
         if asked.passkey.is_some() && self.signs_in(&key) {
             let message = "This passkey signs somebody in on the page, and a key is for one use: what it is made to sign \
                            there could be an order. Make another one for orders (the page, Passkeys).";
-            return Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+            return Err(Refusal::invalid(message));
         }
         // Nothing is taken that cannot be noted.
         self.audit.note(Vec::new())?;
@@ -129,14 +129,13 @@ fn refused(error: &ApplicationError) -> Refusal {
     let error = match error {
         ApplicationError::Key(error) => error,
         ApplicationError::NoOwner | ApplicationError::OtherFleet(_) | ApplicationError::OtherTime { .. } => {
-            return Refusal::new(Code::InvalidOnboardingRequest, format!("This application is not taken: {error}."));
+            return Refusal::invalid(format!("This application is not taken: {error}."));
         }
     };
     match error {
-        KeyError::Mismatch | KeyError::NotSignature => Refusal::new(
-            Code::InvalidOnboardingRequest,
-            format!("signature: {error}; it is made by the key itself, over its name, fingerprint, fleet and time."),
-        ),
+        KeyError::Mismatch | KeyError::NotSignature => Refusal::invalid(format!(
+            "signature: {error}; it is made by the key itself, over its name, fingerprint, fleet and time."
+        )),
         KeyError::NotP256 | KeyError::Pem(_) | KeyError::NotPrivateKey => {
             Refusal::new(Code::BadKey, format!("publicKeyPem: {error}."))
         }

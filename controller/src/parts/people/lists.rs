@@ -15,7 +15,7 @@ use lucia_proto::pki::taken::Taken;
 
 use super::People;
 use super::trust::ListsRead;
-use crate::bridge::owners::Answers;
+use crate::bridge::files::Answers;
 use crate::lock::{lock, read, write};
 use crate::parts::fleet::BarredKeys;
 use crate::refusal::chain;
@@ -23,7 +23,7 @@ use crate::store::barred;
 
 /// Reads a list of the worker's and checks it as whoever it is for does; nothing where it was looked at before.
 fn next<E: ListEntry>(
-    answers: Option<&Answers<'_>>,
+    answers: Option<&Answers>,
     file: &str,
     seen: &mut Option<(Digest, u64)>,
     held: Option<&Taken>,
@@ -49,7 +49,7 @@ impl People {
         let fleet = self.verifier.fleet();
         let by = (trust.bundle.as_ref(), &fleet);
         // What is wrong with the directory is said with the roster.
-        let answers = self.queue.answers().ok().flatten();
+        let answers = self.queue.answers().ok();
         let mut seen = lock(&self.lists);
         let ListsRead { barred: looked_at, names, kept, .. } = &mut *seen;
         let mut trouble = Vec::new();

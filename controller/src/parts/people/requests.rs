@@ -33,35 +33,26 @@ pub struct WaitingPasskey {
     pub source: String,
 }
 
-/// What became of one that was handed in.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
-    /// It waits for this long.
-    Waits(Duration),
-    /// There are as many as there may be.
-    Full,
-}
-
 impl PasskeyRequests {
-    /// Takes one in. Two of one code cannot be told apart by a person, so the second is not taken.
-    pub(super) fn ask(&mut self, form: PasskeyForm, source: Source, now: Duration) -> Decision {
+    /// Takes one in if there is room, and says how long it waits.
+    /// Two of one code cannot be told apart by a person, so the second is not taken.
+    pub(super) fn ask(&mut self, form: PasskeyForm, source: Source, now: Duration) -> Option<Duration> {
         self.expire(now);
         let code = form.code();
         if let Some(there) = self.0.iter().find(|open| open.code == code) {
-            return if there.form == form { Decision::Waits(there.until.saturating_sub(now)) } else { Decision::Full };
+            return (there.form == form).then(|| there.until.saturating_sub(now));
         }
         let from_here = self.0.iter().filter(|open| open.source == source).count();
         if from_here >= PASSKEY_REQUESTS_OPEN_PER_SOURCE {
-            return Decision::Full;
+            return None;
         }
         if self.0.len() >= PASSKEY_REQUESTS_MAX {
             let entries = self.0.iter().enumerate().map(|(at, open)| (open.source, at));
-            let Some(at) = gives_way(entries, &source) else { return Decision::Full };
-            let gone = self.0.remove(at);
+            let gone = self.0.remove(gives_way(entries, &source)?);
             tracing::info!(code = %gone.code, "a passkey that waited gave way: its source has handed in the most");
         }
         self.0.push(PasskeyRequest { code, form, until: now.saturating_add(PASSKEY_REQUEST_LIFETIME), source });
-        Decision::Waits(PASSKEY_REQUEST_LIFETIME)
+        Some(PASSKEY_REQUEST_LIFETIME)
     }
 
     /// The one of this code.

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use lucia_durable::DirError;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::owner_api::RosterView;
 use lucia_proto::base::acts::Act;
@@ -88,26 +89,15 @@ impl People {
     pub(super) fn follow_worker(&self) {
         let mut seen = lock(&self.seen);
         let mut trouble = Vec::new();
-        let (bundle, roster) = match self.queue.answers() {
-            Ok(None) => {
-                trouble.push("the enrollment worker has made no owner-responses yet".to_owned());
-                (None, None)
+        let answers = self.queue.answers().map_err(|error| match error {
+            DirError::Missing { .. } => {
+                trouble.push("the enrollment worker has made no owner-responses yet".to_owned())
             }
-            Err(error) => {
-                trouble.push(chain(&error));
-                (None, None)
-            }
-            Ok(Some(answers)) => {
-                let mut read = |file| match answers.read(file, QUEUE_FILE_MAX) {
-                    Ok(bytes) => bytes,
-                    Err(error) => {
-                        trouble.push(error);
-                        None
-                    }
-                };
-                (read(BUNDLE_FILE), read(ROSTER_FILE))
-            }
-        };
+            error => trouble.push(chain(&error)),
+        });
+        let read =
+            |file| answers.as_ref().ok()?.read(file, QUEUE_FILE_MAX).map_err(|error| trouble.push(error)).ok()?;
+        let [bundle, roster] = [BUNDLE_FILE, ROSTER_FILE].map(read);
         let digest = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(Digest::of);
         let files = (digest(&bundle), digest(&roster));
         if seen.files == Some(files) && trouble.is_empty() {

@@ -17,11 +17,12 @@ use lucia_proto::orders::owner::{OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 
 use super::People;
-use super::requests::{Decision, WaitingPasskey};
+use super::requests::WaitingPasskey;
 use super::sessions::Session;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, By};
 use crate::parts::challenges::Whose;
+use crate::random;
 use crate::refusal::{Refusal, chain};
 use crate::source::Source;
 use crate::store::passkeys::Passkey;
@@ -98,9 +99,7 @@ impl People {
             return Err(nobody("the roster has this passkey for orders by now"));
         }
         self.challenges.accept(&sign_in.challenge_id, Whose::Owner(&passkey.owner))?;
-        let mut random = [0; 32];
-        getrandom::fill(&mut random).map_err(Refusal::no_randomness)?;
-        let token = URL_SAFE_NO_PAD.encode(random);
+        let token = URL_SAFE_NO_PAD.encode(random::bytes::<32>()?);
         let session = Session {
             owner: passkey.owner,
             name: name.clone(),
@@ -135,13 +134,8 @@ impl People {
     pub fn session(&self, token: &str, uses: bool) -> Result<InSession, Refusal> {
         let mut sessions = lock(&self.sessions);
         let found = sessions.find(token, uses, self.clock.since_boot(), &|session| self.session_role(session));
-        let found = found.map(|session| InSession {
-            id: session.owner.clone(),
-            name: session.name.clone(),
-            role: session.role,
-        });
-        drop(sessions);
-        found.ok_or_else(|| Refusal::actor("no session of this cookie, or it is over"))
+        let session = found.ok_or_else(|| Refusal::actor("no session of this cookie, or it is over"))?;
+        Ok(InSession { id: session.owner.clone(), name: session.name.clone(), role: session.role })
     }
 
     /// Whether a session goes on, without using it.
@@ -184,13 +178,10 @@ impl People {
         self.passkeys_asked.allow(from, now)?;
         form.key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
         let code = form.code();
-        match lock(&self.requests).ask(form, Source::of(from), now) {
-            Decision::Waits(left) => Ok(PasskeyAsked { code, expires_at: self.clock.now().plus(left) }),
-            Decision::Full => {
-                let message = "As many passkeys wait to be confirmed as may; confirm or wait, an hour at most.";
-                Err(Refusal::new(Code::RegistryFull, message))
-            }
-        }
+        let full = "As many passkeys wait to be confirmed as may; confirm or wait, an hour at most.";
+        let left = lock(&self.requests).ask(form, Source::of(from), now);
+        let left = left.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?;
+        Ok(PasskeyAsked { code, expires_at: self.clock.now().plus(left) })
     }
 
     /// Passkeys that wait to be confirmed, for an owner to dismiss.
@@ -235,7 +226,7 @@ impl People {
                 passkeys.list().iter().any(is_theirs).then(|| {
                     let message =
                         format!("It is confirmed already: {code} signs you in. luciactl passkey list shows yours.");
-                    Refusal::new(Code::InvalidOnboardingRequest, message)
+                    Refusal::invalid(message)
                 })
             };
             let mut asked = lock(&self.requests);
@@ -247,17 +238,17 @@ impl People {
                 let message = "This passkey signs orders, or is asked for to do so, and a passkey for orders signs nobody in: what it \
                                is made to sign at a sign-in could be an order. Make another one for signing in (the page, \
                                Passkeys).";
-                return Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+                return Err(Refusal::invalid(message));
             }
             let mut passkeys = lock(&self.passkeys);
             let stays = |owner: &OwnerId| self.role_of(owner).is_some();
             if passkeys.find(&form.credential_id).is_some() {
                 let message = "This passkey signs somebody in already; remove it there first.";
-                return Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+                return Err(Refusal::invalid(message));
             }
             if !passkeys.has_room(id, stays) {
                 let message = format!("You have {PASSKEYS_PER_OWNER_MAX} passkeys already; remove one first.");
-                return Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+                return Err(Refusal::invalid(message));
             }
             let passkey = Passkey {
                 owner: id.clone(),
@@ -268,12 +259,7 @@ impl People {
                 added_at: self.clock.now(),
                 confirmed_by: Some(*confirmed_by),
             };
-            let view = PasskeyView {
-                code: passkey.code.clone(),
-                owner: Some(name.clone()),
-                label: passkey.label.clone(),
-                added_at: passkey.added_at,
-            };
+            let view = self.passkey_view(&passkey);
             passkeys.add(passkey, stays).map_err(Refusal::persistence)?;
             asked.forget(code);
             tracing::info!(owner = %name, %code, "a passkey was confirmed");
@@ -286,13 +272,12 @@ impl People {
         let of = by.owner();
         let passkeys = lock(&self.passkeys);
         let own = passkeys.list().iter().filter(|passkey| of.is_none_or(|owner| passkey.owner == *owner));
-        let view = |passkey: &Passkey| PasskeyView {
-            code: passkey.code.clone(),
-            owner: self.name_of(&passkey.owner),
-            label: passkey.label.clone(),
-            added_at: passkey.added_at,
-        };
-        PasskeysView { passkeys: own.map(view).collect() }
+        PasskeysView { passkeys: own.map(|passkey| self.passkey_view(passkey)).collect() }
+    }
+
+    fn passkey_view(&self, passkey: &Passkey) -> PasskeyView {
+        let Passkey { code, owner, label, added_at, .. } = passkey;
+        PasskeyView { code: code.clone(), owner: self.name_of(owner), label: label.clone(), added_at: *added_at }
     }
 
     /// Removes one of them, and ends the sessions it began. An owner, or the operator, also dismisses so what waits to be

@@ -18,6 +18,7 @@ use subtle::ConstantTimeEq as _;
 use super::{People, TokenUse};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, By};
+use crate::random;
 use crate::refusal::Refusal;
 use crate::source::{Bucket, Rate};
 use crate::store::tokens::Token;
@@ -94,16 +95,14 @@ impl People {
             let now = self.clock.now();
             let mut store = lock(&self.tokens);
             let own = store.list().iter().filter(|token| token.owner == *id && self.goes_on(token, now));
-            let refuse = |message: String| Err(Refusal::new(Code::InvalidOnboardingRequest, message));
+            let refuse = |message: String| Err(Refusal::invalid(message));
             if own.clone().any(|token| token.name == form.name) {
                 return refuse(format!("name: you have a token {} already; remove it first.", form.name));
             }
             if own.count() >= TOKENS_PER_OWNER_MAX {
                 return refuse(format!("You have {TOKENS_PER_OWNER_MAX} tokens already; remove one first."));
             }
-            let mut random = [0; 32];
-            getrandom::fill(&mut random).map_err(Refusal::no_randomness)?;
-            let secret = TokenSecret::from_random(&random);
+            let secret = TokenSecret::from_random(&random::bytes::<32>()?);
             let token = Token {
                 owner: id.clone(),
                 name: form.name,

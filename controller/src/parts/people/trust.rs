@@ -6,33 +6,14 @@
 use std::sync::Arc;
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::json::{self, JsonError};
+use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX};
 use lucia_proto::orders::lists::SignedBarred;
-use lucia_proto::orders::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
-use lucia_proto::pki::bundle::{self, BundleError, SignedBundle, VerifiedBundle};
+use lucia_proto::orders::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root;
-use thiserror::Error;
 
-/// Why what the worker published is not taken.
-#[derive(Debug, Error)]
-pub(super) enum TrustError {
-    /// A file is none of its kind.
-    #[error("{file} in owner-responses is malformed")]
-    Json {
-        /// Which file.
-        file: &'static str,
-        /// What is wrong with it.
-        #[source]
-        source: JsonError,
-    },
-    /// The bundle is not the root's, or goes back.
-    #[error("bundle.json in owner-responses is refused")]
-    Bundle(#[source] BundleError),
-    /// The roster is not a worker's, another fleet's, or goes back.
-    #[error("roster.json in owner-responses is refused")]
-    Roster(#[source] RosterError),
-}
+use crate::failure::{Failure, failed};
 
 /// A bundle, and the roster that one of its workers signed.
 #[derive(Clone, Debug)]
@@ -80,35 +61,23 @@ pub(super) fn next(
     root: &Root,
     bundle: Option<&[u8]>,
     roster: Option<&[u8]>,
-) -> (Option<Trust>, Vec<TrustError>) {
+) -> (Option<Trust>, Vec<Failure>) {
     let mut refused = Vec::new();
     let held_bundle = held.map(|held| &held.bundle);
-    let bundle = match bundle.map(|bytes| take_bundle(held_bundle.map(AsRef::as_ref), root, bytes)) {
-        Some(Ok(bundle)) => Some(Arc::new(bundle)),
-        Some(Err(error)) => {
-            refused.push(error);
-            held_bundle.cloned()
-        }
-        None => held_bundle.cloned(),
-    };
-    let Some(bundle) = bundle else { return (None, refused) };
-    let held_roster = || held.and_then(|held| held.roster.clone());
-    let roster = match roster.map(|bytes| take_roster(mark, &bundle, &root.sha256(), bytes)) {
-        Some(Ok(roster)) => Some(Arc::new(roster)),
-        Some(Err(error)) => {
-            refused.push(error);
-            held_roster()
-        }
-        None => held_roster(),
-    };
+    let bundle = bundle.map(|bytes| take_bundle(held_bundle.map(AsRef::as_ref), root, bytes));
+    let bundle = bundle.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
+    let Some(bundle) = bundle.map(Arc::new).or_else(|| held_bundle.cloned()) else { return (None, refused) };
+    let roster = roster.map(|bytes| take_roster(mark, &bundle, &root.sha256(), bytes));
+    let roster = roster.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
+    let roster = roster.map(Arc::new).or_else(|| held?.roster.clone());
     (Some(Trust { bundle, roster }), refused)
 }
 
-fn take_bundle(held: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, TrustError> {
+fn take_bundle(held: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, Failure> {
     let signed: SignedBundle = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
-        .map_err(|source| TrustError::Json { file: "bundle.json", source })?;
-    let verified = signed.verify(root).map_err(TrustError::Bundle)?;
-    bundle::accept(held, verified).map_err(TrustError::Bundle)
+        .map_err(failed("bundle.json in owner-responses is malformed"))?;
+    let accepted = signed.verify(root).and_then(|verified| bundle::accept(held, verified));
+    accepted.map_err(failed("bundle.json in owner-responses is refused"))
 }
 
 fn take_roster(
@@ -116,11 +85,11 @@ fn take_roster(
     bundle: &VerifiedBundle,
     fleet: &Digest,
     bytes: &[u8],
-) -> Result<VerifiedRoster, TrustError> {
+) -> Result<VerifiedRoster, Failure> {
     let signed: SignedRoster = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
-        .map_err(|source| TrustError::Json { file: "roster.json", source })?;
-    let verified = signed.verify(bundle, fleet).map_err(TrustError::Roster)?;
-    roster::accept(mark, verified, bundle).map_err(TrustError::Roster)
+        .map_err(failed("roster.json in owner-responses is malformed"))?;
+    let accepted = signed.verify(bundle, fleet).and_then(|verified| roster::accept(mark, verified, bundle));
+    accepted.map_err(failed("roster.json in owner-responses is refused"))
 }
 
 #[cfg(test)]

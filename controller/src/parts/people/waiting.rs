@@ -94,7 +94,7 @@ impl WaitingApplications {
         if self.0.is_empty() {
             return Ok(rejected);
         }
-        let Ok(Some(answers)) = queue.answers() else { return Ok(rejected) };
+        let Ok(answers) = queue.answers() else { return Ok(rejected) };
         for owner in self.0.keys() {
             let file = OwnerFile::Application(owner.clone());
             let answer = answers.read(&file.name(), RejectionFile::MAX).ok().flatten();

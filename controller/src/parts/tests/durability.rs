@@ -11,7 +11,7 @@ use lucia_proto::node::phase::DevicePhase as P;
 use super::bench::{Machine, OPERATOR, World, code, start, write};
 use crate::parts::OpenError;
 use crate::refusal::chain;
-use crate::store::{Generation, Health, JournalFileError as Journal, RecordError, doctor, restore};
+use crate::store::{Generation, Health, JournalFileError as Journal, JsonFileError, doctor, restore};
 
 /// The refusal of a start.
 #[track_caller]
@@ -399,12 +399,12 @@ fn a_foreign_or_damaged_record_stops_the_start() {
     std::fs::write(&one, std::fs::read(&two).unwrap()).unwrap();
     let copied = refused(&world);
     assert!(
-        matches!(&copied, OpenError::Record(RecordError::Other { found, .. }) if found == other.id()),
+        matches!(&copied, OpenError::Record(JsonFileError::Other { found, .. }) if found == other.id().as_str()),
         "{copied:?}"
     );
     std::fs::write(&one, &bytes[..bytes.len() / 2]).unwrap();
     let damaged = refused(&world);
-    assert!(matches!(damaged, OpenError::Record(RecordError::Damaged { .. })), "{damaged:?}");
+    assert!(matches!(damaged, OpenError::Record(JsonFileError::Damaged { .. })), "{damaged:?}");
     std::fs::write(&one, &bytes).unwrap();
     start(&world.config, &world.clock, 9).unwrap();
 }

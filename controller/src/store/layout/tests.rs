@@ -1,6 +1,7 @@
 //! The directories of this file are the ones that lucia.tmpfiles lays.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::*;
 use crate::parts::tests::bench::World;

@@ -1,0 +1,27 @@
+//! Randomness from the system.
+
+use lucia_proto::base::code::Code;
+use lucia_proto::pki::key::NodeKey;
+use zeroize::Zeroizing;
+
+use crate::failure::Failure;
+use crate::refusal::Refusal;
+
+/// Random bytes for a call, which is refused without them.
+pub(crate) fn bytes<const N: usize>() -> Result<[u8; N], Refusal> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::logged(Code::Busy, "The controller has no random bytes.", error.to_string()))?;
+    Ok(bytes)
+}
+
+/// A new private key.
+pub(crate) fn key() -> Result<NodeKey, Failure> {
+    let mut bytes = Zeroizing::new([0; 32]);
+    loop {
+        getrandom::fill(bytes.as_mut_slice()).map_err(Failure::no_randomness)?;
+        if let Some(key) = NodeKey::from_random(&bytes) {
+            return Ok(key);
+        }
+    }
+}
