@@ -19,7 +19,7 @@ use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
     Audit, AuditPart, Device, Drafting, Frame, GivenKeys, Gone, Keys, Order, OrderFacts, OrderedKeys, Orders, Owners,
-    PageError, Passkeys, Server, ServerFacts, Servers, SignIn, Who, Window, render,
+    Passkeys, Server, ServerFacts, Servers, SignIn, Who, Window, render,
 };
 use crate::parts::{By, InSession, Parts};
 use crate::refusal::{Refusal, chain};
@@ -92,14 +92,13 @@ impl DocumentCall {
             let frame = Frame::new(title, self.page.path(), self.who(), parts.clock.now());
             frame.drafting(self.drafting(parts)).after(sequence)
         };
-        let text = match self.page {
+        match self.page {
             Page::Servers => render(&Servers::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.servers())),
             // A machine becomes a node, and a node is removed, while somebody looks at it: whatever it is now is shown.
             Page::Server | Page::Device => {
                 let id = self.id()?;
                 if let Some(removed) = parts.orders.removed(id) {
-                    let document = Gone::new(frame(&removed.name()), &removed, &newest_of(parts, id));
-                    return written(render(&document));
+                    return render(&Gone::new(frame(&removed.name()), &removed, &newest_of(parts, id)));
                 }
                 let onboarding = parts.enrollment.onboarding();
                 if let Some(device) = onboarding.devices.iter().find(|device| device.device_id == *id) {
@@ -107,7 +106,7 @@ impl DocumentCall {
                         Some(task) => task.hostname.to_string(),
                         None => format!("Machine {}", device.verification_code),
                     };
-                    return written(render(&Device::new(frame(&title), device, admission(parts, id).as_ref())));
+                    return render(&Device::new(frame(&title), device, admission(parts, id).as_ref()));
                 }
                 let unknown = |refusal: Refusal| {
                     let words = "This machine does not wait for a decision.";
@@ -175,14 +174,9 @@ impl DocumentCall {
                 render(&document.waiting(parts.people.waiting_passkeys()))
             }
             // Answered before.
-            Page::File(_) => return Err(not_there()),
-        };
-        written(text)
+            Page::File(_) => Err(not_there()),
+        }
     }
-}
-
-fn written(text: Result<String, PageError>) -> Result<String, Refusal> {
-    text.map_err(|error| Refusal::logged(Code::Busy, "The page cannot be written.", chain(&error)))
 }
 
 /// The newest order that admits this machine, unless nothing comes of it any more.

@@ -8,9 +8,10 @@ use lucia_proto::base::text::{bytes, shown};
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::orders::{Admit, Body};
 
+use super::orders::sentence;
 use super::server::OrderButton;
-use super::servers::{Acts, announced, machine, phase};
-use super::words::{NOTHING, left, print_rows};
+use super::servers::Pending;
+use super::words::{or_nothing, print_rows};
 use super::{Frame, Tone};
 
 /// What stands for the disk of an approval that erases none.
@@ -19,24 +20,13 @@ const NO_DISK: &str = "none: the machine joins as it runs";
 /// The document.
 #[derive(Template)]
 #[template(path = "device.html")]
-pub(crate) struct Device {
+pub(crate) struct Device<'a> {
     frame: Frame,
-    id: String,
-    code: String,
-    phase: &'static str,
-    tone: Tone,
+    device: Pending<'a>,
     /// The fingerprint as the machine's own screen has it.
     print: Vec<[String; 2]>,
-    fingerprint: String,
-    machine: String,
-    address: String,
     serial: String,
-    announced: String,
-    interfaces: Vec<String>,
     disks: Vec<DiskRow>,
-    message: Option<String>,
-    acts: Acts,
-    left: String,
     next: String,
     erase: &'static str,
     /// The worker refuses it a certificate.
@@ -44,21 +34,9 @@ pub(crate) struct Device {
     /// The order that admits it, once it is approved.
     admit: Option<OrderButton>,
     /// The one that was drafted already, and where it stands.
-    admission: Option<Admission>,
+    admission: Option<&'a DraftLine>,
     /// What was approved: the name, and the disk.
     task: Option<(String, String)>,
-    /// It is an installed system, which joins as it runs.
-    running: bool,
-}
-
-/// The order that admits a machine.
-struct Admission {
-    code: String,
-    words: &'static str,
-    sentence: String,
-    tone: Tone,
-    /// It is to be signed.
-    waits: bool,
 }
 
 /// A disk of a device.
@@ -69,10 +47,9 @@ struct DiskRow {
     fits: bool,
 }
 
-impl Device {
+impl<'a> Device<'a> {
     /// The document of a device; `admission` is the newest order about it of which something may become.
-    pub(crate) fn new(frame: Frame, device: &DeviceView, admission: Option<&DraftLine>) -> Self {
-        let now = frame.now;
+    pub(crate) fn new(frame: Frame, device: &'a DeviceView, admission: Option<&'a DraftLine>) -> Self {
         let inventory = &device.inventory;
         let disk = |disk: &lucia_proto::node::inventory::Disk| {
             let model = disk.model.as_ref().map(|model| shown(model.as_str())).unwrap_or_default();
@@ -82,46 +59,23 @@ impl Device {
                 fits: !disk.is_removable && !disk.is_read_only && disk.size_bytes > 0,
             }
         };
-        let (phase, tone) = phase(device.phase);
-        let next = Next::of(device, now);
+        let pending = Pending::new(device, frame.now);
         // What the worker refused for good no order brings further.
-        let refused = matches!(next, Next::Refused(_));
+        let refused = matches!(pending.next, Next::Refused(_));
         Self {
-            id: device.device_id.to_string(),
-            code: device.verification_code.to_string(),
-            phase,
-            tone,
             print: print_rows(&device.fingerprint),
-            fingerprint: device.fingerprint.to_string(),
-            machine: machine(inventory),
-            address: device.address.map_or_else(|| NOTHING.to_owned(), |address| address.to_string()),
-            serial: inventory.serial_number.as_ref().map_or_else(|| NOTHING.to_owned(), |text| shown(text.as_str())),
-            announced: announced(device, now),
-            interfaces: inventory
-                .interfaces
-                .iter()
-                .map(|interface| format!("{} {}", interface.name, interface.mac_address))
-                .collect(),
+            serial: or_nothing(inventory.serial_number.as_ref().map(|text| shown(text.as_str()))),
             disks: inventory.disks.iter().map(disk).collect(),
-            message: device.message.as_ref().map(|message| shown(message.as_str())),
-            acts: Acts::of(device, now),
-            left: left(now, device.expires_at),
-            next: admitted(device, admission).filter(|_| !refused).unwrap_or_else(|| next.sentence()),
+            next: admitted(device, admission).filter(|_| !refused).unwrap_or_else(|| pending.next.sentence()),
             erase: ERASE,
             admit: admit(device).filter(|_| frame.drafting.is_some() && !refused),
             refused,
-            admission: admission.map(|line| Admission {
-                code: line.code.to_string(),
-                words: line.state.words(),
-                sentence: super::orders::sentence(line),
-                tone: super::orders::tone(line.state),
-                waits: line.state == DraftState::Drafted,
-            }),
+            admission,
             task: device.task.as_ref().map(|task| {
                 let disk = task.disk_id.as_ref().map_or_else(|| NO_DISK.to_owned(), ToString::to_string);
                 (task.hostname.to_string(), disk)
             }),
-            running: device.running,
+            device: pending,
             frame,
         }
     }

@@ -9,42 +9,22 @@ use lucia_proto::orders::SshKeys;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
 use lucia_proto::pki::key::VerificationCode;
 
-use super::orders::tone;
 use super::{Frame, Tone};
 
 /// The document.
 #[derive(Template)]
 #[template(path = "keys.html")]
-pub(crate) struct Keys {
+pub(crate) struct Keys<'a> {
     frame: Frame,
-    accounts: Vec<AccountRow>,
-    nodes: Vec<NodeRow>,
-    key_words: KeyWords,
-}
-
-/// What is wrong with a key that is none, as sentences, for the form that looks before it hands in.
-struct KeyWords {
-    private: String,
-    line: String,
-    kind: String,
-    base64: String,
-    blob: String,
-    /// The kinds that nodes take, with a space between.
+    accounts: &'a [OrderedKeys],
+    nodes: &'a [NodeLine],
+    /// The kinds of key that nodes take, with a space between.
     kinds: String,
 }
 
-impl KeyWords {
-    fn new() -> Self {
-        let words = |bad: BadSshKey| format!("The key is not taken: {bad}.");
-        Self {
-            private: words(BadSshKey::Private),
-            line: words(BadSshKey::Line),
-            kind: words(BadSshKey::Kind),
-            base64: words(BadSshKey::Base64),
-            blob: words(BadSshKey::Blob),
-            kinds: SshKeyKind::ALL.map(SshKeyKind::as_str).join(" "),
-        }
-    }
+/// What is wrong with a key, for the form that checks it before handing it in.
+fn key_words(bad: &BadSshKey) -> String {
+    format!("The key is not taken: {bad}.")
 }
 
 /// What was ordered about the keys of an account.
@@ -77,30 +57,8 @@ pub(crate) struct GivenKeys {
     pub(crate) state: DraftState,
 }
 
-struct AccountRow {
-    account: String,
-    next: u64,
-    given: Option<GivenRow>,
-    waiting: Option<String>,
-}
-
-struct GivenRow {
-    keys: Vec<(String, String)>,
-    nodes: String,
-    /// Whether any of its nodes is there, so that there is something to take.
-    has_nodes: bool,
-    code: String,
-    state: &'static str,
-    tone: Tone,
-}
-
-struct NodeRow {
-    id: String,
-    hostname: String,
-}
-
 /// Whom an order is for, and who of them is gone.
-fn nodes_words(nodes: usize, gone: usize) -> String {
+fn nodes_words(&GivenKeys { nodes, gone, .. }: &GivenKeys) -> String {
     let count = |count: usize| counted(u64::try_from(count).unwrap_or(u64::MAX), "node");
     match (nodes.saturating_sub(gone), gone) {
         (_, 0) => count(nodes),
@@ -111,29 +69,9 @@ fn nodes_words(nodes: usize, gone: usize) -> String {
     }
 }
 
-impl Keys {
+impl<'a> Keys<'a> {
     /// The document; `nodes` are those that an order may name.
-    pub(crate) fn new(frame: Frame, ordered: &[OrderedKeys], nodes: &[NodeLine]) -> Self {
-        let given = |given: &GivenKeys| GivenRow {
-            keys: given.keys.keys.iter().map(|key| (shown(key.label.as_str()), key.key.key().fingerprint())).collect(),
-            nodes: nodes_words(given.nodes, given.gone),
-            has_nodes: given.gone < given.nodes,
-            code: given.code.to_string(),
-            state: given.state.words(),
-            tone: tone(given.state),
-        };
-        let account = |row: &OrderedKeys| AccountRow {
-            account: row.account.to_string(),
-            next: row.next,
-            given: row.given.as_ref().map(given),
-            waiting: row.waiting.as_ref().map(ToString::to_string),
-        };
-        let node = |node: &NodeLine| NodeRow { id: node.node_id.to_string(), hostname: node.hostname.to_string() };
-        Self {
-            accounts: ordered.iter().map(account).collect(),
-            nodes: nodes.iter().map(node).collect(),
-            key_words: KeyWords::new(),
-            frame,
-        }
+    pub(crate) fn new(frame: Frame, accounts: &'a [OrderedKeys], nodes: &'a [NodeLine]) -> Self {
+        Self { frame, accounts, nodes, kinds: SshKeyKind::ALL.map(SshKeyKind::as_str).join(" ") }
     }
 }

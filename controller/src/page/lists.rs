@@ -13,8 +13,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{counted, shown};
 use lucia_proto::orders::OrderId;
 
-use super::people::SessionRow;
-use super::words::{ago, clock, left};
+use super::words::{clock, left};
 use super::{Frame, Tone};
 use crate::parts::{AskedPasskey, WaitingPasskey};
 
@@ -40,36 +39,16 @@ pub(crate) struct AuditPart {
 }
 
 struct AuditRow {
-    sequence: u64,
-    at: String,
-    ago: String,
-    /// Day and time of day.
-    clock: String,
-    what: &'static str,
-    /// The word for it in the file.
-    action: &'static str,
+    entry: AuditEntry,
     who: String,
-    node: Option<AboutNode>,
-    order: Option<AboutOrder>,
-    token: Option<String>,
+    /// What the machine that it is about is called.
+    name: Option<Hostname>,
+    /// The order that it is about is still kept, so that its document can be read.
+    has_order: bool,
     result: String,
     /// The code of a refusal.
     code: &'static str,
     tone: Tone,
-}
-
-/// The machine that an entry is about.
-struct AboutNode {
-    id: String,
-    name: Option<String>,
-}
-
-/// The order that an entry is about.
-struct AboutOrder {
-    id: OrderId,
-    code: String,
-    /// It is still kept, so that its document can be read.
-    is_there: bool,
 }
 
 /// Who did it, from where, and whether a session of the page was enough for it.
@@ -94,7 +73,6 @@ fn who(entry: &AuditEntry, names: &BTreeMap<NodeId, Hostname>) -> String {
 impl Audit {
     /// The document: the newest come first on it. `names` are what machines are called.
     pub(crate) fn new(frame: Frame, part: &AuditPart, names: &BTreeMap<NodeId, Hostname>) -> Self {
-        let now = frame.now;
         let row = |entry: &AuditEntry| {
             let refused = match (entry.refused, entry.intent_refused) {
                 (Some(code), _) => Some((code.as_str(), call_refused(code))),
@@ -103,18 +81,11 @@ impl Audit {
             };
             // What came before, or was overtaken, is nobody's fault.
             let is_calm = entry.intent_refused.is_some_and(|code| code.is_repeat() || code.is_overtaken());
-            let name = |id: &NodeId| AboutNode { id: id.to_string(), name: names.get(id).map(ToString::to_string) };
             AuditRow {
-                sequence: entry.sequence,
-                at: entry.at.to_string(),
-                ago: ago(now, entry.at),
-                clock: clock(entry.at),
-                what: entry.action.words(),
-                action: entry.action.word(),
+                entry: entry.clone(),
                 who: who(entry, names),
-                node: entry.node.as_ref().map(name),
-                order: entry.intent.map(|id| AboutOrder { id, code: id.code().to_string(), is_there: false }),
-                token: entry.token.as_ref().map(ToString::to_string),
+                name: entry.node.as_ref().and_then(|id| names.get(id).cloned()),
+                has_order: false,
                 result: match (refused, entry.more) {
                     (Some((_, words)), Some(more)) => {
                         format!("refused: {words}, and {} more of that minute", counted(more, "call"))
@@ -139,8 +110,8 @@ impl Audit {
 
     /// The same, with links to the orders that are still kept.
     pub(crate) fn linking(mut self, is_there: impl Fn(&OrderId) -> bool) -> Self {
-        for order in self.entries.iter_mut().filter_map(|row| row.order.as_mut()) {
-            order.is_there = is_there(&order.id);
+        for row in &mut self.entries {
+            row.has_order = row.entry.intent.as_ref().is_some_and(&is_there);
         }
         self
     }
@@ -182,32 +153,25 @@ impl SignIn {
 /// One's passkeys and sessions; before signing in, how one gets a passkey.
 #[derive(Template)]
 #[template(path = "passkeys.html")]
-pub(crate) struct Passkeys {
+pub(crate) struct Passkeys<'a> {
     frame: Frame,
-    rp_id: String,
-    passkeys: Vec<PasskeyRow>,
+    rp_id: &'a str,
+    passkeys: &'a [PasskeyView],
     /// Those of anybody that wait to be confirmed, for an owner to dismiss.
     waiting: Vec<WaitingPasskey>,
-    sessions: Vec<SessionRow>,
+    sessions: &'a [SessionView],
     /// What became of the one that was asked about. Its code is never shown from an address: that could be anybody's.
     asked: Option<(&'static str, &'static str)>,
 }
 
-struct PasskeyRow {
-    code: String,
-    label: String,
-    at: String,
-}
-
-impl Passkeys {
+impl<'a> Passkeys<'a> {
     /// The document.
     pub(crate) fn new(
         frame: Frame,
-        rp_id: &str,
-        (passkeys, sessions): (&[PasskeyView], &[SessionView]),
+        rp_id: &'a str,
+        (passkeys, sessions): (&'a [PasskeyView], &'a [SessionView]),
         asked: Option<AskedPasskey>,
     ) -> Self {
-        let now = frame.now;
         let asked = asked.map(|asked| match asked {
             AskedPasskey::Waits => ("waits", "It waits to be confirmed."),
             AskedPasskey::Confirmed => ("confirmed", "Confirmed."),
@@ -215,19 +179,7 @@ impl Passkeys {
                 ("gone", "It waits no more: an hour went by, or the controller was restarted. Make another one.")
             }
         });
-        let passkey = |passkey: &PasskeyView| PasskeyRow {
-            code: passkey.code.to_string(),
-            label: shown(passkey.label.as_str()),
-            at: ago(now, passkey.added_at),
-        };
-        Self {
-            rp_id: rp_id.to_owned(),
-            passkeys: passkeys.iter().map(passkey).collect(),
-            waiting: Vec::new(),
-            sessions: sessions.iter().map(|session| SessionRow::new(session, &frame)).collect(),
-            asked,
-            frame,
-        }
+        Self { frame, rp_id, passkeys, waiting: Vec::new(), sessions, asked }
     }
 
     /// With those that wait to be confirmed.

@@ -16,11 +16,14 @@ mod servers;
 mod words;
 
 use askama::Template;
+use lucia_people::owner_api::DraftState;
+use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
-use thiserror::Error;
+
+use crate::refusal::Refusal;
 
 pub(crate) use assets::Asset;
 pub(crate) use device::Device;
@@ -31,14 +34,6 @@ pub(crate) use people::Owners;
 pub(crate) use server::{Gone, Server, ServerFacts};
 pub(crate) use servers::{Cells, Servers, cells};
 
-/// Why there is no document.
-#[derive(Debug, Error)]
-pub(crate) enum PageError {
-    /// A template cannot be filled in.
-    #[error("a page cannot be written; this is a mistake in the program, report it")]
-    Template(#[source] askama::Error),
-}
-
 /// Who looks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Who {
@@ -46,13 +41,6 @@ pub(crate) struct Who {
     pub(crate) name: OwnerName,
     /// What they may do.
     pub(crate) role: Role,
-}
-
-impl Who {
-    /// Whether they may order.
-    fn orders(&self) -> bool {
-        self.role >= Role::Owner
-    }
 }
 
 /// What a draft names beside machines and what is ordered: who orders, in which fleet.
@@ -121,7 +109,15 @@ impl Frame {
     }
 
     fn orders(&self) -> bool {
-        self.who.as_ref().is_some_and(Who::orders)
+        self.who.as_ref().is_some_and(|who| who.role >= Role::Owner)
+    }
+
+    fn ago(&self, then: &UnixTime) -> String {
+        words::ago(self.now, *then)
+    }
+
+    fn left(&self, until: &UnixTime) -> String {
+        words::left(self.now, *until)
     }
 
     /// The kinds of order that may be signed here, in the words that the worker's host has for them.
@@ -146,29 +142,31 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
-    /// The class of the style sheet.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Wait => "wait",
-            Self::Bad => "bad",
-            Self::Calm => "calm",
+    /// Of an order in this state.
+    const fn of(state: &DraftState) -> Self {
+        match state {
+            DraftState::Drafted | DraftState::Signed => Self::Wait,
+            DraftState::Done => Self::Ok,
+            DraftState::Refused | DraftState::NobodyLeft => Self::Bad,
+            DraftState::Replaced | DraftState::Expired => Self::Calm,
         }
     }
 }
 
+/// The class of the style sheet, which is also its word in the stream.
 impl std::fmt::Display for Tone {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
+        serde::Serialize::serialize(self, f)
     }
 }
 
 /// The document.
 ///
 /// # Errors
-/// [`PageError::Template`]; nothing is shown then.
-pub(crate) fn render(document: &impl Template) -> Result<String, PageError> {
-    document.render().map_err(PageError::Template)
+/// `busy` for a template of ours that cannot be filled in.
+pub(crate) fn render(document: &impl Template) -> Result<String, Refusal> {
+    let log = |error| format!("a page cannot be written; this is a mistake in the program, report it: {error}");
+    document.render().map_err(|error| Refusal::logged(Code::Busy, "The page cannot be written.", log(error)))
 }
 
 #[cfg(test)]

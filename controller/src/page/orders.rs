@@ -18,115 +18,65 @@ use lucia_proto::pki::key::NodePublicKey;
 use super::words::{NOTHING, ago, left};
 use super::{Frame, Tone};
 
-/// How it looks where an order stands.
-pub(super) const fn tone(state: DraftState) -> Tone {
-    match state {
-        DraftState::Drafted | DraftState::Signed => Tone::Wait,
-        DraftState::Done => Tone::Ok,
-        DraftState::Refused | DraftState::NobodyLeft => Tone::Bad,
-        DraftState::Replaced | DraftState::Expired => Tone::Calm,
-    }
-}
-
 /// Where an order stands in sentences, with who is gone and who comes next.
 pub(super) fn sentence(line: &DraftLine) -> String {
     line.awaited().map_or_else(|| line.words(), |next| format!("{} {next}", line.words()))
 }
 
-/// What a node is called; one that nobody remembers the name of by its code.
-fn called(node: &NodeId, names: &BTreeMap<NodeId, Hostname>) -> String {
-    names.get(node).map_or_else(|| format!("node {node}"), ToString::to_string)
-}
-
 /// The list of orders.
 #[derive(Template)]
 #[template(path = "orders.html")]
-pub(crate) struct Orders {
+pub(crate) struct Orders<'a> {
     frame: Frame,
-    orders: Vec<OrderRow>,
+    orders: &'a [DraftLine],
+    names: &'a BTreeMap<NodeId, Hostname>,
     /// The code after which older ones come.
     older: Option<String>,
     /// It begins with the newest.
     is_first: bool,
 }
 
-struct OrderRow {
-    code: String,
-    kind: &'static str,
-    state: &'static str,
-    tone: Tone,
-    /// Who of its nodes is gone.
-    gone: Option<String>,
-    /// What it is about, in a few words.
-    about: Option<String>,
-    signed: String,
-    told: Option<String>,
-    by: String,
-    at: String,
-    ago: String,
+/// How many signed it.
+fn signed(line: &DraftLine) -> String {
+    match line.signers.len() {
+        0 => "nobody".to_owned(),
+        count => counted(u64::try_from(count).unwrap_or(u64::MAX), "owner"),
+    }
 }
 
-impl Orders {
+impl<'a> Orders<'a> {
     /// The document of these, newest first; `names` are what machines are called, and `more` says whether older ones may be.
     pub(crate) fn new(
         frame: Frame,
-        (drafts, names): (&[DraftLine], &BTreeMap<NodeId, Hostname>),
+        (drafts, names): (&'a [DraftLine], &'a BTreeMap<NodeId, Hostname>),
         is_first: bool,
         more: bool,
     ) -> Self {
-        let now = frame.now;
-        let row = |draft: &DraftLine| OrderRow {
-            code: draft.code.to_string(),
-            kind: draft.kind.title(),
-            state: draft.state.words(),
-            tone: tone(draft.state),
-            gone: draft.gone_words(),
-            signed: match draft.signers.len() {
-                0 => "nobody".to_owned(),
-                count => counted(u64::try_from(count).unwrap_or(u64::MAX), "owner"),
-            },
-            about: draft.about.as_ref().map(|about| shown(about.as_str())),
-            told: draft.told_words(|node| called(node, names)),
-            by: actor(draft.drafted_by.as_str()),
-            at: draft.at.to_string(),
-            ago: ago(now, draft.at),
-        };
         let older = drafts.last().filter(|_| more).map(|draft| draft.code.to_string());
-        Self { orders: drafts.iter().map(row).collect(), older, is_first, frame }
+        Self { orders: drafts, names, older, is_first, frame }
+    }
+
+    /// Who carried it out; a node whose name nobody remembers goes by its id.
+    fn told(&self, line: &DraftLine) -> Option<String> {
+        line.told_words(|node| self.names.get(node).map_or_else(|| format!("node {node}"), ToString::to_string))
     }
 }
 
 /// One order.
 #[derive(Template)]
 #[template(path = "order.html")]
-pub(crate) struct Order {
+pub(crate) struct Order<'a> {
     frame: Frame,
-    code: String,
-    kind: &'static str,
-    word: &'static str,
-    state: &'static str,
-    /// The same in sentences, with who is gone and who comes next.
-    sentence: String,
-    /// What it is about, in a few words.
-    about: Option<String>,
-    /// Who comes next, and how long that takes.
-    awaited: Option<&'static str>,
+    order: &'a DraftLine,
     gone: Vec<GoneRow>,
-    tone: Tone,
-    is_over: bool,
     /// Nobody is left who could tell of it.
     nobody_left: bool,
     waits: bool,
-    /// Somebody may have it who did not say yet what became of it.
-    handed_out: bool,
     /// What the signed bytes say, line by line; whether it stands below the one before, as ids and keys do.
     lines: Vec<(bool, String)>,
     /// What the controller calls the nodes it names.
     names: Vec<String>,
     signers: Vec<String>,
-    by: String,
-    at: String,
-    ago: String,
     left: Option<String>,
     outcomes: Vec<OutcomeRow>,
     /// Where the roster lets orders of this kind be signed by a passkey; nothing where it does not.
@@ -166,10 +116,9 @@ impl SignHere {
 struct OutcomeRow {
     /// Who told it, where it was not the node itself.
     by: Option<&'static str>,
-    node: String,
+    node: NodeId,
     name: Option<String>,
-    at: String,
-    ago: String,
+    at: UnixTime,
     refused: Option<RefusedBy>,
 }
 
@@ -223,9 +172,9 @@ pub(crate) struct OrderFacts<'a> {
     pub(crate) names: &'a BTreeMap<NodeId, Hostname>,
 }
 
-impl Order {
+impl<'a> Order<'a> {
     /// The document.
-    pub(crate) fn new(frame: Frame, facts: &OrderFacts<'_>) -> Self {
+    pub(crate) fn new(frame: Frame, facts: &OrderFacts<'a>) -> Self {
         let (now, OrderFacts { line, read, roster, names }) = (frame.now, facts);
         let hostname = |id: &NodeId| names.get(id).map(ToString::to_string);
         let name = |id: &OwnerId| {
@@ -237,10 +186,9 @@ impl Order {
                 Actor::Node => None,
                 Actor::Worker | Actor::Controller => Some(teller.as_str()),
             },
-            node: outcome.node_id.to_string(),
+            node: outcome.node_id.clone(),
             name: hostname(&outcome.node_id),
-            at: outcome.at.to_string(),
-            ago: ago(now, outcome.at),
+            at: outcome.at,
             refused: outcome.refused.filter(|code| !code.is_repeat()).map(RefusedBy::new),
         };
         let left = match read.intent().terms {
@@ -249,25 +197,13 @@ impl Order {
         };
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
         Self {
-            code: line.code.to_string(),
-            kind: line.kind.title(),
-            word: line.kind.as_str(),
-            state: line.state.words(),
-            sentence: sentence(line),
-            about: line.about.as_ref().map(|about| shown(about.as_str())),
-            awaited: line.awaited(),
+            order: line,
             gone: line.gone.iter().map(|gone| GoneRow::new(gone, now)).collect(),
-            tone: tone(line.state),
-            is_over: line.state.is_over(),
             nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,
-            handed_out: line.handed_out,
             lines: read.words().into_iter().map(|line| (line.starts_with("  "), line)).collect(),
             names: read.intent().nodes.iter().filter_map(hostname).collect(),
             signers: line.signers.iter().map(name).collect(),
-            by: actor(line.drafted_by.as_str()),
-            at: line.at.to_string(),
-            ago: ago(now, line.at),
             left: left.filter(|_| !line.state.is_over()),
             outcomes: line.told().map(outcome).collect(),
             here: roster.and_then(|roster| SignHere::new(&frame, line, roster)),

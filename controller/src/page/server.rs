@@ -2,7 +2,7 @@
 
 use askama::Template;
 use lucia_people::agents::AgentLine;
-use lucia_people::host_api::{EventLine, NodeView};
+use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::why::{Removed, Why, restored};
 use lucia_people::words::{actor, event_named, order_refused};
 use lucia_proto::base::ids::NodeId;
@@ -14,35 +14,30 @@ use lucia_proto::orders::{Body, CloneDecision, Decision, ReleaseLapse, RemoveIde
 
 use super::chart::{Chart, charts};
 use super::servers::state;
-use super::words::{NOTHING, ago, left, print_rows, span};
+use super::words::{ago, left, or_nothing, print_rows, span};
 use super::{Frame, Tone};
 use crate::parts::CertificateFacts;
 
 /// The document.
 #[derive(Template)]
 #[template(path = "server.html")]
-pub(crate) struct Server {
+pub(crate) struct Server<'a> {
     frame: Frame,
-    id: String,
+    node: &'a NodeLine,
+    why: &'a Why,
     print: Vec<[String; 2]>,
-    code: String,
     state: &'static str,
     tone: Tone,
     facts: Vec<(&'static str, String)>,
-    /// When it was last heard, and how long ago that is: the browser counts on.
-    heard: Option<(UnixTime, String)>,
     certificate: Vec<(&'static str, String)>,
     charts: Vec<Chart>,
-    holders: Vec<HolderRow>,
-    refused: Option<HolderRow>,
+    /// Who speaks for it, each with the order that lets it go on and freezes every other.
+    holders: Vec<(&'a Holder, Option<OrderButton>)>,
+    refused: Option<&'a Holder>,
     frozen: Option<String>,
     /// What its holders most likely are.
     likely: Option<String>,
-    findings: Vec<String>,
-    /// Orders it is about to be handed, and that in words.
-    pending: Option<String>,
-    orders: Vec<RefusedRow>,
-    events: Vec<EventRow>,
+    events: &'a [EventLine],
     /// What its machine calls itself, and the name it had while a rename is under way.
     rename: Option<Rename>,
     acts: Vec<OrderButton>,
@@ -94,70 +89,14 @@ struct Rename {
     label: String,
 }
 
-/// Somebody who speaks for the node.
-struct HolderRow {
-    start: Option<String>,
-    boot: String,
-    address: String,
-    first: (UnixTime, String),
-    last: Option<(UnixTime, String)>,
-    /// The order that lets it go on and freezes every other.
-    keep: Option<OrderButton>,
-}
-
-/// An order for it that was refused.
-struct RefusedRow {
-    code: String,
-    kind: &'static str,
-    ago: String,
-    refused: &'static str,
-    words: &'static str,
-    cure: &'static str,
-}
-
-/// One event.
-struct EventRow {
-    at: String,
-    ago: String,
-    kind: String,
-    /// As the journal has it.
-    label: String,
-    actor: String,
-}
-
-impl EventRow {
-    fn new(event: &EventLine, now: UnixTime) -> Self {
-        Self {
-            at: event.at.to_string(),
-            ago: ago(now, event.at),
-            kind: event_named(event.kind.as_str()),
-            label: shown(event.kind.as_str()),
-            actor: actor(event.actor.as_str()),
-        }
-    }
-}
-
-impl HolderRow {
-    fn new(holder: &Holder, now: UnixTime, keep: Option<OrderButton>) -> Self {
-        Self {
-            start: holder.start_id.as_ref().map(ToString::to_string),
-            boot: holder.boot_id.as_ref().map_or_else(|| NOTHING.to_owned(), ToString::to_string),
-            address: holder.address.to_string(),
-            first: (holder.first_seen_at, ago(now, holder.first_seen_at)),
-            last: holder.last_seen_at.map(|at| (at, ago(now, at))),
-            keep,
-        }
-    }
-}
-
-impl Server {
+impl<'a> Server<'a> {
     /// The document.
-    pub(crate) fn new(frame: Frame, facts: &ServerFacts<'_>) -> Self {
+    pub(crate) fn new(frame: Frame, facts: &ServerFacts<'a>) -> Self {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
         let line = &view.node;
         let (state, tone) = state(line);
         let drafts = frame.drafting.is_some();
-        let holder = |holder: &Holder| {
+        let holder = |holder: &'a Holder| {
             let keep = || {
                 let start = holder.start_id.clone()?;
                 let hostname = line.certified_name().clone();
@@ -166,39 +105,27 @@ impl Server {
                 let body = CloneDecision { hostname, decision: Decision::Keep, start_id: Some(start) };
                 OrderButton::new("Draft: keep this one", &line.node_id, &Body::CloneDecision(body), words)
             };
-            HolderRow::new(holder, now, if drafts && why.frozen { keep() } else { None })
+            (holder, if drafts && why.frozen { keep() } else { None })
         };
         let held = view.frozen.as_ref();
         let holders = match held {
             Some(frozen) => frozen.holders.iter().map(holder).collect(),
             None => view.holder.iter().map(holder).collect(),
         };
-        let refused = |order: &lucia_people::why::RefusedOrder| RefusedRow {
-            code: order.code.to_string(),
-            kind: order.kind.title(),
-            ago: ago(now, order.at),
-            refused: order.refused.as_str(),
-            words: order_refused(order.refused),
-            cure: order.refused.cure(),
-        };
         Self {
-            id: line.node_id.to_string(),
+            node: line,
+            why,
             print: print_rows(&view.fingerprint),
-            code: line.verification_code.to_string(),
             state,
             tone,
             facts: about(view, why, agent, now),
-            heard: line.last_seen_at.map(|at| (at, ago(now, at))),
             certificate: renewals(view, certificate, now),
             charts: charts(&view.samples, now),
             holders,
-            refused: view.last_refused.as_ref().map(|holder| HolderRow::new(holder, now, None)),
+            refused: view.last_refused.as_ref(),
             likely: held.and_then(|frozen| restored(&frozen.holders)),
             frozen: held.map(|frozen| ago(now, frozen.at)),
-            findings: why.findings.iter().map(ToString::to_string).collect(),
-            pending: why.pending(),
-            orders: why.refused.iter().map(refused).collect(),
-            events: events.iter().map(|event| EventRow::new(event, now)).collect(),
+            events,
             rename: rename(view),
             acts: if drafts { acts(view, now) } else { Vec::new() },
             split: split(view).filter(|_| drafts && why.frozen),
@@ -209,7 +136,6 @@ impl Server {
 
 fn about(view: &NodeView, why: &Why, agent: Option<&AgentLine>, now: UnixTime) -> Vec<(&'static str, String)> {
     let line = &view.node;
-    let or_nothing = |text: Option<String>| text.unwrap_or_else(|| NOTHING.to_owned());
     let mut facts = vec![
         ("Address", or_nothing(line.address.map(|address| address.to_string()))),
         ("Orders", why.orders.to_string()),
@@ -279,28 +205,16 @@ fn rename(view: &NodeView) -> Option<Rename> {
 /// A node that is no more.
 #[derive(Template)]
 #[template(path = "removed.html")]
-pub(crate) struct Gone {
+pub(crate) struct Gone<'a> {
     frame: Frame,
-    what: String,
-    awaited: String,
-    comes_back: String,
-    command: Option<String>,
-    events: Vec<EventRow>,
+    removed: &'a Removed,
+    events: &'a [EventLine],
 }
 
-impl Gone {
+impl<'a> Gone<'a> {
     /// The document; `events` are the newest of it, newest first.
-    pub(crate) fn new(frame: Frame, removed: &Removed, events: &[EventLine]) -> Self {
-        let now = frame.now;
-        let events = events.iter().map(|event| EventRow::new(event, now)).collect();
-        Self {
-            what: removed.what(),
-            awaited: removed.awaited(),
-            comes_back: removed.comes_back(),
-            command: removed.command(),
-            events,
-            frame,
-        }
+    pub(crate) const fn new(frame: Frame, removed: &'a Removed, events: &'a [EventLine]) -> Self {
+        Self { frame, removed, events }
     }
 }
 

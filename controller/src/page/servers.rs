@@ -11,7 +11,7 @@ use lucia_proto::node::state::SnapshotState;
 use serde::Serialize;
 
 use super::chart::spark;
-use super::words::{NOTHING, ago, left, one, print_rows};
+use super::words::{NOTHING, ago, left, one, or_nothing, print_rows};
 use super::{Frame, Tone};
 use crate::parts::ServerRow;
 
@@ -20,32 +20,39 @@ const DAY: u64 = 24 * 3600;
 /// The document.
 #[derive(Template)]
 #[template(path = "servers.html")]
-pub(crate) struct Servers {
+pub(crate) struct Servers<'a> {
     frame: Frame,
     /// Until when machines may introduce themselves; nothing while the window is closed.
     window: Option<String>,
     /// What is wrong with the worker.
     worker: Option<String>,
-    pending: Vec<Pending>,
+    pending: Vec<Pending<'a>>,
     nodes: Vec<NodeRow>,
     /// Nodes that want a look.
     looks: usize,
 }
 
-/// A machine that is no node yet.
-struct Pending {
-    id: String,
-    code: String,
-    print: Vec<[String; 2]>,
-    machine: String,
-    address: String,
-    announced: String,
-    phase: &'static str,
-    tone: Tone,
-    hostname: Option<String>,
-    message: Option<String>,
-    next: String,
-    acts: Acts,
+/// A machine that is no node yet, as the list and its own document show it.
+pub(super) struct Pending<'a> {
+    pub(super) view: &'a DeviceView,
+    pub(super) machine: String,
+    pub(super) address: String,
+    pub(super) announced: String,
+    pub(super) phase: &'static str,
+    pub(super) tone: Tone,
+    pub(super) message: Option<String>,
+    pub(super) next: Next,
+    pub(super) acts: Acts,
+}
+
+impl<'a> Pending<'a> {
+    pub(super) fn new(view: &'a DeviceView, now: UnixTime) -> Self {
+        let (phase, tone) = phase(view.phase);
+        let (machine, address, announced) = (machine(&view.inventory), or_nothing(view.address), announced(view, now));
+        let message = view.message.as_ref().map(|message| shown(message.as_str()));
+        let (next, acts) = (Next::of(view, now), Acts::of(view, now));
+        Self { view, machine, address, announced, phase, tone, message, next, acts }
+    }
 }
 
 /// A node in the list.
@@ -128,7 +135,7 @@ fn looks(row: &ServerRow, now: UnixTime) -> Vec<String> {
 }
 
 /// A machine's hardware in one line.
-pub(super) fn machine(inventory: &HardwareInventory) -> String {
+fn machine(inventory: &HardwareInventory) -> String {
     let texts = [&inventory.manufacturer, &inventory.model];
     let mut words: Vec<String> = texts.into_iter().flatten().map(|text| shown(text.as_str())).collect();
     let cpu = inventory.cpu_model.as_ref().map(|text| format!(" ({})", shown(text.as_str()))).unwrap_or_default();
@@ -138,7 +145,7 @@ pub(super) fn machine(inventory: &HardwareInventory) -> String {
     words.join(", ")
 }
 
-pub(super) const fn phase(phase: DevicePhase) -> (&'static str, Tone) {
+const fn phase(phase: DevicePhase) -> (&'static str, Tone) {
     match phase {
         DevicePhase::Discovered => ("Waits for a decision", Tone::Wait),
         DevicePhase::Approved => ("Approved", Tone::Wait),
@@ -162,7 +169,7 @@ pub(super) struct Acts {
 }
 
 impl Acts {
-    pub(super) fn of(device: &DeviceView, now: UnixTime) -> Self {
+    fn of(device: &DeviceView, now: UnixTime) -> Self {
         let over = device.expires_at <= now;
         let discovered = device.phase == DevicePhase::Discovered;
         let rejected = device.phase == DevicePhase::Rejected;
@@ -175,7 +182,7 @@ impl Acts {
 }
 
 /// How a machine made itself known, in words.
-pub(super) fn announced(device: &DeviceView, now: UnixTime) -> String {
+fn announced(device: &DeviceView, now: UnixTime) -> String {
     let inventory = &device.inventory;
     let boot = match inventory.boot_mode {
         BootMode::Uefi => "UEFI",
@@ -194,33 +201,16 @@ pub(super) fn announced(device: &DeviceView, now: UnixTime) -> String {
     format!("{since}, started by {boot}{secure}, {}{changed}", shown(inventory.architecture.as_str()))
 }
 
-impl Servers {
+impl<'a> Servers<'a> {
     /// The list of everything.
-    pub(crate) fn new(frame: Frame, onboarding: &OnboardingView, nodes: &[ServerRow]) -> Self {
+    pub(crate) fn new(frame: Frame, onboarding: &'a OnboardingView, nodes: &[ServerRow]) -> Self {
         let now = frame.now;
-        let pending = onboarding.devices.iter().map(|device| {
-            let (phase, tone) = phase(device.phase);
-            Pending {
-                id: device.device_id.to_string(),
-                code: device.verification_code.to_string(),
-                print: print_rows(&device.fingerprint),
-                machine: machine(&device.inventory),
-                address: device.address.map_or_else(|| NOTHING.to_owned(), |address| address.to_string()),
-                announced: announced(device, now),
-                phase,
-                tone,
-                hostname: device.task.as_ref().map(|task| task.hostname.to_string()),
-                message: device.message.as_ref().map(|message| shown(message.as_str())),
-                next: Next::of(device, now).sentence(),
-                acts: Acts::of(device, now),
-            }
-        });
         let rows: Vec<NodeRow> =
             nodes.iter().map(|row| NodeRow { id: row.line.node_id.to_string(), cells: cells(row, now) }).collect();
         Self {
             window: onboarding.window_expires_at.map(|until| left(now, until)),
             worker: worker(onboarding),
-            pending: pending.collect(),
+            pending: onboarding.devices.iter().map(|device| Pending::new(device, now)).collect(),
             looks: rows.iter().filter(|row| !row.cells.look.is_empty()).count(),
             nodes: rows,
             frame,

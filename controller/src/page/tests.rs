@@ -242,7 +242,7 @@ fn entry() -> AuditEntry {
 
 /// A refusal to an operator who has a session of the page, and two more of its minute.
 fn refused_in_a_session() -> AuditPart {
-    let (via, refused) = (Some(AuditVia::Session), Some(lucia_proto::base::code::Code::ActorRequired));
+    let (via, refused) = (Some(AuditVia::Session), Some(Code::ActorRequired));
     AuditPart { entries: vec![AuditEntry { via, refused, more: Some(2), ..entry() }], last: 1 }
 }
 
@@ -253,7 +253,7 @@ fn escaped(text: &str) -> String {
 
 /// Every document, as full as it gets.
 fn documents() -> Vec<(&'static str, String)> {
-    let text = |document: Result<String, PageError>| document.unwrap();
+    let text = |document: Result<String, Refusal>| document.unwrap();
     let (view, event) = (node(), event());
     let why = Why::of(&view, &[draft_line(DraftState::Refused)]);
     let certificate = CertificateFacts { from: time(NOW - 60), serial: "01".to_owned(), sha256: Digest::ZERO };

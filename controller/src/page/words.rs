@@ -50,6 +50,11 @@ pub(super) fn one(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| format!("{value:.1}{unit}"))
 }
 
+/// A value, or that there is none.
+pub(super) fn or_nothing(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
