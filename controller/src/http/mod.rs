@@ -30,9 +30,8 @@ mod token;
 mod who;
 mod wire;
 
-pub use self::observe::serve_observers;
 pub use self::operator::{bind as bind_operator, serve_operator};
 pub use self::site::{Edge, stopped};
-pub use self::wire::accept::{bind_tls, serve_stream, serve_tls};
+pub use self::wire::accept::{bind_tls, serve_observers, serve_stream, serve_tls};
 pub use self::wire::memory::beyond_unit;
 pub use self::wire::timeouts::Timeouts;

@@ -3,7 +3,6 @@
 //! It goes through the same stream, head scan and deadlines as every other connection. A page is made at most once a
 //! second, however often it is asked for, so that no program of this machine costs nodes their heartbeats by scraping.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::header::{self, HeaderValue};
@@ -11,17 +10,13 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
 use http_body_util::Full;
 use hyper::body::Bytes;
-use tokio::net::TcpListener;
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::answer::response;
 use super::edge::is_host;
-use super::site::{Edge, Peer, blocking};
-use super::wire::accept::{connection, listen};
+use super::site::{Edge, blocking};
 use super::wire::body::Body;
 use super::wire::head::Verdict;
-use super::wire::memory::OBSERVERS_MAX;
 use super::wire::pace::{Arrived, Pace};
 use crate::metrics::{self, Health};
 
@@ -31,21 +26,6 @@ const LOOK: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Prometheus' text format.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-/// Serves metrics and health until the edge's stop signal, as [`super::serve_tls`] does.
-pub async fn serve_observers(listener: TcpListener, edge: Edge) {
-    let mut oldest_first = VecDeque::new();
-    let serve = |(stream, _), connections: &mut JoinSet<()>| {
-        oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
-        if oldest_first.len() >= OBSERVERS_MAX
-            && let Some(oldest) = oldest_first.pop_front()
-        {
-            oldest.abort();
-        }
-        oldest_first.push_back(connections.spawn(connection(stream, edge.clone(), Peer::Observer)));
-    };
-    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
-}
 
 /// Answers one request.
 pub(super) async fn answer(edge: &Edge, pace: &Pace, arrived: Arrived, parts: &Parts) -> Response<Body> {

@@ -1,6 +1,7 @@
-//! The TLS listener: our own accept loop, because bare hyper waits for ever (threats.md, decision 2).
+//! The listeners: our own accept loop, because bare hyper waits for ever (threats.md, decision 2).
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::io;
@@ -15,12 +16,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::head::HEAD_MAX;
-use super::memory::{SOCKET_IN, SOCKET_OUT, TLS_OUT};
+use super::memory::{OBSERVERS_MAX, SOCKET_IN, SOCKET_OUT, TLS_OUT};
 use super::pace::{Ended, LINGER, Pace, Paced, RequestWait, Watch};
 use crate::http::serve::Served;
 use crate::http::site::{Edge, Peer, stopped};
@@ -65,6 +66,21 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, ed
                 Err(_) => ended(source, "no TLS handshake in time"),
             }
         });
+    };
+    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+}
+
+/// Serves metrics and health until the edge's stop signal, as [`serve_tls`] does.
+pub async fn serve_observers(listener: TcpListener, edge: Edge) {
+    let mut oldest_first = VecDeque::new();
+    let serve = |(stream, _), connections: &mut JoinSet<()>| {
+        oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
+        if oldest_first.len() >= OBSERVERS_MAX
+            && let Some(oldest) = oldest_first.pop_front()
+        {
+            oldest.abort();
+        }
+        oldest_first.push_back(connections.spawn(connection(stream, edge.clone(), Peer::Observer)));
     };
     listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
