@@ -3,7 +3,6 @@
 
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json::JsonError;
 use lucia_proto::base::limits::APPLICATION_LIFETIME;
 use lucia_proto::base::time::UnixTime;
@@ -203,10 +202,4 @@ impl Applicant {
 #[must_use]
 pub fn taken<'a>(applicant: &Applicant, roster: Option<&'a Roster>) -> Option<&'a Owner> {
     roster?.owners.iter().find(|owner| owner.name == applicant.name || owner.id == applicant.owner)
-}
-
-/// A node that has this key: a key is for one use.
-#[must_use]
-pub fn node_of(applicant: &Applicant) -> NodeId {
-    applicant.fingerprint.node_id()
 }

@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use crate::config::Config;
 use crate::files::file;
-use crate::ledger::Mark;
+use crate::ledger::{Mark, Records};
 use crate::queue::{controller_file, controller_rules, controller_state};
 
 /// Why the journal says nothing. Nothing is issued to nodes then.
@@ -95,6 +95,13 @@ pub fn read(config: &Config) -> Result<Journal, AuthorityError> {
         Loaded::Missing => Err(AuthorityError::Missing),
         Loaded::Found(bytes) => Journal::from_bytes(&bytes).map_err(AuthorityError::Bad),
     }
+}
+
+/// Reads the journal, which must continue the one that the ledger has seen.
+pub(crate) fn trusted(config: &Config, records: &Records) -> Result<Journal, AuthorityError> {
+    let journal = read(config)?;
+    continues(&journal, records.mark())?;
+    Ok(journal)
 }
 
 #[cfg(test)]

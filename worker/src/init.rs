@@ -154,18 +154,14 @@ pub enum InitError {
 /// # Errors
 /// [`InitError`].
 pub fn init(config: &Config, now: UnixTime) -> Result<Made, InitError> {
-    begin(config, None, now)
+    init_with(config, None, now)
 }
 
-/// Begins a fleet whose root and issuing CA are somebody else's. The root's key signs the bundle and is not kept.
+/// Begins a fleet, with somebody else's root and issuing CA if given. The root's key signs the bundle and is not kept.
 ///
 /// # Errors
 /// As [`init`].
-pub fn init_with(config: &Config, given: &Given, now: UnixTime) -> Result<Made, InitError> {
-    begin(config, Some(given), now)
-}
-
-fn begin(config: &Config, given: Option<&Given>, now: UnixTime) -> Result<Made, InitError> {
+pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Result<Made, InitError> {
     match (&config.step_ca, given) {
         (Some(_), None) => return Err(InitError::NothingGiven),
         (None, Some(_)) => return Err(InitError::NothingWanted),

@@ -78,10 +78,7 @@ impl Ledger {
     /// # Errors
     /// It cannot be written.
     pub fn create(dir: &PrivateDir, root: Digest, at: UnixTime) -> Result<(), LedgerError> {
-        let mut ledger = Self::empty();
-        let mut transaction = ledger.begin(dir, lock(dir)?)?;
-        transaction.add(at, Entry::Initialised { root })?;
-        transaction.commit()
+        Self::empty().begin(dir, lock(dir)?)?.commit_with(at, [Entry::Initialised { root }])
     }
 
     /// Reads the whole ledger and checks its chain. A last line without its end is left out: it is being written just
@@ -219,6 +216,16 @@ impl Transaction<'_> {
             self.ledger.anchor = anchor;
         }
         Ok(())
+    }
+
+    /// Adds these entries and commits.
+    pub(crate) fn commit_with(
+        mut self,
+        at: UnixTime,
+        last: impl IntoIterator<Item = Entry>,
+    ) -> Result<(), LedgerError> {
+        last.into_iter().try_for_each(|entry| self.add(at, entry))?;
+        self.commit()
     }
 
     /// Writes what was added so far, and goes on: whatever rests on it comes after [`Transaction::commit`] all the same.

@@ -1,14 +1,16 @@
 //! Who comes and who goes, by which keys, and what is asked of orders: the changes of the roster, as the commands make
 //! them and tests cut them off.
 
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::OrderPolicy;
 use lucia_proto::orders::owner::{Owner, OwnerKey};
-use lucia_proto::orders::roster::{Roster, VerifiedRoster};
+use lucia_proto::orders::roster::{Roster, RosterMark, VerifiedRoster};
 use lucia_proto::pki::key::Fingerprint;
 use thiserror::Error;
 
 use crate::home::{Home, Identity};
-use crate::ledger::{Entry, Transaction};
+use crate::ledger::{Entry, Records, Transaction};
 use crate::orders::kept::{KeptError, OrderStore};
 use crate::roster::{self, RosterFileError};
 
@@ -23,99 +25,99 @@ pub enum OwnersError {
     Memory(#[from] KeptError),
 }
 
-/// Puts the roster in force that has somebody more, with this key. Whether they may come was decided before.
-///
-/// # Errors
-/// What could not be signed or written; see [`roster::change`].
-pub fn enter(
-    home: &Home,
-    identity: &Identity,
-    transaction: Transaction<'_>,
-    former: Option<&VerifiedRoster>,
-    (who, key): (Owner, Fingerprint),
+/// The roster that is in force after a change, or what could not be signed or written; see [`roster::change`].
+pub type EditResult = Result<VerifiedRoster, OwnersError>;
+
+/// One change of the roster under the ledger's lock. Whether the change is allowed is for the caller to decide.
+pub struct RosterEdit<'a> {
+    home: &'a Home,
+    identity: &'a Identity,
+    transaction: Transaction<'a>,
+    former: Option<VerifiedRoster>,
+    next: Roster,
     at: UnixTime,
-) -> Result<VerifiedRoster, OwnersError> {
-    let (owner, name, role) = (who.id.clone(), who.name.clone(), who.role);
-    let next = roster::with(former.map(VerifiedRoster::roster), identity.root.sha256(), who, at);
-    let next = roster::sign(&next, identity)?;
-    if former.is_none() && OrderStore::read(&home.dir)?.is_none() {
-        // Before anybody can order: an order that is signed from here on is not older than the memory of orders.
-        OrderStore::begin(at).store(&home.dir)?;
+}
+
+impl<'a> RosterEdit<'a> {
+    /// Starts from the roster in force. The first roster allows every kind of order, and none of them on the page.
+    ///
+    /// # Errors
+    /// As [`roster::current`].
+    pub fn begin(
+        home: &'a Home,
+        identity: &'a Identity,
+        transaction: Transaction<'a>,
+        at: UnixTime,
+    ) -> Result<Self, RosterFileError> {
+        let former = roster::current(&home.dir, identity, &transaction)?;
+        let next = former.as_ref().map(VerifiedRoster::roster).cloned().unwrap_or_else(|| Roster {
+            version: 0,
+            fleet: identity.root.sha256(),
+            issued_at: at,
+            owners: Vec::new(),
+            page_kinds: Vec::new().into(),
+            page_origin: None,
+            policy: OrderPolicy::allow_all(),
+        });
+        Ok(Self { home, identity, transaction, former, next, at })
     }
-    let entry = Entry::OwnerApproved { owner, name, role, key, roster: next.mark() };
-    roster::change(&home.dir, transaction, &next, entry, at)?;
-    Ok(next)
-}
 
-/// Puts the roster in force that has somebody less.
-///
-/// # Errors
-/// As [`enter`].
-pub fn leave(
-    home: &Home,
-    identity: &Identity,
-    transaction: Transaction<'_>,
-    (former, who): (&VerifiedRoster, &Owner),
-    at: UnixTime,
-) -> Result<VerifiedRoster, OwnersError> {
-    let next = roster::sign(&roster::without(former.roster(), &who.name, at), identity)?;
-    let entry = Entry::OwnerRemoved { owner: who.id.clone(), name: who.name.clone(), roster: next.mark() };
-    roster::change(&home.dir, transaction, &next, entry, at)?;
-    Ok(next)
-}
+    /// The roster in force until this change.
+    #[must_use]
+    pub fn former(&self) -> Option<&VerifiedRoster> {
+        self.former.as_ref()
+    }
 
-/// Puts the roster in force in which somebody has one key more.
-///
-/// # Errors
-/// As [`enter`].
-pub fn add_key(
-    home: &Home,
-    identity: &Identity,
-    transaction: Transaction<'_>,
-    (former, who): (&VerifiedRoster, &Owner),
-    (key, fingerprint): (OwnerKey, Fingerprint),
-    at: UnixTime,
-) -> Result<VerifiedRoster, OwnersError> {
-    let next = roster::with_keys(former.roster(), &who.name, |keys| keys.push(key), at);
-    let next = roster::sign(&next, identity)?;
-    let (owner, name) = (who.id.clone(), who.name.clone());
-    let entry = Entry::OwnerKeyAdded { owner, name, key: fingerprint, roster: next.mark() };
-    roster::change(&home.dir, transaction, &next, entry, at)?;
-    Ok(next)
-}
+    pub(crate) fn records(&self) -> &Records {
+        self.transaction.records()
+    }
 
-/// Puts the roster in force in which somebody has one key less. That others remain was looked at before.
-///
-/// # Errors
-/// As [`enter`].
-pub fn drop_key(
-    home: &Home,
-    identity: &Identity,
-    transaction: Transaction<'_>,
-    (former, who): (&VerifiedRoster, &Owner),
-    (key, fingerprint): (&OwnerKey, Fingerprint),
-    at: UnixTime,
-) -> Result<VerifiedRoster, OwnersError> {
-    let next = roster::with_keys(former.roster(), &who.name, |keys| keys.retain(|other| other != key), at);
-    let next = roster::sign(&next, identity)?;
-    let (owner, name) = (who.id.clone(), who.name.clone());
-    let entry = Entry::OwnerKeyRemoved { owner, name, key: fingerprint, roster: next.mark() };
-    roster::change(&home.dir, transaction, &next, entry, at)?;
-    Ok(next)
-}
+    pub(crate) fn fleet(&self) -> Digest {
+        self.identity.root.sha256()
+    }
 
-/// Puts the roster in force that asks something else of orders.
-///
-/// # Errors
-/// As [`enter`].
-pub fn ask(
-    home: &Home,
-    identity: &Identity,
-    transaction: Transaction<'_>,
-    (former, change): (&VerifiedRoster, impl FnOnce(&mut Roster)),
-    at: UnixTime,
-) -> Result<VerifiedRoster, OwnersError> {
-    let next = roster::sign(&roster::asking(former.roster(), change, at), identity)?;
-    roster::change(&home.dir, transaction, &next, Entry::RosterChanged { roster: next.mark() }, at)?;
-    Ok(next)
+    /// Adds a person, with this key.
+    pub fn enter(mut self, who: Owner, key: Fingerprint) -> EditResult {
+        self.next.owners.push(who.clone());
+        self.commit(|roster| Entry::OwnerApproved { owner: who.id, name: who.name, role: who.role, key, roster })
+    }
+
+    /// Removes a person.
+    pub fn leave(mut self, who: Owner) -> EditResult {
+        self.next.owners.retain(|owner| owner.name != who.name);
+        self.commit(|roster| Entry::OwnerRemoved { owner: who.id, name: who.name, roster })
+    }
+
+    /// Gives a person one more key.
+    pub fn add_key(mut self, who: Owner, key: OwnerKey, fingerprint: Fingerprint) -> EditResult {
+        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == who.name) {
+            owner.keys.push(key);
+        }
+        self.commit(|roster| Entry::OwnerKeyAdded { owner: who.id, name: who.name, key: fingerprint, roster })
+    }
+
+    /// Removes one of a person's keys.
+    pub fn drop_key(mut self, who: Owner, key: &OwnerKey, fingerprint: Fingerprint) -> EditResult {
+        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == who.name) {
+            owner.keys.retain(|other| other != key);
+        }
+        self.commit(|roster| Entry::OwnerKeyRemoved { owner: who.id, name: who.name, key: fingerprint, roster })
+    }
+
+    /// Changes what the roster asks of orders.
+    pub fn ask(mut self, change: impl FnOnce(&mut Roster)) -> EditResult {
+        change(&mut self.next);
+        self.commit(|roster| Entry::RosterChanged { roster })
+    }
+
+    fn commit(self, entry: impl FnOnce(RosterMark) -> Entry) -> EditResult {
+        let Self { home, identity, transaction, former, next, at } = self;
+        let next = roster::sign(&Roster { version: next.version + 1, issued_at: at, ..next }, identity)?;
+        if former.is_none() && OrderStore::read(&home.dir)?.is_none() {
+            // Before anybody can order: an order that is signed from here on is not older than the memory of orders.
+            OrderStore::begin(at).store(&home.dir)?;
+        }
+        roster::change(&home.dir, transaction, &next, entry(next.mark()), at)?;
+        Ok(next)
+    }
 }

@@ -15,8 +15,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::OrderPolicy;
-use lucia_proto::orders::owner::{Owner, OwnerKey, OwnerName, Role};
+use lucia_proto::orders::owner::{OwnerName, Role};
 use lucia_proto::orders::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
 use thiserror::Error;
 
@@ -311,54 +310,6 @@ pub fn change(
     transaction.add(now, entry).and_then(|()| transaction.flush()).map_err(RosterFileError::Ledger)?;
     place(dir, &bytes)?;
     transaction.commit().map_err(RosterFileError::Ledger)
-}
-
-/// The next roster, with somebody more. The first one allows every kind of order, and none of them on the page.
-#[must_use]
-pub fn with(former: Option<&Roster>, fleet: Digest, owner: Owner, now: UnixTime) -> Roster {
-    let mut roster = former.cloned().unwrap_or_else(|| Roster {
-        version: 0,
-        fleet,
-        issued_at: now,
-        owners: Vec::new(),
-        page_kinds: Vec::new().into(),
-        page_origin: None,
-        policy: OrderPolicy::allow_all(),
-    });
-    roster.owners.push(owner);
-    next(roster, now)
-}
-
-/// The next roster, without this one.
-#[must_use]
-pub fn without(former: &Roster, name: &OwnerName, now: UnixTime) -> Roster {
-    let mut roster = former.clone();
-    roster.owners.retain(|owner| owner.name != *name);
-    next(roster, now)
-}
-
-/// The next roster, in which this one has other keys.
-#[must_use]
-pub fn with_keys(former: &Roster, name: &OwnerName, change: impl FnOnce(&mut Vec<OwnerKey>), now: UnixTime) -> Roster {
-    let mut roster = former.clone();
-    if let Some(owner) = roster.owners.iter_mut().find(|owner| owner.name == *name) {
-        change(&mut owner.keys);
-    }
-    next(roster, now)
-}
-
-/// The next roster, which asks something else of orders.
-#[must_use]
-pub fn asking(former: &Roster, change: impl FnOnce(&mut Roster), now: UnixTime) -> Roster {
-    let mut roster = former.clone();
-    change(&mut roster);
-    next(roster, now)
-}
-
-fn next(mut roster: Roster, now: UnixTime) -> Roster {
-    roster.version += 1;
-    roster.issued_at = now;
-    roster
 }
 
 /// Whether nobody could order any more without this one.

@@ -219,6 +219,16 @@ fn usage_and_settings_have_their_own_exit_codes() {
     }
 }
 
+// spec: AO-520
+#[test]
+fn the_settings_file_may_be_named_before_or_after_the_verb() {
+    let site = Site::new("");
+    let config = format!("--config={}", site.path("worker.toml").display());
+    for args in [[&config, "owner", "list"], ["owner", &config, "list"], ["owner", "list", &config]] {
+        assert_eq!(command().args(args).output().unwrap().status.code(), Some(0), "{args:?}");
+    }
+}
+
 /// The next message to systemd. A socket with a time limit is not restarted by the kernel when a signal comes between.
 fn next_message(socket: &UnixDatagram) -> String {
     let mut buffer = [0; 512];

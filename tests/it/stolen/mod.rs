@@ -16,15 +16,15 @@ use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
+use lucia_proto::orders::roster::SignedRoster;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::test_support::{TestNode, TestOwner};
 use lucia_tests::hostile_controller::{Stolen, now};
 use lucia_tests::programs::{Running, Site};
 use lucia_worker::config::Config;
-use lucia_worker::home::{Home, Identity};
+use lucia_worker::home::Home;
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger, NodeNames};
-use lucia_worker::{owners, roster};
+use lucia_worker::owners::RosterEdit;
 
 use crate::second::{programs, skip};
 
@@ -86,9 +86,8 @@ impl Story {
         let now = now();
         known(&site, now);
         for (who, role) in [(alice(), Role::Owner), (victor(), Role::Viewer), (carol(), Role::Owner)] {
-            at_worker(&site, |home, identity, transaction, former| {
-                let comes = (who.entry(role), who.key.public().fingerprint());
-                owners::enter(home, identity, transaction, former, comes, now).unwrap();
+            at_worker(&site, now, |edit| {
+                edit.enter(who.entry(role), who.key.public().fingerprint()).unwrap();
             });
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -186,15 +185,11 @@ fn names(node: &TestNode) -> NodeNames {
 }
 
 /// What somebody with a shell on the worker's host does.
-fn at_worker(
-    site: &Site,
-    act: impl FnOnce(&Home, &Identity, lucia_worker::ledger::Transaction<'_>, Option<&VerifiedRoster>),
-) {
+fn at_worker(site: &Site, now: UnixTime, act: impl FnOnce(RosterEdit<'_>)) {
     let config = Config::load(Path::new(&site.file("worker.toml"))).unwrap();
     let home = Home::open(&config).unwrap();
     let identity = home.identity(&config).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
     let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir).unwrap()).unwrap();
-    let former = roster::current(&home.dir, &identity, &transaction).unwrap();
-    act(&home, &identity, transaction, former.as_ref());
+    act(RosterEdit::begin(&home, &identity, transaction, now).unwrap());
 }

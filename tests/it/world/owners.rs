@@ -11,14 +11,13 @@ use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Body, Draft, LabelledKey, OrderHead, SshKeys, Terms};
 use lucia_proto::pki::key::NodeKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
 use lucia_worker::home::Home;
 use lucia_worker::ledger::Ledger;
-use lucia_worker::{owners, roster};
+use lucia_worker::owners::RosterEdit;
 
 use super::{Machine, World};
 
@@ -28,18 +27,16 @@ pub(crate) const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQ
 impl World {
     /// `lucia-enrollment-worker owner approve`: whoever has a shell on the worker's host compared the code.
     pub(crate) fn approve_owner(&self, who: &TestOwner, role: Role) {
-        self.at_worker(|home, identity, transaction, former, now| {
-            let comes = (who.entry(role), who.key.public().fingerprint());
-            owners::enter(home, identity, transaction, former, comes, now).unwrap();
+        self.at_worker(|edit| {
+            edit.enter(who.entry(role), who.key.public().fingerprint()).unwrap();
         });
     }
 
     /// `lucia-enrollment-worker owner remove`.
     pub(crate) fn remove_owner(&self, who: &TestOwner) {
-        self.at_worker(|home, identity, transaction, former, now| {
-            let former = former.unwrap();
-            let goes = former.owner(&who.id).unwrap();
-            owners::leave(home, identity, transaction, (former, goes), now).unwrap();
+        self.at_worker(|edit| {
+            let goes = edit.former().unwrap().owner(&who.id).unwrap().clone();
+            edit.leave(goes).unwrap();
         });
     }
 
@@ -69,22 +66,12 @@ impl World {
         (home, identity)
     }
 
-    fn at_worker(
-        &self,
-        act: impl FnOnce(
-            &Home,
-            &lucia_worker::home::Identity,
-            lucia_worker::ledger::Transaction<'_>,
-            Option<&VerifiedRoster>,
-            lucia_proto::base::time::UnixTime,
-        ),
-    ) {
+    fn at_worker(&self, act: impl FnOnce(RosterEdit<'_>)) {
         let (home, identity) = self.worker_home();
         let held = Ledger::hold(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
         let transaction = ledger.begin(&home.dir, held).unwrap();
-        let former = roster::current(&home.dir, &identity, &transaction).unwrap();
-        act(&home, &identity, transaction, former.as_ref(), self.worker_clock().now());
+        act(RosterEdit::begin(&home, &identity, transaction, self.worker_clock().now()).unwrap());
         self.0.owned.set(true);
         self.worker_turn(self.worker_clock().now());
         self.controller().tick();

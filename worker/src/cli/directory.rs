@@ -1,42 +1,204 @@
-//! `prepare-directory`.
+//! The directory: `sign-directory` for its server's certificate, and `prepare-directory` for its access rules.
 
-use std::path::Path;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 
+use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::{self, Exit};
-use lucia_proto::node::directory::Dn;
+use lucia_proto::base::limits::CSR_PEM_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
 
-use super::at::At;
-use super::user::{become_owner, lend_owner};
+use super::console::{Output, VerbResult, argument, say, verdict};
+use super::state::{begin, open};
+use super::user::{become_owner, enter, lend_owner};
+use crate::ca::ServerCsr;
 use crate::config::Config;
 use crate::directory::ldap::Ldap;
-use crate::directory::prepare::{Admin, Report, prepare};
+use crate::directory::prepare::{Admin, CONFIG_DN, Report, SOCKET, prepare};
 use crate::home::Home;
+use crate::ledger::{Entry, Records};
+use crate::names::label;
 
-/// Adds the two leading rules and the readers' place, or only says what is missing.
-pub(super) fn prepare_directory(at: &At, config_dn: &str, socket: Option<&Path>, check: bool) -> Result<Report, Exit> {
-    let config = Config::load(&at.config).map_err(Exit::config)?;
-    let site = config.directory.as_ref().ok_or_else(|| {
-        Exit::said(
-            exit::CONFIG,
-            "there is no directory; set kind = \"ldap\" and uri under [directory] in worker.toml".to_owned(),
-        )
-    })?;
-    let admin = match socket {
-        Some(path) => {
-            lend_owner(&config)?;
-            Admin::Socket(path.to_owned())
+/// Standard input, standard output.
+const STANDARD: &str = "-";
+/// How a certificate's file begins; nothing else is ever replaced.
+const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+/// A certificate is no secret.
+const MODE: u32 = 0o644;
+
+pub(super) const REQUEST: &str = "\
+Make key and request on the directory's host; the key never leaves it:
+  openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes \\
+    -keyout directory.key -subj /CN=directory.example.net \\
+    -addext subjectAltName=DNS:directory.example.net -out directory.csr
+
+Both files may be -, since the worker's user can seldom write where you are:
+  lucia-enrollment-worker sign-directory --csr - --out - \\
+    <directory.csr >directory.pem
+
+The answer is the certificate and the issuing CA's, for slapd's
+TLSCertificateFile; nodes check it against the root.";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DirectoryVerb {
+    /// Sign the certificate of the directory's own server: for a P-256 key, names out of `[directory] names`, and as long
+    /// as `certificate-days` says. Each is a line of the ledger.
+    #[command(after_help = REQUEST)]
+    SignDirectory {
+        /// The request, PEM; - is standard input.
+        #[arg(long, value_name = "FILE")]
+        csr: PathBuf,
+        /// Where the certificate goes; - is standard output. A file that is no certificate is not replaced.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Add the two leading access rules and the readers' place to the directory, once. Keeps the former rules beside the
+    /// ledger. Takes the password of cn=config from directory-config.password in state-dir, or --ldapi.
+    PrepareDirectory {
+        /// As whom cn=config is changed.
+        #[arg(long, value_name = "DN", default_value = CONFIG_DN)]
+        config_dn: String,
+        /// As root, by slapd's socket on this host instead of a password: Debian's default.
+        #[arg(long, value_name = "SOCKET", num_args = 0..=1, default_missing_value = SOCKET, conflicts_with = "config_dn")]
+        ldapi: Option<PathBuf>,
+        /// Change nothing; say what is missing. Gives 1 while something is.
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+pub(super) fn act(verb: DirectoryVerb, settings: &Path) -> VerbResult {
+    match verb {
+        DirectoryVerb::SignDirectory { csr, out } => sign_directory(settings, &csr, &out),
+        DirectoryVerb::PrepareDirectory { config_dn, ldapi, check, output } => {
+            prepare_directory(settings, &config_dn, ldapi, check, output)
         }
-        None => {
-            become_owner(&config)?;
-            let dn: Result<Dn, _> = config_dn.parse();
-            Admin::Password(
-                dn.map_err(|error| Exit::said(exit::USAGE, format!("--config-dn {config_dn:?} is not {error}")))?,
-            )
-        }
+    }
+}
+
+fn prepare_directory(settings: &Path, dn: &str, socket: Option<PathBuf>, check: bool, output: Output) -> VerbResult {
+    let config = Config::load(settings).map_err(Exit::config)?;
+    let none = "there is no directory; set kind = \"ldap\" and uri under [directory] in worker.toml";
+    let site = config.directory.as_ref().ok_or_else(|| Exit::said(exit::CONFIG, none))?;
+    let admin = if let Some(path) = socket {
+        lend_owner(&config)?;
+        Admin::Socket(path)
+    } else {
+        become_owner(&config)?;
+        Admin::Password(argument(&format!("--config-dn {dn:?}"), dn)?)
     };
     let home = Home::open(&config)?;
-    let root = home.root()?;
-    let ldap = Ldap::open(&config, site.clone(), &root)?;
-    prepare(&ldap, site, &home.dir, &admin, check, now()).map_err(Exit::from)
+    let ldap = Ldap::open(&config, site.clone(), &home.root()?)?;
+    let report = prepare(&ldap, site, &home.dir, &admin, check, now())?;
+    verdict(report.prepared, &output.of(&report, Report::text)?)
+}
+
+/// Signs a request for names of `[directory] names`, for as long as `certificate-days` says.
+fn sign_directory(settings: &Path, csr: &Path, out: &Path) -> VerbResult {
+    let csr = read(csr)?;
+    let config = enter(settings)?;
+    let none = "no name may be signed; set names under [directory] in worker.toml to what nodes call the directory by";
+    let server = config.directory_server.as_ref().ok_or_else(|| Exit::said(exit::CONFIG, none))?;
+    let csr = ServerCsr::read(&csr, &server.names)?;
+    may_replace(out)?;
+    let (home, mut ledger) = open(&config)?;
+    let identity = home.identity(&config)?;
+    let at = now();
+    no_node(&csr, ledger.records(), at)?;
+    let leaf = identity.ca.sign_server(&csr, server.lifetime, at)?;
+    let transaction = begin(&home, &mut ledger)?;
+    // A node may have been let in meanwhile, by a worker with other settings.
+    no_node(&csr, transaction.records(), at)?;
+    let (serial, not_after, names) = (leaf.serial.clone(), leaf.not_after, csr.names().clone());
+    transaction.commit_with(at, [Entry::DirectoryIssued { serial, not_after, names }])?;
+    let names = csr.names().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let said = format!("signed for {names} until {not_after}, serial {}; sign it anew in time\n", leaf.serial);
+    if out == Path::new(STANDARD) {
+        say(&leaf.pem);
+        let _ = std::io::stderr().write_all(said.as_bytes());
+        return Ok(String::new());
+    }
+    write(out, &leaf.pem)?;
+    Ok(format!("{}: {said}", out.display()))
+}
+
+/// No node, present or past, has a name that this server would have, nor a leaf under it from before it was renamed:
+/// each could then pass for the other.
+fn no_node(csr: &ServerCsr, records: &Records, now: UnixTime) -> Result<(), Exit> {
+    for name in csr.names().iter() {
+        let Some(hostname) = label(name).and_then(|label| label.parse::<Hostname>().ok()) else { continue };
+        if let Some(owner) = records.owner_of(&hostname) {
+            return Err(Exit::refused(format!(
+                "{name} is the name of node {} in the ledger; nothing was signed. Give the directory another name",
+                owner.names.node_id
+            )));
+        }
+        if let Some((owner, until)) = records.former_owner_of(&hostname, now) {
+            return Err(Exit::refused(format!(
+                "{name} was the name of node {owner}, whose certificate under it lasts until {until}; nothing was signed. \
+                 Ask again after that, or give the directory another name"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<String, Exit> {
+    let max = u64::try_from(CSR_PEM_MAX).unwrap_or(u64::MAX);
+    let mut text = String::new();
+    let got = if path == Path::new(STANDARD) {
+        std::io::stdin().take(max + 1).read_to_string(&mut text)
+    } else {
+        std::fs::File::open(path).and_then(|file| file.take(max + 1).read_to_string(&mut text))
+    };
+    got.map_err(|error| Exit::refused(format!("cannot read the request {}: {error}", path.display())))?;
+    Ok(text)
+}
+
+/// A slip of the pen must not cost a key.
+fn may_replace(out: &Path) -> Result<(), Exit> {
+    if out == Path::new(STANDARD) {
+        return Ok(());
+    }
+    let mut begin = Vec::new();
+    let wanted = u64::try_from(CERTIFICATE.len()).unwrap_or(u64::MAX);
+    match std::fs::File::open(out).and_then(|file| file.take(wanted).read_to_end(&mut begin)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Ok(_) if begin == CERTIFICATE.as_bytes() => Ok(()),
+        Ok(_) => Err(Exit::refused(format!(
+            "{} is there and is no certificate; nothing was signed. Name another file with --out",
+            out.display()
+        ))),
+        Err(error) => Err(unwritable(out, &error)),
+    }
+}
+
+/// Beside, then renamed: a server that starts meanwhile finds the former certificate or the new one.
+fn write(out: &Path, pem: &str) -> Result<(), Exit> {
+    let name = out.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let beside = out.with_file_name(format!(".{name}.{}", std::process::id()));
+    let written = std::fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(MODE)
+        .open(&beside)
+        .and_then(|mut file| file.write_all(pem.as_bytes()).and_then(|()| file.sync_all()))
+        .and_then(|()| std::fs::rename(&beside, out));
+    written.map_err(|error| {
+        // What could not be written is of no use; that it cannot be removed either is told by the first error.
+        let _ = std::fs::remove_file(&beside);
+        unwritable(out, &error)
+    })
+}
+
+fn unwritable(out: &Path, error: &std::io::Error) -> Exit {
+    Exit::refused(format!(
+        "cannot write {}: {error}; name a file that the worker's user can write, or --out - for standard output",
+        out.display()
+    ))
 }

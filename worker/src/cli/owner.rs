@@ -5,39 +5,32 @@ use std::fmt::Write as _;
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::shown;
-use lucia_proto::orders::owner::{self, KeyUse, Owner, OwnerId, OwnerName, Role};
+use lucia_proto::orders::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use serde::Serialize;
 
-use super::acts::typed;
-use super::at::{At, say, to_json};
-use super::candidates::{LEFT, choose, none_of, open, typed_key, typed_name};
-use super::hold::hold;
-use super::owner_key;
-use crate::applications::{Applicant, Applications, applications, node_of, taken};
+use super::console::{Output, VerbResult, argument, fingerprint_from, say, typed};
+use super::state::{edit_roster, read_roster};
+use crate::applications::{Applicant, Applications, applications, taken};
 use crate::config::Config;
-use crate::ledger::Ledger;
-use crate::{owners, roster};
+use crate::home::Home;
+use crate::owners::RosterEdit;
+use crate::{chain, roster};
+
+/// A key that was somebody's once.
+const LEFT: &str = "this key is that of somebody who was removed, and counts never again; nobody was approved. Make a new key on the \
+     person's machine: `luciactl login` with another --context, or move the old key's file away; then approve that";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum OwnerCommand {
+pub(super) enum OwnerVerb {
     /// Show who asks to become an owner.
-    Pending {
-        #[command(flatten)]
-        at: At,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    Pending(Output),
     /// Make somebody an owner, after comparing with what their own machine shows.
     Approve {
-        #[command(flatten)]
-        at: At,
         /// The code that `luciactl login` shows on their machine.
-        #[arg(value_name = "CODE")]
         code: String,
         /// The whole fingerprint of their key, as their machine shows it: 64 hex digits; both rows as they stand, in quotes,
         /// are as good.
@@ -52,26 +45,14 @@ pub(super) enum OwnerCommand {
     },
     /// Reject whoever asks with this code. The key is not barred: it may ask again.
     Reject {
-        #[command(flatten)]
-        at: At,
         /// The code, as `owner pending` shows it.
-        #[arg(value_name = "CODE")]
         code: String,
     },
     /// Show owners and viewers.
-    List {
-        #[command(flatten)]
-        at: At,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    List(Output),
     /// Take somebody out of the roster, or one key of theirs: nothing that it signs or signed counts any more.
     Remove {
-        #[command(flatten)]
-        at: At,
         /// What people call them.
-        #[arg(value_name = "NAME")]
         name: String,
         /// Do not ask.
         #[arg(long)]
@@ -94,45 +75,27 @@ pub(super) enum RoleName {
     Viewer,
 }
 
-impl From<RoleName> for Role {
-    fn from(name: RoleName) -> Self {
-        match name {
-            RoleName::Owner => Self::Owner,
-            RoleName::Viewer => Self::Viewer,
-        }
-    }
-}
-
-pub(super) const fn role_word(role: Role) -> &'static str {
+const fn role_word(role: Role) -> &'static str {
     match role {
         Role::Owner => "owner",
         Role::Viewer => "viewer",
     }
 }
 
-/// `owner ...`; gives what to print.
-pub(super) fn owner(command: OwnerCommand) -> Result<String, Exit> {
-    match command {
-        OwnerCommand::Pending { at, json } => {
-            let config = at.enter()?;
-            let (_, identity) = open(&config)?;
-            let found = applications(&config, &identity.root.sha256(), now());
-            if json { to_json(&found) } else { Ok(pending_table(&found)) }
-        }
-        OwnerCommand::Approve { at, code, fingerprint, role, further: None } => {
-            approve(&at.enter()?, &code, &fingerprint, role.into())
-        }
-        OwnerCommand::Approve { at, code, fingerprint, further: Some(name), .. } => {
-            owner_key::add(&at.enter()?, &code, &fingerprint, &name)
-        }
-        OwnerCommand::Reject { at, code } => reject(&at.enter()?, &code),
-        OwnerCommand::List { at, json } => {
-            let rows = rows(look(&at.enter()?)?.as_ref());
-            if json { to_json(&rows) } else { Ok(list_table(&rows)) }
-        }
-        OwnerCommand::Remove { at, name, yes, last, key: None } => remove(&at.enter()?, &name, yes, last),
-        OwnerCommand::Remove { at, name, yes, key: Some(key), .. } => owner_key::drop(&at.enter()?, &name, &key, yes),
+pub(super) fn act(verb: OwnerVerb, config: &Config) -> VerbResult {
+    match verb {
+        OwnerVerb::Pending(output) => output.of(&pending(config)?, pending_table),
+        OwnerVerb::Approve { code, fingerprint, role, further } => approve(config, &code, &fingerprint, role, further),
+        OwnerVerb::Reject { code } => reject(config, argument("CODE", &code)?),
+        OwnerVerb::List(output) => output.of(rows(read_roster(config)?.as_ref()).as_slice(), list_table),
+        OwnerVerb::Remove { name, yes, last, key: None } => remove(config, &argument("NAME", &name)?, yes, last),
+        OwnerVerb::Remove { name, yes, key: Some(key), .. } => remove_key(config, &argument("NAME", &name)?, &key, yes),
     }
+}
+
+fn pending(config: &Config) -> Result<Applications, Exit> {
+    let identity = Home::open(config)?.identity(config)?;
+    Ok(applications(config, &identity.root.sha256(), now()))
 }
 
 /// Somebody of the roster.
@@ -213,67 +176,158 @@ pub(super) fn list_table(rows: &[OwnerRow]) -> String {
     out
 }
 
-pub(super) fn look(config: &Config) -> Result<Option<VerifiedRoster>, Exit> {
-    let (home, identity) = open(config)?;
-    roster::look(&home.dir, &identity).map_err(Exit::from)
+fn approve(config: &Config, code: &str, fingerprint: &str, role: RoleName, further: Option<String>) -> VerbResult {
+    let code = argument("CODE", code)?;
+    let key = fingerprint_from("the person's own machine", fingerprint)?;
+    let further = further.map(|name| argument("NAME", &name)).transpose()?;
+    edit_roster(config, |edit| match (further, role) {
+        (Some(name), _) => add_key(config, edit, &code, key, name),
+        (None, RoleName::Owner) => add_person(config, edit, &code, key, Role::Owner),
+        (None, RoleName::Viewer) => add_person(config, edit, &code, key, Role::Viewer),
+    })
 }
 
-fn approve(config: &Config, code: &str, fingerprint: &str, role: Role) -> Result<String, Exit> {
-    let (code, fingerprint) = typed_key(code, fingerprint)?;
-    let (home, identity) = open(config)?;
-    let mut ledger = Ledger::load(&home.dir)?;
-    let at = now();
-    let transaction = ledger.begin(&home.dir, hold(&home)?)?;
-    let former = roster::current(&home.dir, &identity, &transaction)?;
-    let content = former.as_ref().map(VerifiedRoster::roster);
-    if let Some((known, _)) = former.as_ref().and_then(|roster| roster.caller(&fingerprint)) {
-        let Owner { name, role, .. } = known;
+fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: Fingerprint, role: Role) -> VerbResult {
+    if let Some((Owner { name, role, .. }, _)) = edit.former().and_then(|roster| roster.caller(&key)) {
         return Ok(format!("this key is {name}'s already, who is {}; nothing was written\n", role_word(*role)));
     }
     // What was signed with it before it was removed would count again, and so would whoever took it.
-    if transaction.records().has_left(&fingerprint) {
+    if edit.records().has_left(&key) {
         return Err(Exit::refused(LEFT));
     }
-    if role == Role::Viewer && !transaction.records().has_owner() {
+    if role == Role::Viewer && !edit.records().has_owner() {
         return Err(Exit::refused(
             "nobody is an owner yet, and there must be one before there is a viewer; nobody was approved. Approve an owner \
              first, without --role viewer",
         ));
     }
-    let found = applications(config, &identity.root.sha256(), at);
-    let applicant = choose(&found, &code, &fingerprint).map_err(Exit::refused)?;
+    let applicant = choose(applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::refused)?;
     if applicant.passkey_of.is_some() {
-        return owner_key::add_passkey((&home, &identity), transaction, former.as_ref(), applicant, at);
+        return add_passkey(edit, &applicant);
     }
     let named = &applicant.name;
-    if let Some(other) = taken(applicant, content) {
+    if let Some(other) = taken(&applicant, edit.former().map(VerifiedRoster::roster)) {
         return Err(Exit::refused(format!(
             "{named} cannot be approved: {} is in the roster with another key. If this is a further key of the same person: \
              add --for {0}; else ask under another name, or remove {0} first",
             other.name
         )));
     }
-    let node: NodeId = node_of(applicant);
-    if transaction.records().node(&node).is_some() {
+    let node = key.node_id();
+    if edit.records().node(&node).is_some() {
         return Err(Exit::refused(format!(
             "the key of {named} is that of node {node}, and a key is for one use; ask anew: luciactl login"
         )));
     }
-    let (entry, in_force) = (applicant.entry(role), former.as_ref());
-    let next = owners::enter(&home, &identity, transaction, in_force, (entry, fingerprint), at);
-    let next = next?;
+    let had_owner = edit.former().is_some_and(VerifiedRoster::has_owner);
+    let next = edit.enter(applicant.entry(role), key)?;
     let mut said = format!("{named} is {} from roster version {} on\n", role_word(role), next.version());
-    if config.admission.is_none() && role == Role::Owner && former.is_none_or(|former| !former.has_owner()) {
+    if config.admission.is_none() && role == Role::Owner && !had_owner {
         said.push_str("From now on a new node is let in by an owner's signed order: luciactl sign CODE\n");
     }
     Ok(said)
 }
 
-fn reject(config: &Config, code: &str) -> Result<String, Exit> {
-    let usage = |error| Exit::usage(format!("CODE is not {error}"));
-    let code: VerificationCode = code.parse().map_err(usage)?;
-    let (_, identity) = open(config)?;
-    let found = applications(config, &identity.root.sha256(), now());
+/// `--for NAME`: one person with several machines. Where two owners are required, persons count and keys do not.
+fn add_key(
+    config: &Config,
+    edit: RosterEdit,
+    code: &VerificationCode,
+    key: Fingerprint,
+    name: OwnerName,
+) -> VerbResult {
+    if let Some((known, _)) = edit.former().and_then(|roster| roster.caller(&key)) {
+        return Ok(format!("this key is {}'s already; nothing was written\n", known.name));
+    }
+    let who = find(&edit, &name)?;
+    if edit.records().has_left(&key) {
+        return Err(Exit::refused(LEFT));
+    }
+    let applicant = choose(applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::refused)?;
+    if applicant.passkey_of.is_some() {
+        return Err(Exit::refused("this is a passkey for orders, which says itself whose it is; leave --for out"));
+    }
+    if applicant.name != name {
+        return Err(Exit::refused(format!(
+            "whoever asks with code {code} asks as {}, and not as {name}; nothing was written. On that machine: luciactl login \
+             --name {name}",
+            shown(applicant.name.as_str())
+        )));
+    }
+    has_room(&who, &applicant, &edit)?;
+    let next = edit.add_key(who, applicant.key(), key)?;
+    Ok(format!("{name} has one key more from roster version {} on; it speaks for the same person\n", next.version()))
+}
+
+/// `owner approve` of a passkey for orders: its owner confirmed it with an owner key, and it signs what `page-kinds` names.
+fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
+    let name = &applicant.name;
+    let who = find(&edit, name)?;
+    if let Err(error) = applicant.application.verify_in(edit.former()) {
+        let cure = "On the owner's machine: luciactl passkey orders";
+        return Err(Exit::refused(format!("{}; nothing was written. {cure}", chain(&error))));
+    }
+    if edit.former().and_then(|roster| roster.key(&who.id, &applicant.fingerprint, KeyUse::OrderPasskey)).is_some() {
+        return Ok(format!("this passkey is {name}'s already; nothing was written\n"));
+    }
+    if edit.records().has_left(&applicant.fingerprint) {
+        return Err(Exit::refused(LEFT));
+    }
+    has_room(&who, applicant, &edit)?;
+    let next = edit.add_key(who, applicant.key(), applicant.fingerprint)?;
+    let mut said = format!("{name} has a passkey for orders from roster version {} on\n", next.version());
+    if next.roster().page_kinds.is_empty() {
+        said.push_str("It signs nothing yet: no kind of order may be signed on the page (roster page-kinds)\n");
+    }
+    Ok(said)
+}
+
+/// Whether somebody may have this key besides.
+fn has_room(who: &Owner, applicant: &Applicant, edit: &RosterEdit) -> Result<(), Exit> {
+    let name = &who.name;
+    if who.keys.len() >= OWNER_KEYS_MAX {
+        return Err(Exit::refused(format!(
+            "{name} has {OWNER_KEYS_MAX} keys, and nobody has more; take one away first: owner remove {name} --key FINGERPRINT"
+        )));
+    }
+    let node = applicant.fingerprint.node_id();
+    if edit.records().node(&node).is_some() {
+        return Err(Exit::refused(format!(
+            "this key is that of node {node}, and a key is for one use; ask anew with another"
+        )));
+    }
+    Ok(())
+}
+
+/// The one application meant, or why there is none.
+fn choose(found: Applications, code: &VerificationCode, fingerprint: &Fingerprint) -> Result<Applicant, String> {
+    let mut same = found.open.iter().filter(|applicant| applicant.code == *code).peekable();
+    if same.peek().is_none() {
+        return Err(none_of(&found, code));
+    }
+    same.find(|applicant| applicant.fingerprint == *fingerprint).cloned().ok_or_else(|| {
+        format!(
+            "who asks with code {code} has another fingerprint than the one given; nobody was approved. Compare all 64 \
+             digits with the person's own machine; if they were typed right, this is not that person"
+        )
+    })
+}
+
+/// Why there is no application of this code.
+fn none_of(found: &Applications, code: &VerificationCode) -> String {
+    let problems: String = found.problems.iter().map(|problem| format!("\n! {}", shown(problem))).collect();
+    format!(
+        "nobody with code {code} asks to become an owner; see `owner pending`. They ask by luciactl login, and wait an hour{problems}"
+    )
+}
+
+fn find(edit: &RosterEdit, name: &OwnerName) -> Result<Owner, Exit> {
+    let who = edit.former().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
+    who.cloned().ok_or_else(|| Exit::refused(format!("{name} is nobody of the roster; see `owner list`")))
+}
+
+fn reject(config: &Config, code: VerificationCode) -> VerbResult {
+    let found = pending(config)?;
     let mut said = String::new();
     // Two of one code cannot be told apart here, and whoever is meant to become an owner asks again.
     for applicant in found.open.iter().filter(|applicant| applicant.code == code) {
@@ -283,37 +337,64 @@ fn reject(config: &Config, code: &str) -> Result<String, Exit> {
     if said.is_empty() { Err(Exit::refused(none_of(&found, &code))) } else { Ok(said) }
 }
 
-fn remove(config: &Config, name: &str, yes: bool, last: bool) -> Result<String, Exit> {
-    let name = typed_name(name)?;
-    // Asked before the ledger is taken, which a running worker waits for.
+fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResult {
     if !yes {
         say(&format!("Nothing that {name} signs or signed counts any more, at nodes with their next heartbeat.\n"));
         if typed(&format!("Type {name} to remove {name}: "))? != name.as_str() {
             return Err(Exit::refused("that is not the name; nobody was removed"));
         }
     }
-    let (home, identity) = open(config)?;
-    let mut ledger = Ledger::load(&home.dir)?;
-    let at = now();
-    let transaction = ledger.begin(&home.dir, hold(&home)?)?;
-    let former = roster::current(&home.dir, &identity, &transaction)?;
-    let who = former.as_ref().and_then(|roster| {
-        let who = roster.roster().owners.iter().find(|owner| owner.name == name);
-        who.map(|who| (roster, who))
-    });
-    let Some((former, who)) = who else {
-        return Err(Exit::refused(format!("{name} is nobody of the roster; see `owner list`")));
-    };
-    if roster::is_last(former.roster(), &name) && !last {
-        return Err(Exit::refused(format!(
-            "{name} is the last one who may order; nobody was removed. If that is meant, add --last: then new nodes are let \
-             in by the operator, and orders by nobody until the next owner is approved"
-        )));
+    edit_roster(config, |edit| {
+        let who = find(&edit, name)?;
+        if !last && edit.former().is_some_and(|former| roster::is_last(former.roster(), name)) {
+            return Err(Exit::refused(format!(
+                "{name} is the last one who may order; nobody was removed. If that is meant, add --last: then new nodes are let \
+                 in by the operator, and orders by nobody until the next owner is approved"
+            )));
+        }
+        let version = edit.leave(who)?.version();
+        Ok(format!(
+            "{name} is out from roster version {version} on; nodes take it with their next heartbeat, and no order of {name}'s \
+             after 24 hours in any case\n"
+        ))
+    })
+}
+
+/// `owner remove NAME --key FINGERPRINT`: one key less.
+fn remove_key(config: &Config, name: &OwnerName, key: &str, yes: bool) -> VerbResult {
+    if !yes {
+        say(&format!(
+            "Nothing that this key of {name}'s signs or signed counts any more, at nodes with their next heartbeat.\n"
+        ));
+        if typed(&format!("Type {name} to take the key away: "))? != name.as_str() {
+            return Err(Exit::refused("that is not the name; nothing was written"));
+        }
     }
-    let next = owners::leave(&home, &identity, transaction, (former, who), at)?;
-    Ok(format!(
-        "{name} is out from roster version {} on; nodes take it with their next heartbeat, and no order of {name}'s \
-         after 24 hours in any case\n",
-        next.version()
-    ))
+    edit_roster(config, |edit| {
+        let who = find(&edit, name)?;
+        let (key, fingerprint) = key_of(&who, key).map_err(Exit::refused)?;
+        if !who.keys.iter().any(|other| *other != key && other.key_use == KeyUse::OwnerKey) {
+            return Err(Exit::refused(format!(
+                "this is the only key {name} signs with; nothing was written. To take {name} out: owner remove {name}"
+            )));
+        }
+        let version = edit.drop_key(who, &key, fingerprint)?.version();
+        Ok(format!("the key is out from roster version {version} on, for good; {name} goes on with the others\n"))
+    })
+}
+
+/// The one key of somebody that a fingerprint or code means.
+fn key_of(who: &Owner, text: &str) -> Result<(OwnerKey, Fingerprint), String> {
+    let (text, typed) = (text.to_ascii_lowercase(), Fingerprint::typed(text).ok());
+    let keys = who.keys.iter().filter_map(|key| {
+        let public = NodePublicKey::from_pem(&key.public_key_pem).ok()?;
+        let is_it = Some(public.fingerprint()) == typed || owner::code(&public).as_str() == text;
+        is_it.then(|| (key, public.fingerprint()))
+    });
+    let name = &who.name;
+    match keys.collect::<Vec<_>>()[..] {
+        [(key, fingerprint)] => Ok((key.clone(), fingerprint)),
+        [] => Err(format!("{name} has no key with this fingerprint or code; nothing was written; see `owner list`")),
+        _ => Err(format!("{name} has two keys of this code; say the fingerprint")),
+    }
 }

@@ -2,10 +2,8 @@
 //! O2, O3, O5).
 
 use std::fmt::Write as _;
-use std::str::FromStr;
 
 use clap::Subcommand;
-use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
@@ -14,32 +12,20 @@ use lucia_proto::orders::roster::{Roster, VerifiedRoster};
 use lucia_proto::orders::{LaterKind, OrderKind, OrderPolicy, PageKinds, Rule};
 use serde::Serialize;
 
-use super::acts::typed;
-use super::at::{At, say, to_json};
-use super::candidates::open;
-use super::hold::hold;
-use super::owner::{OwnerRow, list_table, look, rows};
+use super::console::{Output, VerbResult, argument, say, typed};
+use super::owner::{OwnerRow, list_table, rows};
+use super::state::{edit_roster, read_roster};
 use crate::config::Config;
-use crate::ledger::Ledger;
-use crate::{owners, roster as file};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum RosterCommand {
+pub(super) enum RosterVerb {
     /// Show the roster in force, as nodes get it.
-    Show {
-        #[command(flatten)]
-        at: At,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    Show(Output),
     /// What is asked of each kind of order in the whole fleet.
     #[command(subcommand)]
-    Policy(PolicyCommand),
+    Policy(PolicyVerb),
     /// Which kinds of order may be signed by a passkey on the page. Alone: show them.
     PageKinds {
-        #[command(flatten)]
-        at: At,
         /// Kinds, all that there are to be; or none.
         #[arg(value_name = "KIND")]
         kinds: Vec<String>,
@@ -53,19 +39,11 @@ pub(super) enum RosterCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum PolicyCommand {
+pub(super) enum PolicyVerb {
     /// Show it.
-    Show {
-        #[command(flatten)]
-        at: At,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    Show(Output),
     /// Change it for the kinds that are named: a node's own policy may ask for more, and never for less.
     Set {
-        #[command(flatten)]
-        at: At,
         /// KIND=RULE: a kind, or `default` for kinds that are not named, and allow, two-owners or forbid.
         #[arg(value_name = "KIND=RULE", required = true)]
         rules: Vec<String>,
@@ -75,31 +53,25 @@ pub(super) enum PolicyCommand {
     },
 }
 
-/// `roster ...`; gives what to print.
-pub(super) fn roster(command: RosterCommand) -> Result<String, Exit> {
-    match command {
-        RosterCommand::Show { at, json } => show(&at.enter()?, json, Shown::table),
-        RosterCommand::Policy(PolicyCommand::Show { at, json: false }) => {
-            show(&at.enter()?, false, |shown| policy_table(&shown.policy))
+pub(super) fn act(verb: RosterVerb, config: &Config) -> VerbResult {
+    match verb {
+        RosterVerb::Show(output) => show(config, output, Shown::of, Shown::table),
+        RosterVerb::Policy(PolicyVerb::Show(output)) => {
+            show(config, output, |roster| roster.policy().clone(), policy_table)
         }
-        RosterCommand::Policy(PolicyCommand::Show { at, json: true }) => {
-            to_json(&look(&at.enter()?)?.map(|roster| roster.policy().clone()))
-        }
-        RosterCommand::Policy(PolicyCommand::Set { at, rules, yes }) => set(&at.enter()?, &rules, yes),
-        RosterCommand::PageKinds { at, kinds, origin: None, .. } if kinds.is_empty() => {
-            show(&at.enter()?, false, |shown| format!("{}\n", shown.page()))
-        }
-        RosterCommand::PageKinds { at, kinds, origin, yes } => page_kinds(&at.enter()?, &kinds, origin.as_deref(), yes),
+        RosterVerb::Policy(PolicyVerb::Set { rules, yes }) => set(config, &rules, yes),
+        RosterVerb::PageKinds { kinds, origin, yes } => page_kinds(config, &kinds, origin.as_deref(), yes),
     }
 }
 
-fn show(config: &Config, json: bool, table: impl FnOnce(&Shown) -> String) -> Result<String, Exit> {
-    let shown = look(config)?.as_ref().map(Shown::of);
-    match (json, shown) {
-        (true, shown) => to_json(&shown),
-        (false, None) => Ok(NO_ROSTER.to_owned()),
-        (false, Some(shown)) => Ok(table(&shown)),
-    }
+fn show<T: Serialize>(
+    config: &Config,
+    to: Output,
+    part: fn(&VerifiedRoster) -> T,
+    text: fn(&T) -> String,
+) -> VerbResult {
+    let part = read_roster(config)?.as_ref().map(part);
+    to.of(&part, |part| part.as_ref().map_or_else(|| NO_ROSTER.to_owned(), text))
 }
 
 const NO_ROSTER: &str =
@@ -135,23 +107,16 @@ impl Shown {
     }
 
     fn table(&self) -> String {
-        let mut out = String::new();
-        for (name, value) in [
+        let head = [
             ("version", self.version.to_string()),
             ("sha256", self.sha256.to_string()),
             ("fleet", self.fleet.to_string()),
             ("made at", self.issued_at.to_string()),
             ("signed on the page", self.page()),
             ("page", self.page_origin.clone().unwrap_or_else(|| "-".to_owned())),
-        ] {
-            // Writing into a String cannot fail.
-            let _ = writeln!(out, "{name:<19} {value}");
-        }
-        out.push('\n');
-        out.push_str(&policy_table(&self.policy));
-        out.push('\n');
-        out.push_str(&list_table(&self.owners));
-        out
+        ];
+        let head = head.map(|(name, value)| format!("{name:<19} {value}\n")).concat();
+        [head, policy_table(&self.policy), list_table(&self.owners)].join("\n")
     }
 
     fn page(&self) -> String {
@@ -189,25 +154,18 @@ const fn word(rule: Rule) -> &'static str {
     }
 }
 
-fn usage(text: String) -> Exit {
-    Exit::usage(text)
-}
-
 fn kind(text: &str) -> Result<OrderKind, Exit> {
     let kinds = || OrderKind::ALL.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
-    OrderKind::of_word(text).ok_or_else(|| usage(format!("{text:?} is no kind of order; there are {}", kinds())))
+    OrderKind::of_word(text).ok_or_else(|| Exit::usage(format!("{text:?} is no kind of order; there are {}", kinds())))
 }
 
 /// The policy with what was typed in it.
 fn with_rules(policy: &OrderPolicy, rules: &[String]) -> Result<OrderPolicy, Exit> {
     rules.iter().try_fold(policy.clone(), |policy, text| {
-        let (of, rule) = text.split_once('=').ok_or_else(|| usage(format!("{text:?} is not KIND=RULE")))?;
-        let rule = match rule {
-            "allow" => Rule::Allow,
-            "two-owners" => Rule::TwoOwners,
-            "forbid" => Rule::Forbid,
-            _ => return Err(usage(format!("{rule:?} is no rule; there are allow, two-owners and forbid"))),
-        };
+        let (of, rule) = text.split_once('=').ok_or_else(|| Exit::usage(format!("{text:?} is not KIND=RULE")))?;
+        let known = [Rule::Allow, Rule::TwoOwners, Rule::Forbid].into_iter().find(|known| known.as_str() == rule);
+        let rule =
+            known.ok_or_else(|| Exit::usage(format!("{rule:?} is no rule; there are allow, two-owners and forbid")))?;
         Ok(if of == "default" { policy.with_default(rule) } else { policy.with(kind(of)?, rule) })
     })
 }
@@ -245,27 +203,18 @@ fn policy_words(former: &Roster, policy: &OrderPolicy) -> String {
 fn page_words(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>) -> String {
     let mut out = String::new();
     for kind in OrderKind::ALL {
-        match (former.page_kinds.contains(kind), kinds.contains(kind)) {
+        let how = match (former.page_kinds.contains(kind), kinds.contains(kind)) {
             (false, true) => {
-                let _ = writeln!(
-                    out,
-                    "{}: signed by a passkey on the page as well; WIDER: whoever has the controller can show one thing there \
-                     and have another signed",
-                    kind.as_str()
-                );
+                "signed by a passkey on the page as well; WIDER: whoever has the controller can show one thing there and \
+                 have another signed"
             }
-            (true, false) => {
-                let _ = writeln!(out, "{}: signed on the page no more; narrower", kind.as_str());
-            }
-            (true, true) | (false, false) => {}
-        }
+            (true, false) => "signed on the page no more; narrower",
+            (true, true) | (false, false) => continue,
+        };
+        let _ = writeln!(out, "{}: {how}", kind.as_str());
     }
-    for kind in former.page_kinds.later() {
-        let _ = writeln!(
-            out,
-            "{}, which this version does not know: no longer signed on the page; narrower",
-            kind.as_str()
-        );
+    for kind in former.page_kinds.later().iter().map(LaterKind::as_str) {
+        let _ = writeln!(out, "{kind}, which this version does not know: no longer signed on the page; narrower");
     }
     if former.page_origin.as_ref() != origin {
         let of = |origin: Option<&PageOrigin>| origin.map_or_else(|| "nowhere".to_owned(), ToString::to_string);
@@ -274,40 +223,39 @@ fn page_words(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>)
     out
 }
 
-fn set(config: &Config, rules: &[String], yes: bool) -> Result<String, Exit> {
-    let words = |former: &Roster| {
+fn set(config: &Config, rules: &[String], yes: bool) -> VerbResult {
+    make(config, yes, |former| {
         let policy = with_rules(&former.policy, rules)?;
         Ok((policy_words(former, &policy), Roster { policy, ..former.clone() }))
-    };
-    make(config, yes, words)
+    })
 }
 
-fn page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: bool) -> Result<String, Exit> {
+fn page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: bool) -> VerbResult {
+    if kinds.is_empty() && origin.is_none() {
+        return Ok(read_roster(config)?.map_or_else(|| NO_ROSTER.to_owned(), |roster| Shown::of(&roster).page() + "\n"));
+    }
     let mut wanted = match kinds {
         [none] if none == "none" => Vec::new(),
-        [] => return Err(usage("name the kinds as well, or none".to_owned())),
+        [] => return Err(Exit::usage("name the kinds as well, or none")),
         kinds => kinds.iter().map(|text| kind(text)).collect::<Result<Vec<_>, _>>()?,
     };
     wanted.sort();
     wanted.dedup();
-    let origin = origin.map(PageOrigin::from_str).transpose();
-    let origin = origin.map_err(|error| usage(format!("--origin is not {error}")))?;
-    let words = |former: &Roster| {
+    let origin: Option<PageOrigin> = origin.map(|text| argument("--origin", text)).transpose()?;
+    make(config, yes, |former| {
         let origin = origin.clone().or_else(|| former.page_origin.clone()).filter(|_| !wanted.is_empty());
         if origin.is_none() && !wanted.is_empty() {
-            return Err(usage("say where the page is: --origin https://NAME:PORT, as browsers show it".to_owned()));
+            return Err(Exit::usage("say where the page is: --origin https://NAME:PORT, as browsers show it"));
         }
         let said = page_words(former, &wanted, origin.as_ref());
         Ok((said, Roster { page_kinds: wanted.clone().into(), page_origin: origin, ..former.clone() }))
-    };
-    make(config, yes, words)
+    })
 }
 
 /// Shows what the next roster changes, asks, and puts it in force.
-fn make(config: &Config, yes: bool, words: impl Fn(&Roster) -> Result<(String, Roster), Exit>) -> Result<String, Exit> {
-    // Asked before the ledger is taken, which a running worker waits for.
-    let Some(seen) = look(config)? else { return Err(Exit::refused(NO_ROSTER.trim_end())) };
-    let (said, _) = words(seen.roster())?;
+fn make(config: &Config, yes: bool, words: impl Fn(&Roster) -> Result<(String, Roster), Exit>) -> VerbResult {
+    let Some(seen) = read_roster(config)? else { return Err(Exit::refused(NO_ROSTER.trim_end())) };
+    let (said, next) = words(seen.roster())?;
     if said.is_empty() {
         return Ok(format!("roster version {} asks that already; nothing was written\n", seen.version()));
     }
@@ -315,15 +263,11 @@ fn make(config: &Config, yes: bool, words: impl Fn(&Roster) -> Result<(String, R
     if !yes && typed("Nodes take it with their next heartbeat. Type yes to sign it: ")? != "yes" {
         return Err(Exit::refused("that is not yes; nothing was written"));
     }
-    let (home, identity) = open(config)?;
-    let mut ledger = Ledger::load(&home.dir)?;
-    let transaction = ledger.begin(&home.dir, hold(&home)?)?;
-    let former = file::current(&home.dir, &identity, &transaction)?;
-    let former = former.filter(|former| former.mark() == seen.mark()).ok_or_else(|| {
-        Exit::refused("another command changed the roster meanwhile; nothing was written, look at it and try again")
-    })?;
-    let (_, next) = words(former.roster())?;
-    let next = owners::ask(&home, &identity, transaction, (&former, |roster: &mut Roster| *roster = next), now());
-    let next = next?;
-    Ok(format!("roster version {} is in force\n", next.version()))
+    edit_roster(config, |edit| {
+        if edit.former().map(VerifiedRoster::mark) != Some(seen.mark()) {
+            let cure = "nothing was written, look at it and try again";
+            return Err(Exit::refused(format!("another command changed the roster meanwhile; {cure}")));
+        }
+        Ok(format!("roster version {} is in force\n", edit.ask(|roster| *roster = next)?.version()))
+    })
 }

@@ -14,16 +14,13 @@ use nix::unistd::{
 
 use lucia_daemon::exit::Exit;
 
-use super::at::At;
 use crate::config::Config;
 
-impl At {
-    /// Reads the settings, and gives up being root for good before anything else is opened.
-    pub(super) fn enter(&self) -> Result<Config, Exit> {
-        let config = Config::load(&self.config).map_err(Exit::config)?;
-        become_owner(&config)?;
-        Ok(config)
-    }
+/// Reads the settings, and gives up being root for good before anything else is opened.
+pub(super) fn enter(settings: &Path) -> Result<Config, Exit> {
+    let config = Config::load(settings).map_err(Exit::config)?;
+    become_owner(&config)?;
+    Ok(config)
 }
 
 /// Root becomes the owner of the worker's directory, with the groups of that user and the one of the exchange.

@@ -39,11 +39,11 @@ impl Story {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
         let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir)?)?;
-        let former = roster::current(&home.dir, &identity, &transaction)?;
+        let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
         let mut entry = who.entry(role);
         entry.keys.truncate(1);
         let key = who.key.public().fingerprint();
-        Ok(owners::enter(&home, &identity, transaction, former.as_ref(), (entry, key), NOW)?)
+        Ok(edit.enter(entry, key)?)
     }
 
     /// What `owner remove` does.
@@ -51,10 +51,10 @@ impl Story {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
         let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir)?)?;
-        let former = roster::current(&home.dir, &identity, &transaction)?.unwrap();
+        let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
         let name: OwnerName = name.parse().unwrap();
-        let who = former.roster().owners.iter().find(|owner| owner.name == name).unwrap().clone();
-        Ok(owners::leave(&home, &identity, transaction, (&former, &who), NOW)?)
+        let who = edit.former().unwrap().roster().owners.iter().find(|owner| owner.name == name).unwrap().clone();
+        Ok(edit.leave(who)?)
     }
 
     /// What `owner approve --for` does with this key, or `owner remove --key`.
@@ -62,15 +62,12 @@ impl Story {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
         let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir)?)?;
-        let former = roster::current(&home.dir, &identity, &transaction)?.unwrap();
-        let who = former.roster().owners.iter().find(|owner| owner.name.as_str() == name).unwrap().clone();
+        let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
+        let who =
+            edit.former().unwrap().roster().owners.iter().find(|owner| owner.name.as_str() == name).unwrap().clone();
         let fingerprint = key.public().fingerprint();
         let key = OwnerKey { key_use: KeyUse::OwnerKey, public_key_pem: key.public().to_pem(), credential_id: None };
-        Ok(if more {
-            owners::add_key(&home, &identity, transaction, (&former, &who), (key, fingerprint), NOW)?
-        } else {
-            owners::drop_key(&home, &identity, transaction, (&former, &who), (&key, fingerprint), NOW)?
-        })
+        Ok(if more { edit.add_key(who, key, fingerprint)? } else { edit.drop_key(who, &key, fingerprint)? })
     }
 
     /// What `roster policy set` does.
@@ -78,8 +75,8 @@ impl Story {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
         let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir)?)?;
-        let former = roster::current(&home.dir, &identity, &transaction)?.unwrap();
-        Ok(owners::ask(&home, &identity, transaction, (&former, change), NOW)?)
+        let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
+        Ok(edit.ask(change)?)
     }
 
     /// A fleet whose owner is alice.

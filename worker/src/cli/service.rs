@@ -1,18 +1,21 @@
-//! `run` and `once`: the loop around the turns.
+//! The worker as a service: `run`, `once`, `check-config` and `status`.
 
-use std::process::ExitCode;
+use std::path::{Path, PathBuf};
 
-use tracing::{debug, info};
-
+use clap::Subcommand;
 use lucia_daemon::clock::now;
-use lucia_daemon::exit::{self, Exit};
+use lucia_daemon::exit::Exit;
+use lucia_daemon::log;
 use lucia_daemon::notify::Notify;
 use lucia_daemon::process::protect;
+use tracing::{debug, info};
 
-use super::at::{say, to_json};
+use super::console::{Output, VerbResult, verdict};
+use super::user::enter;
 use crate::config::Config;
 use crate::owner_queue::OwnerQueue;
 use crate::queue::Queue;
+use crate::status::{self, Status};
 use crate::turn::{Summary, Worker};
 use crate::watch::{Wake, Watch};
 
@@ -25,11 +28,50 @@ const BUSY_MILLIS: u16 = 50;
 /// How often `once` tries then, in all.
 const BUSY_TRIES: usize = 100;
 
-/// Answers requests until SIGTERM. That no core file is written is the unit's too, so a system that refuses it leaves it at that.
-pub(super) fn run(config: Config) -> Result<ExitCode, Exit> {
+#[derive(Debug, Subcommand)]
+pub(super) enum ServiceVerb {
+    /// Answer requests until SIGTERM.
+    Run,
+    /// Answer what is in the queue now, then end.
+    Once(Output),
+    /// Read the settings and say what is wrong with them.
+    CheckConfig {
+        /// The settings file.
+        file: Option<PathBuf>,
+    },
+    /// Show how the worker is, and what cures each thing that is wrong.
+    Status(Output),
+}
+
+pub(super) fn act(verb: ServiceVerb, settings: &Path) -> VerbResult {
+    match verb {
+        ServiceVerb::Run => run(settings),
+        ServiceVerb::Once(output) => once(settings, output),
+        ServiceVerb::CheckConfig { file } => check_config(file.as_deref().unwrap_or(settings)),
+        ServiceVerb::Status(output) => show_status(settings, output),
+    }
+}
+
+fn check_config(settings: &Path) -> VerbResult {
+    Config::load(settings).map_err(Exit::config)?;
+    Ok(format!("{}: the settings are right\n", settings.display()))
+}
+
+fn show_status(settings: &Path, output: Output) -> VerbResult {
+    let status = status::status(&enter(settings)?, now());
+    verdict(status.ready, &output.of(&status, Status::table)?)
+}
+
+fn start(settings: &Path) -> Result<(Watch, Worker), Exit> {
+    let config = enter(settings)?;
+    log::start(config.log, tracing::Level::INFO);
+    // The unit forbids core files too, so a system that refuses this is no reason to stop.
     let _ = protect();
-    let mut watch = Watch::new()?;
-    let mut worker = Worker::open(config)?;
+    Ok((Watch::new()?, Worker::open(config)?))
+}
+
+fn run(settings: &Path) -> VerbResult {
+    let (mut watch, mut worker) = start(settings)?;
     let notify = Notify::from_environment();
     info!("started");
     notify.ready();
@@ -53,23 +95,16 @@ pub(super) fn run(config: Config) -> Result<ExitCode, Exit> {
             Summary { more: true, .. } => (REST_MILLIS, 0),
             _ => (REST_MILLIS, POLL_MILLIS),
         };
-        let mut woken = watch.rest(rest);
-        if let Ok(Wake::Turn) = woken {
-            woken = watch.wait(pause);
-        }
-        if woken? == Wake::Stop {
+        if watch.rest(rest)? == Wake::Stop || watch.wait(pause)? == Wake::Stop {
             notify.stopping();
             info!("stopped");
-            return Ok(ExitCode::SUCCESS);
+            return Ok(String::new());
         }
     }
 }
 
-/// Answers what is in the queue, then ends.
-pub(super) fn once(config: Config, json: bool) -> Result<ExitCode, Exit> {
-    let _ = protect();
-    let mut watch = Watch::new()?;
-    let mut worker = Worker::open(config)?;
+fn once(settings: &Path, output: Output) -> VerbResult {
+    let (mut watch, mut worker) = start(settings)?;
     let (mut all, mut busy) = (Summary::default(), 0);
     // As many turns as the queue is long: one looks at 128 requests, and no more than 65536 are looked at in all.
     while busy < BUSY_TRIES {
@@ -81,11 +116,9 @@ pub(super) fn once(config: Config, json: bool) -> Result<ExitCode, Exit> {
             }
             continue;
         }
-        let more = turn.more;
         all.add(turn);
-        if !more {
-            say(&if json { to_json(&all)? } else { all.sentence() });
-            return Ok(if all.ready { ExitCode::SUCCESS } else { exit::FAILED.into() });
+        if !all.more {
+            return verdict(all.ready, &output.of(&all, Summary::sentence)?);
         }
     }
     Err(Exit::refused("the ledger is in use by another process; try again in a moment"))

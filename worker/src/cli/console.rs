@@ -1,0 +1,66 @@
+//! How every verb prints, asks, and reads what was typed.
+
+use std::fmt::Display;
+use std::io::Write as _;
+use std::str::FromStr;
+
+use clap::Args;
+use lucia_daemon::exit::{self, Exit};
+use lucia_proto::pki::key::Fingerprint;
+use serde::Serialize;
+
+/// What a verb prints when it succeeds, or how it fails.
+pub(super) type VerbResult = Result<String, Exit>;
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Output {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Output {
+    pub(super) fn of<T: Serialize + ?Sized>(self, value: &T, text: impl FnOnce(&T) -> String) -> VerbResult {
+        Ok(if self.json { serde_json::to_string_pretty(value)? + "\n" } else { text(value) })
+    }
+}
+
+/// Writes to standard output; a closed pipe (`| head`) is no error.
+pub(super) fn say(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Prints a report either way, and lets the exit code say whether all is well.
+pub(super) fn verdict(is_well: bool, report: &str) -> VerbResult {
+    say(report);
+    if is_well { Ok(String::new()) } else { Err(Exit::silent(exit::FAILED)) }
+}
+
+/// A line from standard input.
+pub(super) fn typed(prompt: &str) -> Result<String, Exit> {
+    say(prompt);
+    // A prompt that nobody sees is no reason to stop.
+    let _ = std::io::stdout().flush();
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    Ok(line.trim().to_owned())
+}
+
+/// Refuses to accept anything unless this number was given as an option, or is typed now.
+pub(super) fn confirm_number(wanted: u64, given: Option<u64>, prompt: &str) -> Result<(), Exit> {
+    if given.map_or_else(|| typed(prompt), |given| Ok(given.to_string()))? != wanted.to_string() {
+        return Err(Exit::refused(format!("that is not {wanted}; nothing was accepted")));
+    }
+    Ok(())
+}
+
+/// Parses the argument that the help calls `name`.
+pub(super) fn argument<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Exit> {
+    text.parse().map_err(|error| Exit::usage(format!("{name} is not {error}")))
+}
+
+/// Parses `--fingerprint`, which a person copies from `place`.
+pub(super) fn fingerprint_from(place: &str, text: &str) -> Result<Fingerprint, Exit> {
+    Fingerprint::typed(text)
+        .map_err(|_| Exit::usage(format!("--fingerprint is not 64 hex digits; type all of them from {place}")))
+}

@@ -1,0 +1,122 @@
+//! The fleet's keys: `init` and `retire-key`.
+
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use lucia_daemon::clock::now;
+use lucia_daemon::exit::{self, Exit};
+use lucia_proto::base::limits::CHAIN_PEM_MAX;
+use zeroize::Zeroizing;
+
+use super::console::{VerbResult, say};
+use super::state::hold;
+use super::user::{become_owner, enter};
+use crate::config::{Config, DEFAULT_FILE, endpoint_names};
+use crate::home::Home;
+use crate::init::{self, Given};
+use crate::retire::retire;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum FleetVerb {
+    /// Begin a fleet: make root, issuing CA, worker key, first bundle and ledger. Overwrites nothing.
+    Init {
+        /// What nodes call the controller by: written into the settings file when there is none yet, else compared.
+        #[arg(long, value_name = "NAME", num_args = 1..)]
+        names: Vec<String>,
+        #[command(flatten)]
+        given: GivenFiles,
+    },
+    /// Sign with a new key from here on, and with none that was: after the worker's key was stolen. The worker is stopped for
+    /// it. Nodes believe nothing that the former key signs once they have the next bundle, with their next heartbeat.
+    RetireKey {
+        /// The root's key, unencrypted PKCS #8: signs the next bundle and is not kept.
+        #[arg(long, value_name = "FILE")]
+        root_key: PathBuf,
+    },
+}
+
+/// With `[ca] kind = "step-ca"`: what the fleet begins with.
+#[derive(Debug, Args)]
+pub(super) struct GivenFiles {
+    /// step-ca's root certificate, with `[ca] kind = "step-ca"`.
+    #[arg(long, value_name = "FILE", requires = "root_key", requires = "issuing")]
+    root: Option<PathBuf>,
+    /// The root's key, unencrypted PKCS #8: signs the first bundle and is not kept.
+    #[arg(long, value_name = "FILE", requires = "root")]
+    root_key: Option<PathBuf>,
+    /// step-ca's intermediate certificate.
+    #[arg(long, value_name = "FILE", requires = "root")]
+    issuing: Option<PathBuf>,
+}
+
+pub(super) fn act(verb: FleetVerb, settings: &Path) -> VerbResult {
+    match verb {
+        FleetVerb::Init { names, given } => begin(settings, &names, &given),
+        FleetVerb::RetireKey { root_key } => retire_key(settings, &root_key),
+    }
+}
+
+/// `init`, and the settings file with it when there is none and the names are given.
+fn begin(settings: &Path, names: &[String], given: &GivenFiles) -> VerbResult {
+    let path = settings.display();
+    let wanted = endpoint_names(names).map_err(Exit::config)?;
+    if wanted.is_some() && !settings.exists() {
+        write_settings(settings, names).map_err(|error| {
+            let cure = "run `init` without --names, then edit the file";
+            Exit::said(exit::CONFIG, format!("cannot write {path}: {error}; {cure}"))
+        })?;
+        say(&format!("{path}: written with these endpoint-names\n\n"));
+    }
+    let config = Config::load(settings).map_err(Exit::config)?;
+    if wanted.is_some() && wanted != config.endpoint_names {
+        let cure = "nothing was made: edit the file, then run `init` without --names";
+        return Err(Exit::said(exit::CONFIG, format!("{path} has other endpoint-names than --names; {cure}")));
+    }
+    let given = read_given(given)?;
+    become_owner(&config)?;
+    Ok(init::next_steps(&init::init_with(&config, given.as_ref(), now())?, settings))
+}
+
+fn write_settings(path: &Path, names: &[String]) -> std::io::Result<()> {
+    let text = DEFAULT_FILE.replace("#endpoint-names = []", &format!("endpoint-names = {names:?}"));
+    let mut file = std::fs::File::create_new(path)?;
+    file.write_all(text.as_bytes())?;
+    // The settings hold nothing secret, and the worker's user must read them whatever root's umask is.
+    file.set_permissions(PermissionsExt::from_mode(0o644))
+}
+
+fn retire_key(settings: &Path, root_key: &Path) -> VerbResult {
+    let root_key = read(root_key)?;
+    let config = enter(settings)?;
+    let home = Home::open(&config)?;
+    // No command signs a roster meanwhile with the key that goes.
+    let _held = hold(&home)?;
+    let identity = home.identity(&config)?;
+    let version = retire(&home, &identity, &root_key, now())?;
+    Ok(format!(
+        "bundle {version} names a new key alone; take the root's key offline again, then:\n  systemctl start \
+         lucia-enrollment-worker\nNodes take bundle and roster with their next heartbeat. Until then they believe the former \
+         key.\nWhoever had this host has the issuing CA's key as well, unless step-ca signs: what they made with it ends after \
+         seven days.\n"
+    ))
+}
+
+/// What `--root` and the others name; nothing where none is given.
+fn read_given(files: &GivenFiles) -> Result<Option<Given>, Exit> {
+    let GivenFiles { root: Some(root), root_key: Some(root_key), issuing: Some(issuing) } = files else {
+        return Ok(None);
+    };
+    let text = |path: &Path| read(path).map(|text| text.to_string());
+    Ok(Some(Given { root: text(root)?, root_key: read(root_key)?, issuing: text(issuing)? }))
+}
+
+fn read(path: &Path) -> Result<Zeroizing<String>, Exit> {
+    let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
+    let mut text = Zeroizing::new(String::new());
+    std::fs::File::open(path)
+        .and_then(|file| file.take(max).read_to_string(&mut text))
+        .map_err(|error| Exit::refused(format!("cannot read {}: {error}; nothing was done", path.display())))?;
+    Ok(text)
+}

@@ -1,0 +1,400 @@
+//! Nodes: what only a person on the worker's host decides about them, and about the journal that lists them.
+
+use std::fmt::Write as _;
+
+use clap::{Args, Subcommand};
+use lucia_daemon::clock::now;
+use lucia_daemon::exit::Exit;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::DeviceRow;
+use lucia_proto::pki::key::{Fingerprint, VerificationCode};
+
+use super::console::{Output, VerbResult, argument, confirm_number, fingerprint_from, say, typed};
+use super::state::{begin, open};
+use crate::authority::{self, mark_of, trusted};
+use crate::chain;
+use crate::config::Config;
+use crate::decide::free;
+use crate::files::id_file;
+use crate::home::Home;
+use crate::ledger::{By, Entry, Ledger, Mark, NodeNames, NodeRecord, Records};
+use crate::status::{listed, pending_table};
+use crate::survey::{Outlook, SurveyRow, survey, survey_of};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum NodeVerb {
+    /// Show the requests in the queue and what will become of them.
+    Pending(Output),
+    /// Let a new node into the ledger, after comparing with the machine's own screen.
+    Admit {
+        /// The verification code on the machine's screen.
+        code: String,
+        /// The whole fingerprint on the machine's screen: 64 hex digits; both rows as they stand, in quotes, are as good.
+        #[arg(long, value_name = "HEX")]
+        fingerprint: String,
+        /// The name it takes from the key that had it: that key is barred for ever.
+        #[arg(long, value_name = "NAME")]
+        replaces: Option<String>,
+    },
+    /// Bar the keys of nodes that the controller removed, beyond those that go by themselves; with an owner none does.
+    /// Alone: show them.
+    ConfirmRemovals(NodeChoice),
+    /// Let suspended nodes go on which the controller's journal has again.
+    Resume(NodeChoice),
+    /// Take the controller's journal as it is, although it went back or is no continuation.
+    AcceptJournal {
+        /// Its generation, instead of typing it when asked.
+        #[arg(long, value_name = "N")]
+        generation: Option<u64>,
+    },
+    /// Show how long a node was gone, and let it renew although that was longer than max-lapse.
+    ReleaseLapse {
+        /// Its name or id.
+        node: String,
+        /// The code on the machine's own screen, instead of typing it when asked.
+        #[arg(long, value_name = "CODE")]
+        code: Option<String>,
+    },
+    /// Let a node have the name that the controller's journal gives it, with the key it has.
+    Rename {
+        /// Its name here, or its id.
+        old: String,
+        /// The name it calls itself by, and was given by `luciactl rename`.
+        new: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NodeChoice {
+    /// Names or ids.
+    #[arg(value_name = "NODE", conflicts_with = "all")]
+    nodes: Vec<String>,
+    /// All of them.
+    #[arg(long)]
+    all: bool,
+}
+
+pub(super) fn act(verb: NodeVerb, config: &Config) -> VerbResult {
+    match verb {
+        NodeVerb::Pending(output) => pending(config, output),
+        NodeVerb::Admit { code, fingerprint, replaces } => admit(config, &code, &fingerprint, replaces.as_deref()),
+        NodeVerb::ConfirmRemovals(NodeChoice { nodes, all }) => confirm_removals(config, &nodes, all),
+        NodeVerb::Resume(NodeChoice { nodes, all }) => resume(config, &nodes, all),
+        NodeVerb::AcceptJournal { generation } => accept_journal(config, generation),
+        NodeVerb::ReleaseLapse { node, code } => release_lapse(config, &node, code.as_deref()),
+        NodeVerb::Rename { old, new } => rename(config, &old, argument("NEW", &new)?),
+    }
+}
+
+fn pending(config: &Config, output: Output) -> VerbResult {
+    let (home, ledger) = open(config)?;
+    output.of(&survey(config, &home, ledger.records(), now()).waiting(), pending_table)
+}
+
+/// Admits the one pending request that has this code and this fingerprint; gives the sentence to print. With `replaces`
+/// it takes that name from the key that had it.
+fn admit(config: &Config, code: &str, fingerprint: &str, replaces: Option<&str>) -> VerbResult {
+    let code: VerificationCode = argument("CODE", code)?;
+    let fingerprint = fingerprint_from("the machine's own screen", fingerprint)?;
+
+    let (home, mut ledger) = open(config)?;
+    if let Some(known) = ledger.records().node(&fingerprint.node_id())
+        && fingerprint.verification_code() == code
+    {
+        return already(known, &fingerprint);
+    }
+    let now = now();
+    let survey = survey_of(&code, config, &home, ledger.records(), now);
+    let row = choose(&survey.requests, &code, &fingerprint)
+        .and_then(|row| may(row, replaces).map(|()| row))
+        .map_err(|text| Exit::refused([vec![text], survey.problems].concat().join("\n! ")))?;
+    write(&home, &mut ledger, row, now)
+}
+
+/// What to say of a node that is in the ledger.
+fn already(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
+    let (name, id) = (&known.names.hostname, &known.names.node_id);
+    if known.names.fingerprint != *fingerprint {
+        return Err(Exit::refused("the ledger has another key under this node id; nothing was admitted"));
+    }
+    match (known.barred_at, known.suspended) {
+        (Some(at), _) => Err(Exit::refused(format!(
+            "{name} ({id}) was removed at {at} and its key stays barred; install the machine anew with a new key"
+        ))),
+        (None, Some((at, _))) => Err(Exit::refused(format!(
+            "{name} ({id}) was removed by the controller at {at} and is suspended; `resume {name}` or `confirm-removals {name}`"
+        ))),
+        (None, None) => Ok(format!("{name} ({id}) was admitted already, at {}\n", known.admitted_at)),
+    }
+}
+
+/// The one request meant, or why there is none.
+fn choose<'a>(
+    rows: &'a [SurveyRow],
+    code: &VerificationCode,
+    fingerprint: &Fingerprint,
+) -> Result<&'a SurveyRow, String> {
+    let mut same_code = rows.iter().filter(|row| row.code == *code).peekable();
+    if same_code.peek().is_none() {
+        return Err(format!(
+            "no request with code {code} is in the queue; see `pending`. The machine asks once it runs its installed system"
+        ));
+    }
+    let Some(row) = same_code.find(|row| row.fingerprint == *fingerprint) else {
+        return Err(format!(
+            "the request with code {code} has another fingerprint than the one given; nothing was admitted. Compare \
+             all 64 digits with the machine's own screen; if they were typed right, this is not that machine"
+        ));
+    };
+    Ok(row)
+}
+
+/// Whether this request can be admitted, in this way.
+fn may(row: &SurveyRow, replaces: Option<&str>) -> Result<(), String> {
+    let name = &row.hostname;
+    match (&row.outlook, &row.name_of, replaces) {
+        (Outlook::AwaitsRename, _, _) => {
+            Err(format!("{name} is a node of the ledger under another name; see `pending`, then `rename`"))
+        }
+        (Outlook::AwaitsReplacement | Outlook::Refused(_), Some(_), Some(given)) if given == name.as_str() => Ok(()),
+        (_, Some(owner), Some(given)) => {
+            Err(format!("the request is for {name}, which node {owner} has, and not for {given}; nothing was admitted"))
+        }
+        (Outlook::AwaitsReplacement | Outlook::Refused(_), Some(owner), None) => Err(format!(
+            "{name} is the name of node {owner}. If this is that machine with a new key, and the old key is to be barred \
+             for ever, add: --replaces {name}"
+        )),
+        (Outlook::AwaitsAdmission | Outlook::AwaitsOwner, _, None) => Ok(()),
+        (Outlook::AwaitsAdmission | Outlook::AwaitsOwner, _, Some(_)) => {
+            Err(format!("no other key has {name}, so there is nothing to replace; leave --replaces out"))
+        }
+        (Outlook::Answered | Outlook::AwaitsRoom(_) | Outlook::AwaitsReplacement, _, _) => Err(format!(
+            "{name} needs no admission: it is in the ledger, or the settings say admission = \"journal\"; nothing was \
+             written"
+        )),
+        (Outlook::Refused(why), _, _) => Err(format!("{name} cannot be admitted: {why}")),
+    }
+}
+
+fn write(home: &Home, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
+    let mut transaction = begin(home, ledger)?;
+    // Another `admit` may have come first.
+    if let Some(known) = transaction.records().node(&row.node_id) {
+        return already(known, &row.fingerprint);
+    }
+    let owner = transaction.records().owner_of(&row.hostname).cloned();
+    if owner.as_ref().map(|owner| &owner.names.node_id) != row.name_of.as_ref() {
+        return Err(Exit::refused(format!("{} changed hands meanwhile; look at `pending` again", row.hostname)));
+    }
+    let mut said = String::new();
+    if let Some(owner) = &owner {
+        let node = owner.names.clone();
+        said = format!("node {} is barred for ever; its name goes to another key, and nothing else\n", node.node_id);
+        // A former try may have been cut off between the two lines.
+        if owner.successor.as_ref() != Some(&row.node_id) {
+            transaction.add(now, Entry::Replaced { node, successor: row.node_id.clone() })?;
+        }
+    }
+    transaction.commit_with(now, [Entry::Admitted { node: row.names.clone(), by: By::Operator }])?;
+    if let Some(owner) = &owner {
+        // The worker's next turn does it as well, should this be cut off.
+        home.receipts.remove(&id_file(&owner.names.node_id))?;
+    }
+    Ok(format!(
+        "{said}admitted {} (node {}, fingerprint {}); it gets its certificate within seconds\n",
+        row.hostname, row.node_id, row.fingerprint
+    ))
+}
+
+fn is_suspended(node: &&NodeRecord) -> bool {
+    node.suspended.is_some() && node.barred_at.is_none()
+}
+
+/// The nodes that `names` mean, by name or id; each must be suspended.
+fn choose_suspended(records: &Records, names: &[String], all: bool) -> Result<Vec<NodeNames>, Exit> {
+    if all {
+        return Ok(records.nodes().filter(is_suspended).map(|node| node.names.clone()).collect());
+    }
+    let find = |name: &String| {
+        let none = || Exit::refused(format!("{name:?} is no suspended node, nothing was written; see `status`"));
+        records.called(name).filter(is_suspended).map(|node| node.names.clone()).ok_or_else(none)
+    };
+    names.iter().map(find).collect()
+}
+
+fn suspended_line(node: &NodeRecord) -> String {
+    let since = node.suspended.map(|(at, _)| at.to_string()).unwrap_or_default();
+    format!("{:<32} {:<20} suspended {since}\n", node.names.node_id.as_str(), node.names.hostname.as_str())
+}
+
+/// `confirm-removals`: bars suspended nodes; without names only shows them.
+fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult {
+    let (home, mut ledger) = open(config)?;
+    if names.is_empty() && !all {
+        let shown: String = ledger.records().nodes().filter(is_suspended).map(suspended_line).collect();
+        return Ok(match shown.is_empty() {
+            true => "No removal waits for anybody.\n".to_owned(),
+            false => format!(
+                "{shown}\nThe controller removed these. If that was meant: `confirm-removals NODE...` or `--all` bars their \
+                 keys for ever.\nIf not: bring the controller's journal back, then `resume NODE...` or `--all`.\n"
+            ),
+        });
+    }
+    let transaction = begin(&home, &mut ledger)?;
+    let chosen = choose_suspended(transaction.records(), names, all)?;
+    transaction.commit_with(now(), chosen.iter().cloned().map(|node| Entry::Barred { node, by: By::Operator }))?;
+    for node in &chosen {
+        // The worker's next turn does it as well, should this be cut off.
+        home.receipts.remove(&id_file(&node.node_id))?;
+    }
+    Ok(format!("{} barred for ever\n", counted(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
+}
+
+/// `resume`: lets suspended nodes go on that the journal has again.
+fn resume(config: &Config, names: &[String], all: bool) -> VerbResult {
+    let (home, mut ledger) = open(config)?;
+    if names.is_empty() && !all {
+        return Err(Exit::usage("name the nodes that are to go on, or say --all; `confirm-removals` lists them"));
+    }
+    let journal = trusted(config, ledger.records())?;
+    let transaction = begin(&home, &mut ledger)?;
+    let chosen = choose_suspended(transaction.records(), names, all)?;
+    if let Some(NodeNames { hostname, .. }) = chosen.iter().find(|node| journal.device(&node.node_id).is_none()) {
+        return Err(Exit::refused(format!(
+            "{hostname} is not in the controller's journal, so it would be suspended again at once; nothing was written. Bring the \
+             journal back first, or leave this node out"
+        )));
+    }
+    transaction.commit_with(now(), chosen.iter().cloned().map(|node| Entry::Resumed { node }))?;
+    Ok(format!("{} may go on\n", counted(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
+}
+
+/// `accept-journal`: takes the journal as it is, after its generation was typed.
+fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
+    let (home, mut ledger) = open(config)?;
+    let journal = authority::read(config)?;
+    let (to, records) = (mark_of(&journal), ledger.records());
+    if authority::continues(&journal, records.mark()).is_ok() {
+        return Ok(format!(
+            "generation {} continues what was seen before; there is nothing to accept\n",
+            to.generation
+        ));
+    }
+    let missing = records.nodes().filter(|n| n.barred_at.is_none() && journal.device(&n.names.node_id).is_none());
+    let missing: Vec<&str> = missing.map(|node| node.names.hostname.as_str()).collect();
+    let mut shown = format!("from  {}\nto    {}\n", told(records.mark()), told(Some(&to)));
+    if !missing.is_empty() {
+        let _ = writeln!(shown, "nodes of the ledger that it does not have: {}", missing.join(" "));
+    }
+    let back: Vec<Hostname> = records.barred_of(&journal).map(|record| record.names.hostname.clone()).collect();
+    if !back.is_empty() {
+        let _ = writeln!(
+            shown,
+            "nodes that it has again and whose keys stay barred (the controller refuses them; remove them there again: \
+             luciactl remove NODE): {}",
+            listed(&back)
+        );
+    }
+    say(&shown);
+    confirm_number(to.generation, generation, "Type the generation to accept it: ")?;
+    begin(&home, &mut ledger)?.commit_with(now(), [Entry::JournalAccepted(to)])?;
+    Ok(format!("accepted generation {}; the worker goes on from it\n", to.generation))
+}
+
+fn told(mark: Option<&Mark>) -> String {
+    let Some(Mark { generation, last_event_id, chain_head }) = mark else { return "nothing".to_owned() };
+    format!("generation {generation}, event {last_event_id}, chain {chain_head}")
+}
+
+/// `release-lapse`: shows how long a node was gone, and lets it renew after its code was typed.
+fn release_lapse(config: &Config, name: &str, code: Option<&str>) -> VerbResult {
+    let (home, mut ledger) = open(config)?;
+    let journal = trusted(config, ledger.records())?;
+    let at = now();
+    let Some(node) = ledger.records().called(name).filter(|node| node.barred_at.is_none()).cloned() else {
+        return Err(Exit::refused(format!("{name:?} is no node of the ledger; nothing was released")));
+    };
+    let hostname = node.names.hostname.clone();
+    let Some((serial, not_after)) = node.leaf.clone() else {
+        return Err(Exit::refused(format!("{hostname} never had a certificate; there is nothing to release")));
+    };
+    if at.since(not_after) <= config.max_lapse {
+        return Ok(format!("{hostname} renews by itself: it is within max-lapse\n"));
+    }
+    say(&evidence(&node, journal.device(&node.names.node_id), at, not_after));
+    let want = node.names.fingerprint.verification_code();
+    let prompt = "Type the code on the machine's own screen (lucia-node-agent status) to let it renew: ";
+    let given = code.map_or_else(|| typed(prompt), |code| Ok(code.to_owned()))?;
+    if given.parse::<VerificationCode>().ok().as_ref() != Some(&want) {
+        return Err(Exit::refused("that is not this node's code; nothing was released"));
+    }
+    begin(&home, &mut ledger)?.commit_with(at, [Entry::LapseReleased { node: node.names, serial }])?;
+    Ok(format!("released: {hostname} may renew within the next 24 hours\n"))
+}
+
+/// What speaks for and against a node being the machine it was. All but the ledger's own is the controller's word.
+fn evidence(node: &NodeRecord, device: Option<&DeviceRow>, at: UnixTime, not_after: UnixTime) -> String {
+    let unknown = || "unknown".to_owned();
+    let days = at.since(not_after).as_secs() / 86_400;
+    let [first, second] = node.names.fingerprint.rows();
+    let mut rows = vec![
+        ("node", format!("{} {}", node.names.hostname, node.names.node_id)),
+        ("fingerprint", first),
+        ("", second),
+        ("certificate ended", format!("{not_after}, {} ago", counted(days, "day"))),
+        ("certificates so far", node.issued.to_string()),
+        ("address then", node.address.map_or_else(unknown, |address| address.to_string())),
+    ];
+    match device {
+        None => rows.push(("in the journal", "no".to_owned())),
+        Some(device) => {
+            rows.push(("address now", device.address.to_string()));
+            let frozen = device.frozen.iter().flat_map(|frozen| &frozen.holders);
+            let holders = frozen.chain(device.kept.iter().map(|kept| &kept.holder));
+            for holder in holders {
+                let boot = holder.boot_id.as_ref().map_or_else(unknown, ToString::to_string);
+                rows.push(("seen", format!("boot {boot} at {} since {}", holder.address, holder.first_seen_at)));
+            }
+        }
+    }
+    rows.iter().map(|(name, value)| format!("{name:<20} {}\n", shown(value))).collect()
+}
+
+/// Renames the node that the ledger has as `old`; the journal must say `new` of it. Gives the sentence to print.
+fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
+    let (home, mut ledger) = open(config)?;
+    let journal = trusted(config, ledger.records())?;
+    let at = now();
+    let transaction = begin(&home, &mut ledger)?;
+    let records = transaction.records();
+    let Some(node) = records.called(old) else {
+        return Err(Exit::refused(format!("{old:?} is no node of the ledger; nothing was renamed. See `pending`")));
+    };
+    let (id, from) = (&node.names.node_id, &node.names.hostname);
+    if *from == new {
+        return Ok(format!("node {id} is {new} already; nothing was written\n"));
+    }
+    if node.barred_at.is_some() || node.suspended.is_some() {
+        return Err(Exit::refused(format!(
+            "{from} was removed by the controller; nothing was renamed. See `status`, and `resume` if it was not meant"
+        )));
+    }
+    let approved = journal.device(id).and_then(|device| device.hostname.as_ref());
+    if approved != Some(&new) {
+        return Err(Exit::refused(format!(
+            "the controller's journal has {} for this node and not {new}, so nothing was renamed; on the controller's host \
+             first: luciactl rename {from} {new}",
+            approved.map_or("no name", Hostname::as_str)
+        )));
+    }
+    free(config, records, id, &new, None, at)
+        .map_err(|error| Exit::refused(format!("nothing was renamed: {}", chain(&error))))?;
+    let said = format!(
+        "renamed: node {id} is {new} from now on; {from} stays its own until its last certificate under that name has ended\n"
+    );
+    let entry = Entry::Renamed { node: node.names.clone(), new, by: By::Operator };
+    transaction.commit_with(at, [entry])?;
+    Ok(said)
+}
