@@ -266,7 +266,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/applications.rs", 1),
     ("worker/src/cli/node.rs", 2),
     ("worker/src/directory/prepare.rs", 1),
-    ("worker/src/init.rs", 5),
+    ("worker/src/init.rs", 4),
     ("worker/src/ledger.rs", 2),
     ("worker/src/ledger/anchor.rs", 1),
     ("worker/src/ledger/records.rs", 2),

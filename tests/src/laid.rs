@@ -13,6 +13,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{DeviceRow, GrantRow, Journal, TaskRow};
 use lucia_proto::node::enrollment::IdentityRecord;
 use lucia_proto::node::phase::{DevicePhase, TaskPhase};
+use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::csr;
 use lucia_worker::ca::{Ca as _, Embedded};
 
@@ -43,7 +44,8 @@ pub fn lay(site: &Site, count: u32) -> Result<Vec<String>, Failure> {
         let fingerprint = key.public().fingerprint();
         let id = fingerprint.node_id();
         let request = csr::check(&csr::build(&id, &hostname, &key), &id, &hostname, &fingerprint)?;
-        let chain = ca.sign_node(&request, &hostname, &id, now)?;
+        let rules = LeafRules { node_id: &id, hostname: &hostname, fingerprint: &fingerprint };
+        let chain = ca.sign_node(&request, &rules, now)?;
         let certificate = format!("{}{}", chain.leaf, chain.issuers);
         let (device, task) = rows(number, now)?;
         let record = IdentityRecord {

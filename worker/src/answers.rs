@@ -2,20 +2,15 @@
 
 use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, MESSAGE_MAX, SIGNED_PAYLOAD_MAX};
-use lucia_proto::base::names::Hostname;
+use lucia_proto::base::limits::MESSAGE_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile};
+use lucia_proto::files::owner_queue::FreshnessFile;
 use lucia_proto::node::answer::{ANSWER_SCHEMA_VERSION, Answer, AnswerError, SignedAnswer};
 use lucia_proto::node::enrollment::{EndpointAnswer, EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::orders::freshness::{FreshnessAnswer, FreshnessError, FreshnessRequest, SignedFreshness};
 use lucia_proto::orders::roster::SignedRoster;
-use lucia_proto::orders::{OrderCode, OrderId};
 
-use crate::ca::{Issued, ServerLeaf};
+use crate::ca::Issued;
 use crate::directory::readers::Reader;
 use crate::home::{Identity, Receipt};
 
@@ -32,9 +27,12 @@ pub fn receipt(
     reader: Option<Reader>,
     now: UnixTime,
 ) -> Result<Receipt, AnswerError> {
+    let still_says = |said: Answer| {
+        said.task_id == request.task_id && said.bundle == *identity.bundle.signed() && said.roster.as_ref() == roster
+    };
     if let Some(former) = former
         && former.certificate_pem == leaf.pem
-        && still_says(&former, request, identity, roster)
+        && former.said().is_some_and(still_says)
         && reader_of(&former) == reader
     {
         return Ok(former);
@@ -62,38 +60,10 @@ pub fn receipt(
     })
 }
 
-/// When the answer of a receipt was signed.
-#[must_use]
-pub fn issued_at(receipt: &Receipt) -> Option<UnixTime> {
-    let said = json::from_slice::<Answer>(receipt.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX);
-    said.ok().map(|said| said.issued_at)
-}
-
-/// Under which name the leaf of a receipt is.
-#[must_use]
-pub fn hostname(receipt: &Receipt) -> Option<Hostname> {
-    let said = json::from_slice::<Answer>(receipt.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX);
-    said.ok().map(|said| said.hostname)
-}
-
 /// The reader a node was last answered with, where there was a directory.
 #[must_use]
 pub fn reader_of(receipt: &Receipt) -> Option<Reader> {
-    let record = receipt.reader.clone()?;
-    let said: Answer = json::from_slice(receipt.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).ok()?;
-    Some(Reader { access: said.directory?, record })
-}
-
-/// Whether a former answer is still right: of this task, and with the bundle and the roster in force.
-fn still_says(
-    former: &Receipt,
-    request: &EnrollmentRequest,
-    identity: &Identity,
-    roster: Option<&SignedRoster>,
-) -> bool {
-    json::from_slice::<Answer>(former.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).is_ok_and(|said| {
-        said.task_id == request.task_id && said.bundle == *identity.bundle.signed() && said.roster.as_ref() == roster
-    })
+    Some(Reader { record: receipt.reader.clone()?, access: receipt.said()?.directory? })
 }
 
 /// The answer file of a request: with an answer, or with the reason why there is none.
@@ -118,17 +88,11 @@ pub fn file(
 
 /// The answer file of the endpoint's request.
 #[must_use]
-pub fn endpoint_file(request_hash: Digest, outcome: Result<ServerLeaf, &str>, now: UnixTime) -> EndpointAnswer {
-    let failure = outcome.as_ref().err().copied().unwrap_or_default().to_owned();
+pub fn endpoint_file(request_hash: Digest, outcome: Result<Issued, &str>, now: UnixTime) -> EndpointAnswer {
+    let message = message(outcome.as_ref().err().copied().unwrap_or_default());
     let certificate_pem = outcome.ok().and_then(|leaf| leaf.pem.try_into().ok());
-    EndpointAnswer {
-        schema_version: Version,
-        request_hash,
-        success: certificate_pem.is_some(),
-        message: message(&failure),
-        checked_at: now,
-        certificate_pem,
-    }
+    let success = certificate_pem.is_some();
+    EndpointAnswer { schema_version: Version, request_hash, success, message, checked_at: now, certificate_pem }
 }
 
 /// The answer to a node that asks how late it is.
@@ -151,23 +115,6 @@ pub fn freshness_file(
     };
     let answer = SignedFreshness::sign(&answer, &identity.worker_key)?;
     Ok(FreshnessFile { schema_version: Version, nonce: request.nonce.clone(), answer })
-}
-
-/// What became of an owner's order: when it was carried out, or why not and since when that is known.
-#[must_use]
-pub fn intent_file(
-    intent: OrderId,
-    node_id: NodeId,
-    at: UnixTime,
-    refused: Option<OrderCode>,
-    text: &str,
-) -> OrderAnswerFile {
-    OrderAnswerFile {
-        schema_version: Version,
-        intent,
-        outcome: Outcome { node_id, at, refused },
-        message: message(text),
-    }
 }
 
 /// Text for a file: what does not fit is cut.

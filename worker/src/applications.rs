@@ -65,13 +65,13 @@ pub struct Applications {
 pub enum ApplicationError {
     /// Not such a file.
     #[error("it is no application; ask anew: luciactl login")]
-    Json(#[source] JsonError),
+    Json(#[from] JsonError),
     /// Whoever asks does not have the key.
     #[error("its key did not sign it; ask anew: luciactl login")]
-    Key(#[source] KeyError),
+    Key(#[from] KeyError),
     /// It is for another fleet, or of another time.
     #[error("it does not ask here and now")]
-    Elsewhere(#[source] application::ApplicationError),
+    Elsewhere(#[from] application::ApplicationError),
     /// It is called after another key.
     #[error("it is not that of the key it is called after")]
     OtherKey,
@@ -88,15 +88,13 @@ pub enum ApplicationError {
 /// # Errors
 /// What is wrong with it.
 pub fn judge(file_of: &OwnerId, bytes: &[u8], fleet: &Digest, now: UnixTime) -> Result<Applicant, ApplicationError> {
-    let ApplicationFile { application, expires_at, .. } =
-        ApplicationFile::from_bytes(bytes).map_err(ApplicationError::Json)?;
-    let key = if application.passkey.is_some() { application.key() } else { application.verify() };
-    let key = key.map_err(ApplicationError::Key)?;
+    let ApplicationFile { application, expires_at, .. } = ApplicationFile::from_bytes(bytes)?;
+    let key = if application.passkey.is_some() { application.key() } else { application.verify() }?;
     let fingerprint = key.fingerprint();
     if OwnerId::of(&fingerprint) != *file_of {
         return Err(ApplicationError::OtherKey);
     }
-    application.is_for(fleet, now).map_err(ApplicationError::Elsewhere)?;
+    application.is_for(fleet, now)?;
     if expires_at <= now {
         return Err(ApplicationError::Expired(expires_at));
     }
@@ -118,27 +116,15 @@ pub fn judge(file_of: &OwnerId, bytes: &[u8], fleet: &Digest, now: UnixTime) -> 
 /// Looks at the queue of this fleet.
 #[must_use]
 pub fn applications(config: &Config, fleet: &Digest, now: UnixTime) -> Applications {
+    look(config, fleet, now).unwrap_or_else(|problem| Applications { open: Vec::new(), problems: vec![problem] })
+}
+
+fn look(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applications, String> {
+    let older = "the controller has no owner-requests directory: it is older than owners. Bring it to this worker's \
+                 version, then: systemd-tmpfiles --create";
+    let queue = OwnerQueue::open(config).map_err(|error| chain(&error))?.filter(OwnerQueue::is_whole).ok_or(older)?;
+    let mut names = queue.scan().map_err(|error| chain(&error))?.applications;
     let mut found = Applications::default();
-    let queue = match OwnerQueue::open(config) {
-        Ok(Some(queue)) if queue.is_whole() => queue,
-        Ok(_) => {
-            let text = "the controller has no owner-requests directory: it is older than owners. Bring it to this \
-                        worker's version, then: systemd-tmpfiles --create";
-            found.problems.push(text.to_owned());
-            return found;
-        }
-        Err(error) => {
-            found.problems.push(chain(&error));
-            return found;
-        }
-    };
-    let mut names = match queue.scan() {
-        Ok(scan) => scan.applications,
-        Err(error) => {
-            found.problems.push(chain(&error));
-            return found;
-        }
-    };
     if let Some(more) = names.len().checked_sub(LOOKED_AT).filter(|more| *more > 0) {
         found.problems.push(format!("{more} more applications are not looked at; find out what fills the queue"));
         names.truncate(LOOKED_AT);
@@ -157,7 +143,7 @@ pub fn applications(config: &Config, fleet: &Digest, now: UnixTime) -> Applicati
             Err(text) => found.problems.push(format!("{} is ignored: {text}", of.name())),
         }
     }
-    found
+    Ok(found)
 }
 
 fn is_rejected(queue: &OwnerQueue, of: &OwnerFile, applicant: &Applicant) -> bool {

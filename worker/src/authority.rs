@@ -3,7 +3,7 @@
 //! It is read after the requests, because the controller writes it before them: a journal older than a request would
 //! refuse what is right.
 
-use lucia_durable::{DirError, Loaded, ReadError};
+use lucia_durable::{DirError, ReadError};
 use lucia_proto::base::limits::JOURNAL_MAX;
 use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::config::Config;
 use crate::files::file;
 use crate::ledger::{Mark, Records};
-use crate::queue::{controller_file, controller_rules, controller_state};
+use crate::queue::{self, controller_file, controller_rules, controller_state};
 
 /// Why the journal says nothing. Nothing is issued to nodes then.
 #[derive(Debug, Error)]
@@ -90,11 +90,9 @@ pub fn read(config: &Config) -> Result<Journal, AuthorityError> {
     let dir = controller_state(config)
         .and_then(|state| state.subdir(&file("onboarding"), controller_rules(config)))
         .map_err(AuthorityError::Dir)?;
-    let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-    match dir.read(&file("state.json"), max, controller_file(config)).map_err(AuthorityError::Read)? {
-        Loaded::Missing => Err(AuthorityError::Missing),
-        Loaded::Found(bytes) => Journal::from_bytes(&bytes).map_err(AuthorityError::Bad),
-    }
+    let bytes =
+        queue::read(&dir, &file("state.json"), JOURNAL_MAX, controller_file(config)).map_err(AuthorityError::Read)?;
+    Journal::from_bytes(&bytes.ok_or(AuthorityError::Missing)?).map_err(AuthorityError::Bad)
 }
 
 /// Reads the journal, which must continue the one that the ledger has seen.

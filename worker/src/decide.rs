@@ -15,7 +15,6 @@ use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
 use thiserror::Error;
 
-use crate::answers;
 use crate::ca::Issued;
 use crate::config::{Admission, Config};
 use crate::home::Receipt;
@@ -185,7 +184,8 @@ pub enum Refusal {
     },
     /// Another node was renamed and still has a leaf under this name.
     #[error(
-        "hostname: node {owner} was called {name} and has a certificate under that name until {until}; take another name, or          wait until then"
+        "hostname: node {owner} was called {name} and has a certificate under that name until {until}; take another name, or \
+         wait until then"
     )]
     NameHeld {
         /// The name.
@@ -205,10 +205,7 @@ pub enum Refusal {
 /// Decides about one request.
 #[must_use]
 pub fn decide(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Decision {
-    match judge(request, facts, now) {
-        Ok(decision) => decision,
-        Err(refusal) => Decision::Refuse(refusal),
-    }
+    judge(request, facts, now).unwrap_or_else(Decision::Refuse)
 }
 
 fn judge(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Result<Decision, Refusal> {
@@ -289,10 +286,7 @@ fn standing(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Re
     Ok(match config.admission(records.has_owner()) {
         Admission::Operator => NodeStanding::Waits(Decision::AwaitAdmission),
         Admission::Owner => NodeStanding::Waits(Decision::AwaitOwner),
-        Admission::Journal => match no_room(facts, now) {
-            Some(waits) => NodeStanding::Waits(waits),
-            None => NodeStanding::New(By::Journal),
-        },
+        Admission::Journal => no_room(facts, now).map_or(NodeStanding::New(By::Journal), NodeStanding::Waits),
     })
 }
 
@@ -396,7 +390,7 @@ fn live(
     };
     if receipt.csr_sha256 != csr.sha256() {
         // One under the name before or after a rename stands in nobody's way.
-        return match answers::hostname(receipt).as_ref() == Some(&request.hostname) {
+        return match receipt.said().is_some_and(|said| said.hostname == request.hostname) {
             true => Err(Refusal::OtherCsr),
             false => Ok(None),
         };

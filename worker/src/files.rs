@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileName, FileRules, Loaded, PrivateDir, ReadError};
+use lucia_durable::{FileName, FileRules, Format, Loaded, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -50,14 +50,13 @@ pub fn id_file(node_id: &NodeId) -> FileName {
 pub(crate) fn text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, FileError> {
     let name = file(name);
     let path = dir.path_of(&name);
-    match dir.read(&name, SMALL_FILE_MAX, FileRules::private()).map_err(FileError::Read)? {
-        Loaded::Missing => Err(FileError::Missing { path }),
-        Loaded::Found(bytes) => match String::from_utf8(bytes) {
-            Ok(text) => Ok(Zeroizing::new(text)),
-            Err(error) => {
-                drop(Zeroizing::new(error.into_bytes()));
-                Err(FileError::NotText { path })
-            }
-        },
-    }
+    let read = dir.read(&name, SMALL_FILE_MAX, FileRules::private()).map_err(FileError::Read)?;
+    let Some(bytes) = read.found().map(Zeroizing::new) else { return Err(FileError::Missing { path }) };
+    str::from_utf8(&bytes).map(|text| Zeroizing::new(text.to_owned())).map_err(|_| FileError::NotText { path })
+}
+
+/// A JSON file of the worker's own, if it is there. One of a newer format is refused.
+pub(crate) fn read_own(dir: &PrivateDir, name: &FileName, max: usize) -> Result<Option<Vec<u8>>, ReadError> {
+    dir.read_as(name, u64::try_from(max).unwrap_or(u64::MAX), FileRules::private(), Format::schema(1))
+        .map(Loaded::found)
 }

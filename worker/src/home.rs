@@ -5,13 +5,13 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{DirError, DirRules, FileName, FileRules, Format, Loaded, PrivateDir, ReadError};
+use lucia_durable::{DirError, DirRules, FileName, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json::{self, JsonError};
-use lucia_proto::base::limits::{ANSWER_FILE_MAX, CHAIN_PEM_MAX, JSON_DEPTH_MAX};
+use lucia_proto::base::limits::{ANSWER_FILE_MAX, CHAIN_PEM_MAX, JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::answer::SignedAnswer;
+use lucia_proto::node::answer::{Answer, SignedAnswer};
 use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::certificate::CertificateError;
 use lucia_proto::pki::chain::Root;
@@ -23,7 +23,7 @@ use thiserror::Error;
 use crate::ca::{self, Ca, CaError};
 use crate::config::Config;
 use crate::directory::readers::ReaderRecord;
-use crate::files::{FileError, file, id_file, text};
+use crate::files::{FileError, file, id_file, read_own, text};
 
 /// The endpoint's receipt, and its answer in the queue.
 pub const ENDPOINT: &str = "endpoint.json";
@@ -78,6 +78,13 @@ pub struct Receipt {
     pub reader: Option<ReaderRecord>,
 }
 
+impl Receipt {
+    /// What the node was answered.
+    pub(crate) fn said(&self) -> Option<Answer> {
+        json::from_slice(self.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).ok()
+    }
+}
+
 /// The endpoint's newest certificate, and what it answers: a worker that dies before its answer left gives the same one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -105,9 +112,6 @@ pub enum HomeError {
     /// A text of it cannot be had.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A receipt is there and cannot be read.
-    #[error("a file of the worker's directory cannot be used")]
-    Read(#[source] ReadError),
     /// The root is not one.
     #[error("ca/root.pem is not a root certificate; restore it from a backup")]
     Root(#[source] CertificateError),
@@ -170,7 +174,7 @@ impl Home {
         let signed: SignedBundle =
             json::from_str(&text(&self.dir, BUNDLE)?, usize::MAX, JSON_DEPTH_MAX).map_err(HomeError::BundleFile)?;
         let bundle = signed.verify(&root).map_err(HomeError::Bundle)?;
-        if !bundle.issuing_cas().any(|der| der == ca.issuing().der()) {
+        if !bundle.issuing_cas().any(|der| der == ca.issuing().der) {
             return Err(HomeError::NotInBundle { what: "issuing CA" });
         }
         // A crash came between the bundle that names the next key and that key's taking its place.
@@ -189,7 +193,7 @@ impl Home {
     /// The receipt of a node, if there is one.
     ///
     /// # Errors
-    /// [`HomeError::Read`], [`HomeError::Receipt`].
+    /// [`HomeError::File`], [`HomeError::Receipt`].
     pub fn receipt(&self, node_id: &NodeId) -> Result<Option<Receipt>, HomeError> {
         self.kept(&id_file(node_id))
     }
@@ -203,14 +207,10 @@ impl Home {
     }
 
     fn kept<T: DeserializeOwned>(&self, name: &FileName) -> Result<Option<T>, HomeError> {
-        let max = u64::try_from(RECEIPT_MAX).unwrap_or(u64::MAX);
-        match self.receipts.read_as(name, max, FileRules::private(), Format::schema(1)).map_err(HomeError::Read)? {
-            Loaded::Missing => Ok(None),
-            Loaded::Found(bytes) => {
-                let receipt = json::from_slice(&bytes, RECEIPT_MAX, JSON_DEPTH_MAX);
-                let path = self.receipts.path_of(name);
-                receipt.map(Some).map_err(|source| HomeError::Receipt { path, source })
-            }
-        }
+        let Some(bytes) = read_own(&self.receipts, name, RECEIPT_MAX).map_err(FileError::Read)? else {
+            return Ok(None);
+        };
+        let receipt = json::from_slice(&bytes, RECEIPT_MAX, JSON_DEPTH_MAX);
+        receipt.map(Some).map_err(|source| HomeError::Receipt { path: self.receipts.path_of(name), source })
     }
 }

@@ -1,6 +1,5 @@
 //! How a fleet begins: root, issuing CA, worker key, the first bundle and an empty ledger, in a directory that had none.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use lucia_durable::{DirError, DirRules, Lease, LeaseError, Marker, PrivateDir, WriteError};
@@ -60,25 +59,25 @@ struct Fleet {
 
 impl Fleet {
     fn made(now: UnixTime) -> Result<Self, InitError> {
-        let root = make_root(now).map_err(InitError::Ca)?;
-        let issuing = make_issuing(&root, now).map_err(InitError::Ca)?;
+        let root = make_root(now)?;
+        let issuing = make_issuing(&root, now)?;
         let issuing_key = key_pem(&issuing.key)?;
         // That both halves belong together is checked before they are written.
-        let embedded = Embedded::open(&issuing.pem, &issuing_key).map_err(InitError::Ca)?;
+        let embedded = Embedded::open(&issuing.pem, &issuing_key)?;
         let kept = Some((key_pem(&root.key)?, issuing_key));
-        let checked = Root::from_pem(&root.pem).map_err(InitError::Root)?;
+        let checked = Root::from_pem(&root.pem)?;
         Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing().clone(), kept })
     }
 
     fn given(given: &Given, now: UnixTime) -> Result<Self, InitError> {
-        let root = Root::from_pem(&given.root).map_err(InitError::Root)?;
+        let root = Root::from_pem(&given.root)?;
         let root_key = NodeKey::from_pem(&given.root_key).map_err(|_| InitError::RootKey)?;
         if root_key.public() != root.public_key() {
             return Err(InitError::OtherRootKey);
         }
-        let issuing = Issuing::read(&given.issuing).map_err(InitError::Ca)?;
-        if now > issuing.not_after() {
-            return Err(InitError::Ca(CaError::Ended { not_after: issuing.not_after() }));
+        let issuing = Issuing::read(&given.issuing)?;
+        if now > issuing.not_after {
+            return Err(InitError::Ca(CaError::Ended { not_after: issuing.not_after }));
         }
         Ok(Self { root, root_key, issuing, kept: None })
     }
@@ -89,7 +88,7 @@ impl Fleet {
 pub enum InitError {
     /// The directory cannot be made or used.
     #[error("the worker's directory cannot be used; run this as root or as the user the worker runs as (lucia-worker)")]
-    Dir(#[source] DirError),
+    Dir(#[from] DirError),
     /// There is something already.
     #[error(
         "{path} is there already and is never overwritten; a fleet has one root for ever. If an earlier `init` was cut \
@@ -110,13 +109,13 @@ pub enum InitError {
     },
     /// A file could not be written.
     #[error("`init` did not finish; move what it made away, then run it again")]
-    Write(#[source] WriteError),
+    Write(#[from] WriteError),
     /// A key or certificate could not be made.
     #[error("a key or certificate could not be made")]
-    Ca(#[source] CaError),
+    Ca(#[from] CaError),
     /// The root is not one.
     #[error("the root is no self-signed authority on P-256; give the root step-ca was begun with")]
-    Root(#[source] CertificateError),
+    Root(#[from] CertificateError),
     /// step-ca is to sign, and there is nothing of it.
     #[error(
         "with [ca] kind = \"step-ca\" the fleet's root is step-ca's: give it with --root, its key with --root-key and \
@@ -137,16 +136,16 @@ pub enum InitError {
     OtherRootKey,
     /// The bundle could not be signed.
     #[error("the bundle could not be made; the issuing CA must be an authority that this root signed itself")]
-    Bundle(#[source] BundleError),
+    Bundle(#[from] BundleError),
     /// The bundle could not be written as JSON.
     #[error("the bundle could not be made; this is a mistake in the program, report it")]
-    Json(#[source] JsonError),
+    Json(#[from] JsonError),
     /// The ledger could not be begun.
     #[error("the ledger could not be begun; move what `init` made away, then run it again")]
-    Ledger(#[source] LedgerError),
+    Ledger(#[from] LedgerError),
     /// Another worker runs there.
     #[error("the directory cannot be taken")]
-    Lease(#[source] LeaseError),
+    Lease(#[from] LeaseError),
 }
 
 /// Begins a fleet. Nothing that is there is touched.
@@ -167,13 +166,13 @@ pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Resul
         (None, Some(_)) => return Err(InitError::NothingWanted),
         (Some(_), Some(_)) | (None, None) => {}
     }
-    let dir = PrivateDir::create(&config.state_dir, DirRules::private()).map_err(InitError::Dir)?;
+    let dir = PrivateDir::create(&config.state_dir, DirRules::private())?;
     for name in ["ledger.jsonl", ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
-        if dir.exists(&file(name)).map_err(InitError::Dir)? {
+        if dir.exists(&file(name))? {
             return Err(InitError::AlreadyThere { path: dir.path_of(&file(name)) });
         }
     }
-    if Lease::look(&dir, &lease_name(), MARKER).map_err(InitError::Lease)? == Marker::Present {
+    if Lease::look(&dir, &lease_name(), MARKER)? == Marker::Present {
         return Err(InitError::Lost { path: config.state_dir.clone() });
     }
     let fleet = match given {
@@ -181,43 +180,38 @@ pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Resul
         Some(given) => Fleet::given(given, now)?,
     };
     let Fleet { root, root_key, issuing, .. } = &fleet;
-    let worker_key = new_key().map_err(InitError::Ca)?;
+    let worker_key = new_key()?;
     let bundle = Bundle {
         version: 1,
         issued: now,
-        issuing_cas: vec![issuing.pem().to_owned()],
-        limits: [(Digest::of(issuing.der()), Vec::new())].into(),
+        issuing_cas: vec![issuing.pem.clone()],
+        limits: [(Digest::of(&issuing.der), Vec::new())].into(),
         workers: vec![worker_key.public().to_pem()],
         release_keys: Vec::new(),
         extensions: Extensions::default(),
     };
-    let signed = SignedBundle::sign(&bundle, root_key).map_err(InitError::Bundle)?;
+    let signed = SignedBundle::sign(&bundle, root_key)?;
     // What nodes will check, checked here first.
-    signed.verify(root).map_err(InitError::Bundle)?;
-    let bundle_json = json::to_string(&signed).map_err(InitError::Json)?;
+    signed.verify(root)?;
+    let bundle_json = json::to_string(&signed)?;
 
     // All that could be wrong about it is behind us: only now is anything made.
     let sub = |name| dir.create_subdir(&file(name), DirRules::private()).map_err(InitError::Dir);
     let home = Home { ca: sub("ca")?, receipts: sub("receipts")?, dir };
-    let mut lease = take_lease(&home).map_err(InitError::Lease)?;
-    let files = [
-        (&home.ca, "root.pem", root.pem()),
-        (&home.ca, "issuing.pem", issuing.pem().to_owned()),
-        (&home.dir, "bundle.json", bundle_json),
-    ];
-    let worker_key = key_pem(&worker_key)?;
-    let mut keys = vec![(&home.dir, "worker.key", &worker_key)];
+    let mut lease = take_lease(&home)?;
+    let lay = |place: &PrivateDir, name, text: &str| {
+        place.create_new(&file(name), text.as_bytes(), SECRET).map_err(InitError::Write)
+    };
+    lay(&home.dir, "worker.key", &key_pem(&worker_key)?)?;
     if let Some((root_key, issuing_key)) = &fleet.kept {
-        keys.extend([(&home.ca, "root.key", root_key), (&home.ca, "issuing.key", issuing_key)]);
+        lay(&home.ca, "root.key", root_key)?;
+        lay(&home.ca, "issuing.key", issuing_key)?;
     }
-    for (place, name, text) in keys {
-        place.create_new(&file(name), text.as_bytes(), SECRET).map_err(InitError::Write)?;
-    }
-    for (place, name, text) in files {
-        place.create_new(&file(name), text.as_bytes(), SECRET).map_err(InitError::Write)?;
-    }
-    Ledger::create(&home.dir, root.sha256(), now).map_err(InitError::Ledger)?;
-    lease.confirm(&home.dir).map_err(InitError::Lease)?;
+    lay(&home.ca, "root.pem", &root.pem())?;
+    lay(&home.ca, "issuing.pem", &issuing.pem)?;
+    lay(&home.dir, "bundle.json", &bundle_json)?;
+    Ledger::create(&home.dir, root.sha256(), now)?;
+    lease.confirm(&home.dir)?;
     Ok(Made {
         fleet: root.sha256(),
         root_pem: home.ca.path_of(&file("root.pem")),
@@ -255,14 +249,7 @@ pub fn next_steps(made: &Made, config: &Path) -> String {
     }
     steps.push(format!("Set endpoint-names in {} to the names nodes call the controller by.", config.display()));
     steps.push("systemctl enable --now lucia-enrollment-worker".to_owned());
-    let mut out = format!(
-        "The fleet has begun.\n\nroot fingerprint  {}\nroot certificate  {}\n\nNext:\n",
-        made.fleet,
-        made.root_pem.display()
-    );
-    for (at, step) in steps.iter().enumerate() {
-        // Writing into a String cannot fail.
-        let _ = writeln!(out, "{}. {step}", at + 1);
-    }
-    out
+    let steps: String = steps.iter().zip(1..).map(|(step, number)| format!("{number}. {step}\n")).collect();
+    let (fleet, root) = (made.fleet, made.root_pem.display());
+    format!("The fleet has begun.\n\nroot fingerprint  {fleet}\nroot certificate  {root}\n\nNext:\n{steps}")
 }

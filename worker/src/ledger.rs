@@ -124,23 +124,22 @@ impl Ledger {
     /// As [`Ledger::load`].
     pub fn begin<'a>(&'a mut self, dir: &'a PrivateDir, held: LedgerLock) -> Result<Transaction<'a>, LedgerError> {
         // Opened anew under the lock: only then does its length stand still.
-        let mut file = open(dir)?;
+        let file = open(dir)?;
         if self.stale {
             *self = Self::empty();
         }
         self.anchor = Anchor::read(dir)?;
         self.read(&file, dir)?;
-        let bytes = file.torn_tail();
+        let (bytes, at) = (file.torn_tail(), self.records.last_at().unwrap_or(UnixTime::EPOCH));
+        let mut transaction = Transaction { ledger: self, dir, file, lines: Vec::new(), _held: held };
         if bytes == 0 {
-            return Ok(Transaction { ledger: self, dir, file, lines: Vec::new(), _held: held });
+            return Ok(transaction);
         }
         let path = dir.path_of(&crate::files::file(NAME));
-        file.truncate_torn_tail().map_err(LedgerError::File)?;
+        transaction.file.truncate_torn_tail().map_err(LedgerError::File)?;
         warn!("the last line of {} was cut off by a crash and is dropped; nothing was answered on it", path.display());
-        let at = self.records.last_at().unwrap_or(UnixTime::EPOCH);
-        let mut transaction = Transaction { ledger: self, dir, file, lines: Vec::new(), _held: held };
         transaction.add(at, Entry::TornLineDropped { bytes })?;
-        transaction.write()?;
+        transaction.flush()?;
         Ok(transaction)
     }
 
@@ -209,7 +208,7 @@ impl Transaction<'_> {
     /// # Errors
     /// [`LedgerError::File`], [`LedgerError::Anchor`]; nothing may be answered then.
     pub fn commit(mut self) -> Result<(), LedgerError> {
-        self.write()?;
+        self.flush()?;
         let anchor = Anchor { lines: self.ledger.records.lines(), head: self.ledger.head };
         if self.ledger.anchor != anchor {
             anchor.write(self.dir)?;
@@ -233,10 +232,6 @@ impl Transaction<'_> {
     /// # Errors
     /// [`LedgerError::File`].
     pub fn flush(&mut self) -> Result<(), LedgerError> {
-        self.write()
-    }
-
-    fn write(&mut self) -> Result<(), LedgerError> {
         if self.lines.is_empty() {
             return Ok(());
         }

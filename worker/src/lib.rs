@@ -53,6 +53,7 @@ pub mod owner_queue;
 pub mod owners;
 pub mod queue;
 pub mod remarks;
+mod remote;
 pub mod retire;
 pub mod roster;
 pub mod status;

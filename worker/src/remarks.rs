@@ -60,6 +60,13 @@ impl Remarks {
         true
     }
 
+    /// Logs a warning, unless it was logged already or there is no room for it.
+    pub fn warn(&mut self, about: &str, text: &str) {
+        if self.is_new(about, text) {
+            tracing::warn!("{text}");
+        }
+    }
+
     /// Forgets what is no longer so; says whether anything was said about it.
     pub fn settle(&mut self, about: &str) -> bool {
         self.said.remove(about).is_some()

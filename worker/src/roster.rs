@@ -10,7 +10,7 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileRules, Format, PrivateDir, ReadError, WriteError};
+use lucia_durable::{PrivateDir, ReadError, WriteError};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
@@ -19,7 +19,7 @@ use lucia_proto::orders::owner::{OwnerName, Role};
 use lucia_proto::orders::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
 use thiserror::Error;
 
-use crate::files::file;
+use crate::files::{file, read_own};
 use crate::home::Identity;
 use crate::ledger::{Entry, Ledger, LedgerError, Transaction};
 
@@ -161,7 +161,8 @@ enum Unfinished {
 /// It is not there, or another one is.
 pub fn load(dir: &PrivateDir, mark: Option<&RosterMark>, identity: &Identity) -> Result<Found, RosterFileError> {
     let (bundle, fleet) = (&identity.bundle, &identity.root.sha256());
-    let (named, next) = (read(dir, NAME)?, read(dir, NEXT)?);
+    let read = |name| read_own(dir, &file(name), FILE_MAX).map_err(RosterFileError::Read);
+    let (named, next) = (read(NAME)?, read(NEXT)?);
     let path = || dir.path_of(&file(NAME));
     let parse = |bytes: &[u8]| json::from_slice::<SignedRoster>(bytes, FILE_MAX, JSON_DEPTH_MAX);
     let Some(mark) = mark else {
@@ -173,14 +174,12 @@ pub fn load(dir: &PrivateDir, mark: Option<&RosterMark>, identity: &Identity) ->
     let is_it = |signed: &SignedRoster| Digest::of(signed.parts().payload()) == mark.sha256;
     // What is done about it once it is known to be the ledger's: one that had to be signed anew takes the place.
     let found = |signed: &SignedRoster, unfinished| {
-        let verified = match signed.verify(bundle, fleet) {
-            Ok(roster) => Ok((roster, unfinished)),
+        let found = match signed.verify(bundle, fleet) {
             Err(RosterError::Signature) => anew(signed, identity).map(|roster| (roster, Some(Unfinished::Place))),
-            Err(source) => Err(source),
+            verified => verified.map(|roster| (roster, unfinished)),
         };
-        verified
-            .map(|(roster, unfinished)| Found { roster: Some(roster), unfinished })
-            .map_err(|source| RosterFileError::Refused { path: path(), source })
+        let (roster, unfinished) = found.map_err(|source| RosterFileError::Refused { path: path(), source })?;
+        Ok(Found { roster: Some(roster), unfinished })
     };
     let first = named.as_deref().map(parse);
     if let Some(Ok(signed)) = &first
@@ -236,12 +235,6 @@ fn version(signed: &Result<SignedRoster, JsonError>) -> u64 {
     roster.map_or(0, |roster| roster.version)
 }
 
-fn read(dir: &PrivateDir, name: &str) -> Result<Option<Vec<u8>>, RosterFileError> {
-    let max = u64::try_from(FILE_MAX).unwrap_or(u64::MAX);
-    let read = dir.read_as(&file(name), max, FileRules::private(), Format::schema(1));
-    read.map(lucia_durable::Loaded::found).map_err(RosterFileError::Read)
-}
-
 /// The roster in force under the ledger's lock; what a crash cut off is made good.
 ///
 /// # Errors
@@ -252,16 +245,12 @@ pub fn current(
     transaction: &Transaction<'_>,
 ) -> Result<Option<VerifiedRoster>, RosterFileError> {
     let found = load(dir, transaction.records().roster(), identity)?;
-    settle(dir, &found)?;
-    Ok(found.roster)
-}
-
-fn settle(dir: &PrivateDir, found: &Found) -> Result<(), RosterFileError> {
     match (found.unfinished, &found.roster) {
-        (Some(Unfinished::Place), Some(roster)) => place(dir, &bytes(roster)?),
-        (Some(Unfinished::Place | Unfinished::Leftover), _) => clear(dir),
-        (None, _) => Ok(()),
+        (Some(Unfinished::Place), Some(roster)) => place(dir, &bytes(roster)?)?,
+        (Some(Unfinished::Place | Unfinished::Leftover), _) => clear(dir)?,
+        (None, _) => {}
     }
+    Ok(found.roster)
 }
 
 fn place(dir: &PrivateDir, bytes: &[u8]) -> Result<(), RosterFileError> {

@@ -25,7 +25,7 @@ use crate::ledger::{Anchored, Ledger, Recent, Records};
 use crate::owner_queue::OwnerQueue;
 use crate::queue::{Queue, blocked, is_movable};
 use crate::roster;
-use crate::survey::{Outlook, Survey, SurveyRow, survey};
+use crate::survey::{Outlook, Survey, SurveyRow, or_problem, survey};
 use crate::turn::{ENDPOINT_AN_HOUR, REMOVALS_AN_HOUR, STATUS_FILE};
 
 mod pending;
@@ -145,42 +145,30 @@ pub fn status(config: &Config, now: UnixTime) -> Status {
 }
 
 fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
-    let identity = home.identity(config);
-    match &identity {
-        Ok(identity) => {
-            status.fleet = Some(identity.root.sha256());
-            status.bundle_version = Some(identity.bundle.bundle().version);
-            match identity.ca.health() {
-                Ok(health) => status.ca = Some(health),
-                Err(error) => status.problems.push(chain(&error)),
-            }
-            let end = identity.ca.not_after();
-            status.issuing_ca_not_after = Some(end);
-            if end.since(now) < CA_ENDS_SOON {
-                status.problems.push(format!("the issuing CA ends at {end}; make a new one with the root's key"));
-            }
-            match directory::health(config, &identity.root, &crate::stopwatch()) {
-                Ok(health) => {
-                    status.directory = Some(health.said);
-                    status.acts.extend(health.slow);
-                }
-                Err(error) => {
-                    status.directory =
-                        config.directory.as_ref().map(|site| format!("{}, does not answer now; see below", site.uri));
-                    status.problems.push(chain(&error));
-                }
-            }
+    let identity = or_problem(home.identity(config), &mut status.problems);
+    if let Some(identity) = &identity {
+        status.fleet = Some(identity.root.sha256());
+        status.bundle_version = Some(identity.bundle.bundle().version);
+        status.ca = or_problem(identity.ca.health(), &mut status.problems);
+        let end = identity.ca.not_after();
+        status.issuing_ca_not_after = Some(end);
+        if end.since(now) < CA_ENDS_SOON {
+            status.problems.push(format!("the issuing CA ends at {end}; make a new one with the root's key"));
         }
-        Err(error) => status.problems.push(chain(error)),
+        if let Some(health) =
+            or_problem(directory::health(config, &identity.root, &crate::stopwatch()), &mut status.problems)
+        {
+            status.directory = Some(health.said);
+            status.acts.extend(health.slow);
+        } else if let Some(site) = &config.directory {
+            status.directory = Some(format!("{}, does not answer now; see below", site.uri));
+        }
     }
-    let ledger = match Ledger::load(&home.dir) {
-        Ok(ledger) => ledger,
-        Err(error) => return status.problems.push(chain(&error)),
-    };
+    let Some(ledger) = or_problem(Ledger::load(&home.dir), &mut status.problems) else { return };
     let records = ledger.records();
     status.ledger_lines = records.lines();
     status.ledger_head = Some(ledger.head());
-    if let Ok(identity) = &identity {
+    if let Some(identity) = &identity {
         look_owners(status, config, home, identity, now);
     }
     status.admission = config.admission(records.has_owner()).as_str();
@@ -193,20 +181,17 @@ fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
     look_directory(status, config, records, now);
     let Survey { requests, problems } = survey(config, home, records, now);
     let renames = requests.iter().filter(|row| row.outlook == Outlook::AwaitsRename).count();
-    if renames > 0 {
-        let count = counted(u64::try_from(renames).unwrap_or(u64::MAX), "node");
-        status.acts.push(format!("{count} for `rename`; look: lucia-enrollment-worker pending"));
-    }
     let owner = requests.iter().filter(|row| row.outlook == Outlook::AwaitsOwner).count();
     let waits = |row: &&SurveyRow| matches!(row.outlook, Outlook::AwaitsAdmission | Outlook::AwaitsReplacement);
     let operator = requests.iter().filter(waits).count();
     status.awaiting = owner + operator;
-    for (count, what) in [
-        (operator, "for `admit`"),
-        (owner, "for an owner's signed admit: on an owner's machine `luciactl sign CODE`, or `admit` here"),
+    for (count, noun, what) in [
+        (renames, "node", "for `rename`"),
+        (operator, "request", "for `admit`"),
+        (owner, "request", "for an owner's signed admit: on an owner's machine `luciactl sign CODE`, or `admit` here"),
     ] {
         if count > 0 {
-            let count = counted(u64::try_from(count).unwrap_or(u64::MAX), "request");
+            let count = counted(u64::try_from(count).unwrap_or(u64::MAX), noun);
             status.acts.push(format!("{count} {what}; look: lucia-enrollment-worker pending"));
         }
     }
@@ -224,14 +209,10 @@ pub fn listed(names: &[Hostname]) -> String {
 }
 
 fn look_owners(status: &mut Status, config: &Config, home: &Home, identity: &Identity, now: UnixTime) {
-    match roster::look(&home.dir, identity) {
-        Ok(Some(roster)) => {
-            status.roster_version = Some(roster.version());
-            let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
-            status.owners = owners.map(|owner| owner.name.clone()).collect();
-        }
-        Ok(None) => {}
-        Err(error) => status.problems.push(chain(&error)),
+    if let Some(roster) = or_problem(roster::look(&home.dir, identity), &mut status.problems).flatten() {
+        status.roster_version = Some(roster.version());
+        let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
+        status.owners = owners.map(|owner| owner.name.clone()).collect();
     }
     // What is wrong with the queue is said by `owner pending`: an installation older than owners has none.
     status.applications = applications(config, &identity.root.sha256(), now).open.len();
@@ -340,10 +321,7 @@ fn look_worker(status: &mut Status, config: &Config, now: UnixTime) {
         );
     }
     let owners = OwnerQueue::open(config).ok().flatten();
-    for path in [Some(&queue.responses), owners.as_ref().map(|owners| &owners.responses)]
-        .into_iter()
-        .flatten()
-        .flat_map(blocked)
+    for path in blocked(&queue.responses).into_iter().chain(owners.iter().flat_map(|owners| blocked(&owners.responses)))
     {
         let path = path.display();
         status.problems.push(format!(
@@ -353,27 +331,19 @@ fn look_worker(status: &mut Status, config: &Config, now: UnixTime) {
     if queue.is_blocked(&file(STATUS_FILE)) {
         return;
     }
-    let Some(seen) = queue.ours(&file(STATUS_FILE), WORKER_STATUS_MAX).and_then(|b| WorkerStatus::from_bytes(&b).ok())
-    else {
-        status
-            .problems
-            .push("the worker has not run yet; start it: systemctl start lucia-enrollment-worker".to_owned());
-        return;
-    };
+    let start = "start it: systemctl start lucia-enrollment-worker";
+    let seen =
+        queue.ours(&file(STATUS_FILE), WORKER_STATUS_MAX).and_then(|bytes| WorkerStatus::from_bytes(&bytes).ok());
+    let Some(seen) = seen else { return status.problems.push(format!("the worker has not run yet; {start}")) };
     status.checked_at = Some(seen.checked_at);
-    match seen.fresh(now) {
-        Ok(()) => {}
-        Err(WorkerUnavailable::NotReady) if !status.problems.is_empty() => {}
-        Err(error @ WorkerUnavailable::NotReady) => {
-            status.problems.push(format!("{error}; see its log: journalctl -u lucia-enrollment-worker"));
-        }
-        Err(error @ WorkerUnavailable::Stale { .. }) => {
-            status.problems.push(format!("{error}; start it: systemctl start lucia-enrollment-worker"));
-        }
-        Err(error @ WorkerUnavailable::Ahead { .. }) => {
-            status.problems.push(format!("{error}; set this machine's clock right"));
-        }
-    }
+    let Err(error) = seen.fresh(now) else { return };
+    let cure = match error {
+        WorkerUnavailable::NotReady if !status.problems.is_empty() => return,
+        WorkerUnavailable::NotReady => "see its log: journalctl -u lucia-enrollment-worker",
+        WorkerUnavailable::Stale { .. } => start,
+        WorkerUnavailable::Ahead { .. } => "set this machine's clock right",
+    };
+    status.problems.push(format!("{error}; {cure}"));
 }
 
 impl Status {
@@ -384,7 +354,6 @@ impl Status {
         let some = |count: usize, what: &str| (count > 0).then(|| format!("{count} {what}"));
         let owners = self.owners.iter().map(OwnerName::as_str).collect::<Vec<_>>().join(" ");
         let ledger = self.ledger_head.map_or_else(String::new, |head| format!(", head {head}"));
-        let torn = usize::try_from(self.ledger_torn).unwrap_or(usize::MAX);
         let mut rows = vec![
             ("ready", Some(if self.ready { "yes" } else { "no" }.to_owned())),
             ("last turn", Some(time(self.checked_at).unwrap_or_else(|| "none yet".to_owned()))),
@@ -396,7 +365,7 @@ impl Status {
             ("roster version", self.roster_version.map(|version| version.to_string())),
             ("owners", Some(owners).filter(|owners| !owners.is_empty())),
             ("ledger", Some(format!("{}{ledger}", counted(self.ledger_lines, "line")))),
-            ("torn lines dropped", (torn > 0).then(|| torn.to_string())),
+            ("torn lines dropped", (self.ledger_torn > 0).then(|| self.ledger_torn.to_string())),
             ("nodes", Some(self.nodes_in_words())),
             ("lapsed", some(self.lapsed, "gone for longer than max-lapse")),
             ("orphaned", some(self.orphaned, "signed too late to be handed out, and still valid")),
@@ -411,20 +380,10 @@ impl Status {
             rows.push(("within this hour", Some(format!("{what}: {used} of {max}"))));
         }
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-        let mut out = String::new();
-        for (name, value) in rows {
-            if let Some(value) = value {
-                // Writing into a String cannot fail.
-                let _ = writeln!(out, "{name:<width$}  {value}");
-            }
-        }
-        for act in &self.acts {
-            let _ = writeln!(out, "\n> {}", shown(act));
-        }
-        for problem in &self.problems {
-            let _ = writeln!(out, "\n! {}", shown(problem));
-        }
-        out
+        let rows = rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<width$}  {}\n", value?)));
+        let acts = self.acts.iter().map(|act| format!("\n> {}\n", shown(act)));
+        let problems = self.problems.iter().map(|problem| format!("\n! {}\n", shown(problem)));
+        rows.chain(acts).chain(problems).collect()
     }
 
     /// What the ledger has, which is more than the nodes that `luciactl nodes` lists: those that were admitted and have no

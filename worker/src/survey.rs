@@ -100,27 +100,12 @@ pub fn survey_of(code: &VerificationCode, config: &Config, home: &Home, records:
 
 fn look(config: &Config, home: &Home, records: &Records, only: Option<&VerificationCode>, now: UnixTime) -> Survey {
     let mut survey = Survey::default();
-    let found = Queue::open(config).and_then(|queue| queue.scan().map(|scan| (queue, scan)));
-    if let Ok((queue, _)) = &found {
-        survey.problems.extend(queue.shut().map(|error| chain(error)));
-    }
-    let (queue, scan) = match found {
-        Ok(found) => found,
-        Err(error) => {
-            survey.problems.push(chain(&error));
-            return survey;
-        }
-    };
+    let Some(queue) = or_problem(Queue::open(config), &mut survey.problems) else { return survey };
+    let Some(scan) = or_problem(queue.scan(), &mut survey.problems) else { return survey };
+    survey.problems.extend(queue.shut().map(|error| chain(error)));
     // Read after the names and before the requests: whoever is in the queue was in the journal before. A request that
     // is replaced just now may look refused here; the turn, which reads the journal last, is not mistaken.
-    let read = authority::read(config);
-    let journal = match read.and_then(|journal| authority::continues(&journal, records.mark()).map(|()| journal)) {
-        Ok(journal) => journal,
-        Err(error) => {
-            survey.problems.push(chain(&error));
-            return survey;
-        }
-    };
+    let Some(journal) = or_problem(authority::trusted(config, records), &mut survey.problems) else { return survey };
     let (mut refused, mut ignored) = (0, 0);
     // One at a time: no more than one request is ever in memory.
     for id in scan.nodes {
@@ -142,10 +127,7 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
         if only.is_some_and(|only| *only != code) {
             continue;
         }
-        let receipt = home.receipt(&id).unwrap_or_else(|error| {
-            survey.problems.push(chain(&error));
-            None
-        });
+        let receipt = or_problem(home.receipt(&id), &mut survey.problems).flatten();
         let facts =
             Facts { file_of: &id, journal: &journal, records, receipt: receipt.as_ref(), config, issuer_ends: None };
         let (mut name_of, mut renamed_from) = (None, None);
@@ -195,4 +177,9 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
         }
     }
     survey
+}
+
+/// The value, or one more problem to show.
+pub(crate) fn or_problem<T>(result: Result<T, impl std::error::Error>, problems: &mut Vec<String>) -> Option<T> {
+    result.inspect_err(|error| problems.push(chain(error))).ok()
 }

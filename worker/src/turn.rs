@@ -13,9 +13,7 @@
 //! the answer; one in 5 is made good by the next turn, since a node counts as removed only once nothing is left. So a
 //! node has one live leaf for its CSR, wherever the power went.
 
-mod audit;
 mod deliver;
-mod directory;
 mod endpoint;
 mod error;
 mod lists;
@@ -25,7 +23,8 @@ mod places;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod worker;
+
+use std::error::Error;
 
 use lucia_durable::crash_point::crash_point;
 use lucia_durable::{AppendError, FileName, Lease, LeaseError, WriteError};
@@ -33,37 +32,66 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use deliver::{deliver, withdraw};
 pub(crate) use endpoint::ENDPOINT_AN_HOUR;
 pub use error::TurnError;
 use lists::Lists;
-use owners::current;
 pub(crate) use pass::REMOVALS_AN_HOUR;
 use pass::{Drafts, Pass};
 use places::Places;
 use summary::problem;
 pub use summary::{CRASH_POINTS, Summary};
-pub use worker::Worker;
 
 use crate::ca::{self, Pauses};
 use crate::config::Config;
-use crate::directory::{self as accounts};
+use crate::directory::readers::{ReaderPlace, Readers, WantedReaders};
 use crate::files::{file, id_file};
-use crate::home::Home;
-use crate::ledger::{Ledger, LedgerError, Transaction};
+use crate::home::{Home, Identity};
+use crate::ledger::{Ledger, LedgerError, Mark, Transaction};
 use crate::orders::kept::KeptError;
-use crate::owner_queue::OwnerQueue;
+use crate::owner_queue::{OwnerQueue, OwnerScan};
 use crate::queue::{ENTRIES_A_TURN, Queue, next_after};
 use crate::remarks::Remarks;
-use crate::roster::RosterFileError;
-use crate::{authority, chain};
+use crate::roster::{self, RosterFileError};
+use crate::{answers, authority, chain, directory};
 
 /// The lease file's first line, once a fleet was begun.
 pub(crate) const MARKER: &[u8] = b"Lucia.Worker.v1";
 /// The status file, in the answers' directory.
 pub const STATUS_FILE: &str = "enrollment-worker.json";
+
+/// The worker, ready to take turns.
+pub struct Worker {
+    config: Config,
+    home: Home,
+    identity: Identity,
+    ledger: Ledger,
+    readers: Readers,
+    memory: TurnMemory,
+    _lease: Lease,
+}
+
+/// What one turn leaves for the next; a restart forgets it.
+#[derive(Default)]
+struct TurnMemory {
+    /// Said about files of the queue: what the controller can make up as much of as it likes.
+    remarks: Remarks,
+    /// Said about what the worker needs: those must not go under among the others.
+    troubles: Remarks,
+    /// Where the journal stood when it was last read, and how often it had been accepted then. The ledger has it too,
+    /// but not at each turn.
+    seen: Option<(u64, Mark)>,
+    /// When a CA of somebody else's is asked again.
+    pauses: Pauses,
+    last: Option<NodeId>,
+    places: Places,
+    /// What was published last of the ledger's lists.
+    lists: Lists,
+    /// Requests looked at since the last time all had been.
+    swept: usize,
+}
 
 impl Worker {
     /// Opens the worker's directory and checks that all in it fits together.
@@ -71,44 +99,23 @@ impl Worker {
     /// # Errors
     /// What does not, or that another worker runs on it.
     pub fn open(config: Config) -> Result<Self, TurnError> {
-        let home = Home::open(&config).map_err(TurnError::Home)?;
-        let mut lease = take_lease(&home).map_err(TurnError::Lease)?;
-        let identity = home.identity(&config).map_err(TurnError::Home)?;
-        let mut ledger = Ledger::load(&home.dir).map_err(TurnError::Ledger)?;
+        let home = Home::open(&config)?;
+        let mut lease = take_lease(&home)?;
+        let identity = home.identity(&config)?;
+        let mut ledger = Ledger::load(&home.dir)?;
         if ledger.records().root() != Some(identity.root.sha256()) {
             return Err(TurnError::OtherFleet);
         }
         // An `init` that was cut off at its last step left all of a fleet but this: before anything is signed.
-        lease.confirm(&home.dir).map_err(TurnError::Lease)?;
+        lease.confirm(&home.dir)?;
         // A roster that is another one stops the start; where a command has the ledger just now, the first turn.
         match Ledger::hold(&home.dir) {
-            Ok(held) => {
-                let transaction = ledger.begin(&home.dir, held).map_err(TurnError::Ledger)?;
-                current(&home, &identity, &transaction)?;
-            }
+            Ok(held) => drop(roster::current(&home.dir, &identity, &ledger.begin(&home.dir, held)?)?),
             Err(LedgerError::Busy) => {}
             Err(error) => return Err(TurnError::Ledger(error)),
         }
-        let (remarks, troubles) = (Remarks::default(), Remarks::default());
-        let readers = accounts::open(&config, &identity.root).map_err(TurnError::Directory)?;
-        let (seen, last, pauses) = (None, None, Pauses::default());
-        let (swept, places, lists, _lease) = (0, Places::default(), Lists::default(), lease);
-        Ok(Self {
-            config,
-            home,
-            identity,
-            ledger,
-            remarks,
-            troubles,
-            seen,
-            pauses,
-            readers,
-            last,
-            places,
-            lists,
-            swept,
-            _lease,
-        })
+        let readers = directory::open(&config, &identity.root)?;
+        Ok(Self { config, home, identity, ledger, readers, memory: TurnMemory::default(), _lease: lease })
     }
 
     /// The settings it runs with.
@@ -123,26 +130,20 @@ impl Worker {
     /// [`TurnError`]: the worker has to stop. Anything the controller did, and a full disk, are problems and not errors.
     pub fn turn(&mut self, now: UnixTime) -> Result<Summary, TurnError> {
         let mut summary = Summary::default();
-        self.pauses.turn(now);
+        self.memory.pauses.turn(now);
         self.readers.turn();
-        if let Some(count) = self.remarks.pass(now) {
+        if let Some(count) = self.memory.remarks.pass(now) {
             warn!("{count} more remarks about files in the queue were left out of the log; `pending` shows them");
         }
-        if let Some(count) = self.troubles.pass(now) {
+        if let Some(count) = self.memory.troubles.pass(now) {
             warn!(
                 "{count} more remarks about what the worker needs were left out of the log; `status` shows how it is now"
             );
         }
-        let queue = match Queue::open(&self.config) {
-            Ok(queue) => queue,
-            Err(error) => {
-                self.problem(&mut summary, "queue", &chain(&error));
-                return Ok(summary);
-            }
-        };
+        let Some(queue) = self.or_problem(&mut summary, "queue", Queue::open(&self.config)) else { return Ok(summary) };
         let shut: Vec<_> = queue.shut().map(|error| chain(error)).collect();
         if shut.is_empty() {
-            self.troubles.settle("queue");
+            self.memory.troubles.settle("queue");
         }
         for text in &shut {
             self.problem(&mut summary, "queue", text);
@@ -150,18 +151,10 @@ impl Worker {
         let requests = self.read_requests(&queue, &mut summary);
         let removals = queue.removals().unwrap_or_default();
         let owners = self.owners(&mut summary);
-        let journal = match authority::read(&self.config) {
-            Ok(journal) => {
-                if self.troubles.settle("journal") {
-                    info!("the controller's journal can be read again");
-                }
-                Some(journal)
-            }
-            Err(error) => {
-                self.problem(&mut summary, "journal", &chain(&error));
-                None
-            }
-        };
+        let journal = self.or_problem(&mut summary, "journal", authority::read(&self.config));
+        if journal.is_some() && self.memory.troubles.settle("journal") {
+            info!("the controller's journal can be read again");
+        }
         let ended = now > self.identity.ca.not_after();
         if ended {
             let error = ca::CaError::Ended { not_after: self.identity.ca.not_after() };
@@ -173,11 +166,10 @@ impl Worker {
             Err(LedgerError::Busy) => return Ok(Summary { more: true, busy: true, ..summary }),
             Err(error) => return Err(TurnError::Ledger(error)),
         };
-        let Self {
-            config, home, identity, ledger, remarks, troubles, seen, pauses, readers, last, swept, lists, ..
-        } = self;
-        let transaction = ledger.begin(&home.dir, held).map_err(TurnError::Ledger)?;
-        let in_force = current(home, identity, &transaction)?;
+        let Self { config, home, identity, ledger, readers, memory, .. } = self;
+        let TurnMemory { remarks, troubles, seen, pauses, last, swept, lists, .. } = memory;
+        let transaction = ledger.begin(&home.dir, held)?;
+        let in_force = roster::current(&home.dir, identity, &transaction)?;
         let records = transaction.records();
         let known = (records.acceptances(), records.mark().copied());
         // What this process saw counts until somebody accepts another journal.
@@ -208,63 +200,57 @@ impl Worker {
             roster: in_force.as_ref(),
             transaction,
             drafts: Drafts::default(),
+            summary: &mut summary,
             now,
         };
-        let drafted = pass.all(journal.as_ref(), &removals, owners.as_ref(), &requests, &mut summary);
+        let drafted = pass.all(journal.as_ref(), &removals, owners.as_ref(), &requests);
         // Last, so that they say what this turn added to the ledger.
-        let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.lists(queue, lists, &mut summary));
+        let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.lists(queue, lists));
         let drafted = drafted.and_then(|next| listed.map(|()| next));
-        let Pass { transaction, drafts, .. } = pass;
+        let Pass { transaction, drafts, summary: so_far, .. } = pass;
         let written = drafted.and_then(|next| {
             if let Some(waits) = next {
                 // Whoever did not get his turn is the first of the next one, which follows at once.
                 *last = waits.checked_sub(1).and_then(|before| requests.get(before)).map(|(id, _)| id.clone());
-                (summary.more, *swept) = (true, swept.saturating_sub(requests.len() - waits));
+                (so_far.more, *swept) = (true, swept.saturating_sub(requests.len() - waits));
             }
             let owners = owners.as_ref().map(|(owners, _)| owners);
-            write(home, (&queue, owners), transaction, drafts, &summary, now)
+            write(home, (&queue, owners), transaction, drafts, so_far, now)
         });
         match written {
             Err(error) if is_full(&error) => {
                 summary.ready = false;
                 self.problem(&mut summary, "disk", &chain(&error));
-                Ok(summary)
             }
-            Err(error) => Err(error),
+            Err(error) => return Err(error),
             Ok(left) => {
                 for text in left {
                     self.problem(&mut summary, "answers", &text);
                 }
                 self.readers(&mut summary, now);
-                Ok(summary)
             }
         }
+        Ok(summary)
     }
 
     /// The requests whose turn it is, as bytes.
     fn read_requests(&mut self, queue: &Queue, summary: &mut Summary) -> Vec<(NodeId, Vec<u8>)> {
-        let scan = match queue.scan() {
-            Ok(scan) => scan,
-            Err(error) => {
-                self.problem(summary, "requests", &chain(&error));
-                return Vec::new();
-            }
-        };
+        let Some(scan) = self.or_problem(summary, "requests", queue.scan()) else { return Vec::new() };
         for name in &scan.strange {
-            if self.remarks.is_new(name.as_str(), "strange") {
+            if self.memory.remarks.is_new(name.as_str(), "strange") {
                 warn!(file = %name, "ignored in enrollment-requests: no program of ours writes such a file");
             }
         }
         if !scan.complete {
             self.problem(summary, "requests", "enrollment-requests holds over 65536 files; find out what writes them");
         }
-        let turn = next_after(&scan.nodes, self.last.as_ref(), ENTRIES_A_TURN);
-        self.swept += turn.len();
-        summary.more = self.swept < scan.nodes.len();
+        let turn = next_after(&scan.nodes, self.memory.last.as_ref(), ENTRIES_A_TURN);
+        self.memory.swept += turn.len();
+        summary.more = self.memory.swept < scan.nodes.len();
         if !summary.more {
-            self.swept = 0;
+            self.memory.swept = 0;
         }
-        self.last = turn.last().cloned();
+        self.memory.last = turn.last().cloned();
         let mut requests = Vec::with_capacity(turn.len());
         for id in turn {
             match queue.request(&id) {
@@ -272,7 +258,7 @@ impl Worker {
                 Ok(None) => {}
                 Err(error) => {
                     let text = chain(&error);
-                    if self.remarks.is_new(id.as_str(), &text) {
+                    if self.memory.remarks.is_new(id.as_str(), &text) {
                         warn!(node = %id, "request ignored: {text}");
                     }
                 }
@@ -281,8 +267,88 @@ impl Worker {
         requests
     }
 
+    /// The owners' queue, and what of it has its turn. Whatever is wrong with it holds up no certificate.
+    fn owners(&mut self, summary: &mut Summary) -> Option<(OwnerQueue, OwnerScan)> {
+        let opened = OwnerQueue::open(&self.config).and_then(|queue| {
+            let scan = queue.as_ref().map(OwnerQueue::scan).transpose()?;
+            Ok(queue.zip(scan))
+        });
+        let Some((queue, scan)) = self.or_problem(summary, "owners' queue", opened)? else {
+            self.no_owners();
+            return None;
+        };
+        self.memory.troubles.settle("owners' queue");
+        if queue.is_whole() {
+            self.memory.troubles.settle("owners");
+        } else {
+            self.no_owners();
+        }
+        for name in &scan.strange {
+            if self.memory.remarks.is_new(&format!("owners {name}"), "strange") {
+                warn!(file = %name, "ignored in owner-requests: no program of ours writes such a file");
+            }
+        }
+        if !scan.complete {
+            self.problem(summary, "owner-requests", "owner-requests holds over 65536 files; find out what writes them");
+        }
+        Some((queue, self.memory.places.next(scan)))
+    }
+
+    /// Says once that the controller does not know of owners; it is nothing that is wrong.
+    fn no_owners(&mut self) {
+        if self.memory.troubles.is_new("owners", "none") {
+            info!(
+                "the controller has no owner-requests directory: it is older than owners, who cannot order through it"
+            );
+        }
+    }
+
+    /// Deletes the readers of barred nodes and makes lost ones again, when it is time or something was barred: by this
+    /// turn, or by `admit --replaces` and `confirm-removals` beside it.
+    fn readers(&mut self, summary: &mut Summary, now: UnixTime) {
+        let Self { home, ledger, readers, memory: TurnMemory { troubles, .. }, .. } = self;
+        let records = ledger.records();
+        let barred = records.nodes().filter(|record| record.barred_at.is_some()).count();
+        if readers.is_due(barred, now) {
+            let after = readers.goes_on_after(barred).cloned();
+            let of = |is_there: bool| records.nodes().filter(move |record| record.barred_at.is_none() == is_there);
+            let behind = of(false).chain(of(true)).skip_while(|record| {
+                let place = ReaderPlace { is_there: record.barred_at.is_none(), node_id: record.names.node_id.clone() };
+                after.as_ref().is_some_and(|after| place <= *after)
+            });
+            let wanted = behind.filter_map(|record| {
+                let node_id = &record.names.node_id;
+                if record.barred_at.is_some() {
+                    return Some(WantedReaders::Gone(node_id.clone()));
+                }
+                // A receipt that cannot be read is told of when its node asks.
+                let reader = home.receipt(node_id).ok().flatten().as_ref().and_then(answers::reader_of)?;
+                Some(WantedReaders::There(node_id.clone(), reader.record))
+            });
+            match readers.sweep(wanted, barred, now) {
+                Ok(0) => {}
+                Ok(count) => info!(count, "readers in the directory put right"),
+                Err(error) => debug!("readers are looked at later: {error}"),
+            }
+        }
+        match readers.trouble() {
+            Some(why) => problem(troubles, summary, "directory", why),
+            None if troubles.settle("directory") => info!("the directory answers again"),
+            None => {}
+        }
+        match readers.late() {
+            Some(why) => problem(troubles, summary, "directory's time", &why),
+            None if troubles.settle("directory's time") => info!("the directory has time for all there is to do"),
+            None => {}
+        }
+    }
+
+    fn or_problem<T>(&mut self, summary: &mut Summary, about: &str, result: Result<T, impl Error>) -> Option<T> {
+        result.inspect_err(|error| self.problem(summary, about, &chain(error))).ok()
+    }
+
     fn problem(&mut self, summary: &mut Summary, about: &str, text: &str) {
-        problem(&mut self.troubles, summary, about, text);
+        problem(&mut self.memory.troubles, summary, about, text);
     }
 }
 
@@ -291,22 +357,22 @@ fn write(
     home: &Home,
     (queue, owners): (&Queue, Option<&OwnerQueue>),
     transaction: Transaction<'_>,
-    drafts: Drafts,
+    mut drafts: Drafts,
     summary: &Summary,
     now: UnixTime,
 ) -> Result<Vec<String>, TurnError> {
     let [_, _, receipts, recorded, cleaned] = CRASH_POINTS;
     let die = |at| crash_point(at, home.dir.path()).map_err(TurnError::Crashed);
     if !drafts.receipts.is_empty() {
-        home.receipts.replace_all(&drafts.receipts, 0o600).map_err(TurnError::Write)?;
+        home.receipts.replace_all(&drafts.receipts, 0o600)?;
         die(receipts)?;
     }
-    transaction.commit().map_err(TurnError::Ledger)?;
+    transaction.commit()?;
     die(recorded)?;
     let mut left = Vec::new();
     for name in drafts.gone.iter().map(id_file) {
         if home.receipts.exists(&name).unwrap_or(true) {
-            home.receipts.remove(&name).map_err(TurnError::Write)?;
+            home.receipts.remove(&name)?;
         }
         if queue.responses.exists(&name).unwrap_or(true) {
             withdraw(&queue.responses, &name, &mut left)?;
@@ -314,9 +380,8 @@ fn write(
         die(cleaned)?;
     }
     let status = WorkerStatus { schema_version: Version, ready: summary.ready, checked_at: now };
-    let mut answers = drafts.answers;
-    answers.push((file(STATUS_FILE), status.to_bytes().map_err(TurnError::Json)?));
-    deliver(&queue.responses, &answers, &mut left)?;
+    drafts.answers.push((file(STATUS_FILE), status.to_bytes()?));
+    deliver(&queue.responses, &drafts.answers, &mut left)?;
     if let Some(owners) = owners {
         deliver(&owners.responses, &drafts.owner_answers, &mut left)?;
         drafts.owner_gone.iter().try_for_each(|name| withdraw(&owners.responses, name, &mut left))?;

@@ -198,31 +198,20 @@ impl<N: Network> Reach<N> {
                 () = sleep_until(deadline) => break Err(failure),
             }
         };
-        match result {
-            Ok((address, connection)) => {
-                self.good = Some(address);
-                Ok(connection)
-            }
-            Err(failure) => {
-                // It failed like all others of its name, and is none to begin with. Without a name server it is all there is.
-                if answered {
-                    self.good = None;
-                }
-                Err(failure)
-            }
+        // An address that failed like all others of its name is forgotten, unless no name server answered: then it is all there is.
+        if result.is_ok() || answered {
+            self.good = result.as_ref().ok().map(|(address, _)| *address);
         }
+        result.map(|(_, connection)| connection)
     }
 }
 
 /// The first of several connections that opens or fails.
 async fn first<T, F: Future<Output = T>>(opening: &mut Vec<(SocketAddr, Pin<Box<F>>)>) -> (SocketAddr, T) {
     poll_fn(|context| {
-        for at in 0..opening.len() {
-            let Some((address, attempt)) = opening.get_mut(at) else { break };
-            let address = *address;
+        for (at, (_, attempt)) in opening.iter_mut().enumerate() {
             if let Poll::Ready(opened) = attempt.as_mut().poll(context) {
-                drop(opening.remove(at));
-                return Poll::Ready((address, opened));
+                return Poll::Ready((opening.remove(at).0, opened));
             }
         }
         Poll::Pending

@@ -137,10 +137,8 @@ impl AppendFile {
         let path = dir.path_of(name);
         let rules = FileRules { mode, owner: Owner::Us };
         let flags = OFlag::O_RDWR | OFlag::O_APPEND;
-        let open = || {
-            let unusable = |source| AppendError::Unusable { path: path.clone(), source };
-            dir.open_checked(name, flags, rules).map_err(unusable)
-        };
+        let unusable = |source| AppendError::Unusable { path: path.clone(), source };
+        let open = || dir.open_checked(name, flags, rules).map_err(unusable);
         let file = match open()? {
             Some(file) => file,
             None => {
@@ -202,22 +200,16 @@ impl AppendFile {
         if lines.last() != Some(&b'\n') {
             return Err(AppendError::NotALine { path: self.path.clone() });
         }
-        match write_step("append/write", "append/half-written", &self.path, &mut self.file, lines) {
-            Ok(()) => {
-                self.whole += u64::try_from(lines.len()).unwrap_or(u64::MAX);
-                Ok(())
-            }
-            Err(stop) => {
-                if let Stop::Failed(_) = stop {
-                    // What was written of them goes again; if even that fails, the next open sees a torn line.
-                    self.stopped = self.file.set_len(self.whole).is_err();
-                }
-                Err(match stop {
-                    Stop::Failed(source) if is_full(&source) => AppendError::Full { path: self.path.clone(), source },
-                    stop => self.stop("add to", stop),
-                })
-            }
+        if let Err(stop) = write_step("append/write", "append/half-written", &self.path, &mut self.file, lines) {
+            // What was written of them goes again; if even that fails, the next open sees a torn line.
+            self.stopped = matches!(stop, Stop::Failed(_)) && self.file.set_len(self.whole).is_err();
+            return Err(match stop {
+                Stop::Failed(source) if is_full(&source) => AppendError::Full { path: self.path.clone(), source },
+                stop => self.stop("add to", stop),
+            });
         }
+        self.whole += u64::try_from(lines.len()).unwrap_or(u64::MAX);
+        Ok(())
     }
 
     /// Makes all lines added so far survive a power cut.
@@ -237,11 +229,7 @@ impl AppendFile {
     pub fn read_from(&self, offset: u64, max: usize) -> Result<Vec<u8>, AppendError> {
         let left = usize::try_from(self.whole.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; left.min(max)];
-        self.file.read_exact_at(&mut bytes, offset).map_err(|source| AppendError::Failed {
-            doing: "read",
-            path: self.path.clone(),
-            source,
-        })?;
+        self.file.read_exact_at(&mut bytes, offset).map_err(|source| self.stop("read", Stop::Failed(source)))?;
         let lines = bytes.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
         if lines == 0 && left > 0 {
             return Err(AppendError::LineTooLong { path: self.path.clone(), offset, max });
@@ -298,15 +286,9 @@ impl Drop for AppendLock {
 
 /// Makes the file empty. No pending file, since empty is whole; one who came first made the file we then open.
 fn make(dir: &PrivateDir, name: &FileName, mode: u32, path: &Path) -> Result<(), AppendError> {
-    let mode = Mode::from_bits_truncate(mode);
-    let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
     step("append/make", path, || {
-        let file = match dir.open_file(name.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR) {
-            Ok(file) => file,
-            Err(err) if err.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
-            Err(err) => return Err(err),
-        };
-        fchmod(&file, mode)?;
+        let Some(file) = dir.make_empty(name)? else { return Ok(()) };
+        fchmod(&file, Mode::from_bits_truncate(mode))?;
         file.sync_all()
     })
     .map_err(|stop| AppendError::NotMade { path: path.to_owned(), source: stopped("create", path, stop) })

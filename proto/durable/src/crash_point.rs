@@ -80,9 +80,7 @@ fn check(_step: &'static str, _path: &Path) -> Result<(), Stop> {
 }
 
 #[cfg(any(test, feature = "test-support"))]
-fn check(step: &'static str, path: &Path) -> Result<(), Stop> {
-    armed::check(step, path)
-}
+use armed::check;
 
 #[cfg(any(test, feature = "test-support"))]
 mod armed {

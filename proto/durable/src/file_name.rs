@@ -12,54 +12,30 @@ const PENDING: &str = ".pending";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileName(String);
 
-/// Why a text is not a file name we use.
+/// A text is not a file name we use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum BadName {
-    /// No character at all.
-    #[error("a file name is empty; give it at least one character")]
-    Empty,
-    /// Over 246 bytes.
-    #[error("a file name has {len} bytes; use at most 246")]
-    TooLong {
-        /// Bytes it has.
-        len: usize,
-    },
-    /// A slash, a blank, a control character or one outside ASCII.
-    #[error("file name {name:?} holds a character that is not allowed; use printable ASCII without blank and slash")]
-    Character {
-        /// The refused text.
-        name: String,
-    },
-    /// It begins with a dot where that is not allowed, or not where it must.
-    #[error("file name {name:?} does not fit: only hidden files, and all of them, begin with one dot")]
-    Dot {
-        /// The refused text.
-        name: String,
-    },
+#[error("file name {name:?} is invalid; {cure}")]
+pub struct BadName {
+    name: String,
+    cure: &'static str,
 }
 
 impl FileName {
     /// A visible name: as every file has that others may list.
     ///
     /// # Errors
-    /// Each [`BadName`]; a leading dot is one.
+    /// [`BadName`]; a leading dot is one.
     pub fn new(text: &str) -> Result<Self, BadName> {
-        let name = Self::checked(text)?;
-        if text.starts_with('.') { Err(BadName::Dot { name: name.0 }) } else { Ok(name) }
+        Self::checked(text, !text.starts_with('.'))
     }
 
     /// A name that begins with a dot, as `.onboarding.lease` does; [`crate::PrivateDir::list`] never shows it.
     ///
     /// # Errors
-    /// Each [`BadName`]; no leading dot, or two of them, is one.
+    /// [`BadName`]; no leading dot, or two of them, is one.
     pub fn hidden(text: &str) -> Result<Self, BadName> {
-        let name = Self::checked(text)?;
         let rest = text.strip_prefix('.').unwrap_or_default();
-        if rest.is_empty() || rest.starts_with('.') || text.ends_with(PENDING) {
-            return Err(BadName::Dot { name: name.0 });
-        }
-        Ok(name)
+        Self::checked(text, !rest.is_empty() && !rest.starts_with('.') && !text.ends_with(PENDING))
     }
 
     /// The name as text.
@@ -81,13 +57,16 @@ impl FileName {
             .is_some_and(|inner| Self::new(inner).is_ok() || Self::hidden(inner).is_ok())
     }
 
-    fn checked(text: &str) -> Result<Self, BadName> {
-        match text.len() {
-            0 => Err(BadName::Empty),
-            len if len > MAX_LEN => Err(BadName::TooLong { len }),
-            _ if text.bytes().all(|b| b.is_ascii_graphic() && b != b'/') => Ok(Self(text.to_owned())),
-            _ => Err(BadName::Character { name: text.chars().take(80).collect() }),
-        }
+    fn checked(text: &str, dots_fit: bool) -> Result<Self, BadName> {
+        let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
+        let cure = match text.len() {
+            0 => "give it at least one character",
+            len if len > MAX_LEN => "use at most 246 bytes",
+            _ if !is_plain => "use printable ASCII without blank and slash",
+            _ if !dots_fit => "only hidden files, and all of them, begin with one dot",
+            _ => return Ok(Self(text.to_owned())),
+        };
+        Err(BadName { name: text.chars().take(80).collect(), cure })
     }
 }
 

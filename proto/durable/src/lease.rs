@@ -11,7 +11,7 @@
 //! that moment looks like a first start. So nobody may have seen the state by then. Whoever finds `Starting` beside whole
 //! state confirms before anything is answered, signed or shown.
 
-use std::fs::{File, Metadata, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,6 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
 
 use crate::crash_point::{Crashed, Stop, step};
 use crate::read::read_capped;
@@ -264,9 +263,7 @@ impl Lease {
         if self.marker_present() {
             return Ok(());
         }
-        let mut bytes = first_line(&self.marker);
-        bytes.extend_from_slice(self.holder.as_bytes());
-        bytes.push(b'\n');
+        let bytes = [self.marker.as_slice(), b"\n", self.holder.as_bytes(), b"\n"].concat();
         let path = self.path.clone();
         let not_written = |source| LeaseError::NotWritten { path: path.clone(), source };
         let _one = dir.one_writer();
@@ -290,7 +287,7 @@ impl Lease {
         let after = u64::try_from(first.len() + 1).unwrap_or(MAX_FILE);
         self.act("lease/sign", || {
             if !self.marker_present() {
-                self.file.write_all_at(&first_line(STARTING), 0)?;
+                self.file.write_all_at(&[STARTING, b"\n"].concat(), 0)?;
             }
             // The first line stays as it is, so a crash in here costs no more than a name.
             self.file.set_len(after)?;
@@ -311,13 +308,9 @@ impl Lease {
 
 /// Makes the lease file, empty; says whether it was us. No pending file: two programs may start at the same moment.
 fn make(dir: &PrivateDir, name: &FileName, path: &Path) -> Result<bool, LeaseError> {
-    let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
-    step("lease/make", path, || match dir.open_file(name.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR) {
-        Ok(_) => Ok(true),
-        Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-        Err(err) => Err(err),
-    })
-    .map_err(|stop| failed("make", path, stop))
+    step("lease/make", path, || dir.make_empty(name))
+        .map(|made| made.is_some())
+        .map_err(|stop| failed("make", path, stop))
 }
 
 fn failed(doing: &'static str, path: &Path, stop: Stop) -> LeaseError {
@@ -334,22 +327,15 @@ fn open(dir: &PrivateDir, name: &FileName, flags: OFlag) -> Result<Option<File>,
 }
 
 fn read(file: &File, path: &Path) -> Result<Vec<u8>, LeaseError> {
-    let same =
-        file.try_clone().map_err(|source| LeaseError::Failed { doing: "read", path: path.to_owned(), source })?;
-    read_capped(same, MAX_FILE, path).map_err(|source| LeaseError::Unusable { path: path.to_owned(), source })
+    read_capped(file, MAX_FILE, path).map_err(|source| LeaseError::Unusable { path: path.to_owned(), source })
 }
 
 /// Whether the locked file is still the one that has the name.
 fn is_current(dir: &PrivateDir, name: &FileName, file: &File, path: &Path) -> Result<bool, LeaseError> {
     let failed = |source| LeaseError::Failed { doing: "check", path: path.to_owned(), source };
-    let ours = file.metadata().map_err(failed)?;
-    match open(dir, name, OFlag::O_RDONLY)? {
-        None => Ok(false),
-        Some(there) => {
-            let id = |facts: &Metadata| (facts.dev(), facts.ino());
-            Ok(id(&ours) == id(&there.metadata().map_err(failed)?))
-        }
-    }
+    let id = |file: &File| file.metadata().map(|facts| (facts.dev(), facts.ino())).map_err(failed);
+    let Some(there) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(false) };
+    Ok(id(file)? == id(&there)?)
 }
 
 fn standing(bytes: &[u8], marker: &[u8], path: &Path) -> Result<Marker, LeaseError> {
@@ -370,12 +356,6 @@ fn named_holder(bytes: &[u8]) -> String {
         Some(line) if !line.is_empty() => plain(line),
         _ => "a process that has not written its name yet".to_owned(),
     }
-}
-
-fn first_line(text: &[u8]) -> Vec<u8> {
-    let mut line = text.to_owned();
-    line.push(b'\n');
-    line
 }
 
 fn check_marker(marker: &[u8], path: &Path) -> Result<(), LeaseError> {

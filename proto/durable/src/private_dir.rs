@@ -191,6 +191,15 @@ impl PrivateDir {
         Ok(File::from(openat(&self.fd, name, flags, mode)?))
     }
 
+    /// Makes an empty file, 0600; gives none if another process came first.
+    pub(crate) fn make_empty(&self, name: &FileName) -> io::Result<Option<File>> {
+        let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
+        match self.open_file(name.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR) {
+            Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+            made => made.map(Some),
+        }
+    }
+
     pub(crate) fn fd(&self) -> &File {
         &self.fd
     }

@@ -126,7 +126,7 @@ impl PrivateDir {
     pub fn read(&self, name: &FileName, max: u64, rules: FileRules) -> Result<Loaded, ReadError> {
         match self.open_checked(name, OFlag::O_RDONLY, rules)? {
             None => Ok(Loaded::Missing),
-            Some(file) => read_capped(file, max, &self.path_of(name)).map(Loaded::Found),
+            Some(file) => read_capped(&file, max, &self.path_of(name)).map(Loaded::Found),
         }
     }
 
@@ -176,7 +176,7 @@ impl PrivateDir {
 }
 
 /// Reads to the end; a byte over `max` is an error, so a file that grows meanwhile is never cut.
-pub(crate) fn read_capped(file: File, max: u64, path: &Path) -> Result<Vec<u8>, ReadError> {
+pub(crate) fn read_capped(file: &File, max: u64, path: &Path) -> Result<Vec<u8>, ReadError> {
     let failed = |source| ReadError::Failed { path: path.to_owned(), source };
     let too_large = || ReadError::TooLarge { path: path.to_owned(), max };
     let size = file.metadata().map_err(failed)?.len();

@@ -312,11 +312,8 @@ fn sync_together(files: &[(File, PathBuf)]) -> Result<(), WriteError> {
     }
     let sync_some = |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| sync(file, path));
     std::thread::scope(|scope| {
-        let start = |some| match Builder::new().spawn_scoped(scope, move || sync_some(some)) {
-            Ok(thread) => Ok(thread),
-            // No thread to be had: slower, and just as good.
-            Err(_) => Err(sync_some(some)),
-        };
+        // Without a thread the files are synced here: slower, and just as good.
+        let start = |some| Builder::new().spawn_scoped(scope, move || sync_some(some)).map_err(|_| sync_some(some));
         let started: Vec<_> = files.chunks(share).map(start).collect();
         // Every thread is waited for, also after a failure, so that none outlives the answer.
         let end = |one: Result<ScopedJoinHandle<'_, _>, _>| match one {

@@ -99,6 +99,7 @@ fn page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
 /// How it is called, each option with what it takes. What goes with every command stands in a section of its own.
 fn synopsis(command: &Command) -> Roff {
     let mut line = vec![bold(command.get_bin_name().unwrap_or_else(|| command.get_name()))];
+    let brackets = |is_required| if is_required { (" ", "") } else { (" [", "]") };
     let shown = |arg: &&Arg| !arg.is_hide_set();
     let (positional, options): (Vec<&Arg>, Vec<&Arg>) =
         command.get_arguments().filter(shown).partition(|arg| arg.is_positional());
@@ -108,25 +109,21 @@ fn synopsis(command: &Command) -> Roff {
         line.push(roman(" [options]"));
     }
     for arg in options.iter().filter(plain) {
-        let mut names = vec![roman(" "), roman(if arg.is_required_set() { "" } else { "[" })];
-        match (arg.get_long(), arg.get_short()) {
-            (Some(long), _) => names.push(bold(format!("--{long}"))),
-            (None, Some(short)) => names.push(bold(format!("-{short}"))),
-            (None, None) => continue,
+        let long = arg.get_long().map(|long| format!("--{long}"));
+        let Some(name) = long.or_else(|| arg.get_short().map(|short| format!("-{short}"))) else { continue };
+        let (before, after) = brackets(arg.is_required_set());
+        line.extend([roman(before), bold(name)]);
+        if arg.get_num_args().is_some_and(|range| range.takes_values()) {
+            line.extend([roman(" "), italic(values(arg))]);
         }
-        line.extend(names);
-        if takes_value(arg) {
-            line.push(roman(" "));
-            line.push(italic(values(arg)));
-        }
-        line.push(roman(if arg.is_required_set() { "" } else { "]" }));
+        line.push(roman(after));
     }
     for arg in positional {
-        let (before, after) = if arg.is_required_set() { (" ", "") } else { (" [", "]") };
+        let (before, after) = brackets(arg.is_required_set());
         line.extend([roman(before), italic(values(arg)), roman(after)]);
     }
     if command.has_subcommands() {
-        let (before, after) = if command.is_subcommand_required_set() { (" ", "") } else { (" [", "]") };
+        let (before, after) = brackets(command.is_subcommand_required_set());
         line.extend([roman(before), italic("COMMAND"), roman(after)]);
     }
     let mut roff = Roff::default();
@@ -137,10 +134,6 @@ fn synopsis(command: &Command) -> Roff {
 
 fn is_help(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Help | ArgAction::HelpShort | ArgAction::HelpLong | ArgAction::Version)
-}
-
-fn takes_value(arg: &Arg) -> bool {
-    arg.get_num_args().is_some_and(|range| range.takes_values())
 }
 
 fn values(arg: &Arg) -> String {

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
-use lucia_proto::base::names::Hostname;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::pki::certificate::{CertificateError, CheckedLeaf};
+use lucia_proto::pki::certificate::{CertificateError, CheckedLeaf, LeafRules};
 use lucia_proto::pki::chain::ChainError;
 use lucia_proto::pki::csr::CheckedCsr;
 use thiserror::Error;
@@ -24,22 +22,18 @@ pub trait Ca {
     ///
     /// # Errors
     /// The CA refused or could not be reached.
-    fn sign_node(
-        &self,
-        csr: &CheckedCsr,
-        hostname: &Hostname,
-        node_id: &NodeId,
-        now: UnixTime,
-    ) -> Result<PemChain, CaError>;
+    fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError>;
 
     /// A server's leaf and its intermediates: of the endpoint, or of the directory. It never outlives the issuing CA.
     ///
     /// # Errors
     /// As [`Ca::sign_node`].
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<ServerLeaf, CaError>;
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError>;
 
     /// Last second this CA can issue for.
-    fn not_after(&self) -> UnixTime;
+    fn not_after(&self) -> UnixTime {
+        self.issuing().not_after
+    }
 
     /// The issuing CA, which the bundle must name.
     fn issuing(&self) -> &Issuing;
@@ -74,7 +68,7 @@ pub struct PemChain {
     pub issuers: String,
 }
 
-/// A leaf that was checked against the rules of its node.
+/// A leaf that was checked against the rules of its node or server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issued {
     /// Leaf and intermediates, PEM.
@@ -91,17 +85,6 @@ impl Issued {
     pub fn new(leaf: &CheckedLeaf, pem: String) -> Self {
         Self { pem, serial: leaf.serial(), not_after: leaf.not_after() }
     }
-}
-
-/// A server's certificate: the endpoint's, or the directory's.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerLeaf {
-    /// Leaf and intermediates.
-    pub pem: String,
-    /// Serial number in lower-case hex.
-    pub serial: String,
-    /// Last second of the leaf.
-    pub not_after: UnixTime,
 }
 
 /// Why there is no leaf.
@@ -195,10 +178,10 @@ pub enum CaError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuing {
     /// Its certificate.
-    pub(super) pem: String,
+    pub(crate) pem: String,
     /// The last second it can issue for.
-    pub(super) not_after: UnixTime,
-    pub(super) der: Vec<u8>,
+    pub(crate) not_after: UnixTime,
+    pub(crate) der: Vec<u8>,
     pub(super) subject: Vec<u8>,
     pub(super) spki: Vec<u8>,
 }
@@ -218,18 +201,6 @@ impl Issuing {
             subject: tbs.subject().to_der().map_err(|_| CaError::Issuing)?,
             spki: tbs.subject_public_key_info().to_der().map_err(|_| CaError::Issuing)?,
         })
-    }
-
-    /// Its certificate, PEM.
-    #[must_use]
-    pub fn pem(&self) -> &str {
-        &self.pem
-    }
-
-    /// The last second it can issue for.
-    #[must_use]
-    pub fn not_after(&self) -> UnixTime {
-        self.not_after
     }
 }
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
-use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::csr::CheckedCsr;
 use lucia_proto::pki::endpoint_names::EndpointName;
 use lucia_proto::pki::key::{NodeKey, NodePublicKey};
@@ -16,7 +15,7 @@ use rcgen::{
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-use super::contract::{Ca, CaError, Issuing, PemChain, ServerLeaf, Trust};
+use super::contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
 use super::issuing::check_server;
 use super::server::ServerCsr;
 
@@ -144,7 +143,7 @@ impl Embedded {
     pub fn open(pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let issuing = Issuing::read(pem)?;
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
-        if key.subject_public_key_info() != issuing.spki() {
+        if key.subject_public_key_info() != issuing.spki {
             return Err(CaError::Key);
         }
         let issuer = Issuer::from_ca_cert_pem(pem, key).map_err(CaError::Sign)?;
@@ -168,21 +167,15 @@ impl Embedded {
 }
 
 impl Ca for Embedded {
-    fn sign_node(
-        &self,
-        csr: &CheckedCsr,
-        hostname: &Hostname,
-        node_id: &NodeId,
-        now: UnixTime,
-    ) -> Result<PemChain, CaError> {
-        let names = vec![dns(hostname.as_str())?];
+    fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError> {
+        let names = vec![dns(node.hostname.as_str())?];
         let (from, usage) = (now.minus(LEAF_BACKDATE), ExtendedKeyUsagePurpose::ClientAuth);
         let to = from.plus(LEAF_LIFETIME).min(self.issuing.not_after);
-        let leaf = self.leaf(csr.public_key(), node_id.as_str(), names, usage, (from, to))?;
+        let leaf = self.leaf(csr.public_key(), node.node_id.as_str(), names, usage, (from, to))?;
         Ok(PemChain { leaf: leaf.pem(), issuers: self.issuing.pem.clone() })
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<ServerLeaf, CaError> {
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
         if now > self.issuing.not_after {
             return Err(CaError::Ended { not_after: self.issuing.not_after });
         }
@@ -196,11 +189,7 @@ impl Ca for Embedded {
         let to = from.plus(lifetime).min(self.issuing.not_after);
         let leaf = self.leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, (from, to))?;
         let (serial, not_after) = check_server(leaf.der(), csr)?;
-        Ok(ServerLeaf { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
-    }
-
-    fn not_after(&self) -> UnixTime {
-        self.issuing.not_after
+        Ok(Issued { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
     }
 
     fn issuing(&self) -> &Issuing {

@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::ca::issuing::server_leaf;
-use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::Hostname;
 use std::time::Duration;
 
 /// One question that is expected, and its answer.
@@ -41,16 +39,12 @@ impl FakeCa {
 }
 
 impl Ca for FakeCa {
-    fn sign_node(&self, _: &CheckedCsr, _: &Hostname, node_id: &NodeId, _: UnixTime) -> Result<PemChain, CaError> {
-        self.next(node_id.as_str())
+    fn sign_node(&self, _: &CheckedCsr, node: &LeafRules<'_>, _: UnixTime) -> Result<PemChain, CaError> {
+        self.next(node.node_id.as_str())
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<ServerLeaf, CaError> {
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
         server_leaf(&self.next(&csr.names().first().to_string())?, csr, &self.issuing, lifetime, now)
-    }
-
-    fn not_after(&self) -> UnixTime {
-        self.issuing.not_after
     }
 
     fn issuing(&self) -> &Issuing {

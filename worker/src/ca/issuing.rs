@@ -10,28 +10,13 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::contract::{CaError, Issuing, PemChain, ServerLeaf, blocks};
-use super::server::ServerCsr;
+use super::contract::{CaError, Issued, Issuing, PemChain, blocks};
+use super::server::{SUBJECT_ALT_NAME, ServerCsr};
 
-/// `subjectAltName`.
-const SUBJECT_ALT_NAME: &str = "2.5.29.17";
 /// `extKeyUsage`.
 const EXTENDED_KEY_USAGE: &str = "2.5.29.37";
 /// `serverAuth`.
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
-
-impl Issuing {
-    /// Its certificate, DER.
-    #[must_use]
-    pub fn der(&self) -> &[u8] {
-        &self.der
-    }
-
-    /// Its key, DER.
-    pub(super) fn spki(&self) -> &[u8] {
-        &self.spki
-    }
-}
 
 /// A server's leaf that another program signed: with the key and the names of the request and no others, for servers, for
 /// no longer than was asked, by this issuing CA and no other.
@@ -41,7 +26,7 @@ pub(super) fn server_leaf(
     issuing: &Issuing,
     lifetime: Duration,
     now: UnixTime,
-) -> Result<ServerLeaf, CaError> {
+) -> Result<Issued, CaError> {
     let wrong = |field| CaError::Server { field };
     let pem = format!("{}{}", chain.leaf, chain.issuers);
     let blocks = blocks(&pem);
@@ -53,9 +38,7 @@ pub(super) fn server_leaf(
     if not_before > now.plus(LEAF_BACKDATE) || not_after < now || not_after > now.plus(lifetime).plus(LEAF_BACKDATE) {
         return Err(wrong("validity"));
     }
-    let extensions = tbs.extensions().map(Vec::as_slice).unwrap_or_default();
-    let usage = extensions.iter().find(|extension| extension.extn_id.to_string() == EXTENDED_KEY_USAGE);
-    let usage = usage.and_then(|found| ExtendedKeyUsage::from_der(found.extn_value.as_bytes()).ok());
+    let usage = extension(&certificate, EXTENDED_KEY_USAGE).and_then(|value| ExtendedKeyUsage::from_der(value).ok());
     if !usage.is_some_and(|usage| usage.0.contains(&SERVER_AUTH)) {
         return Err(wrong("extKeyUsage"));
     }
@@ -66,7 +49,7 @@ pub(super) fn server_leaf(
         (Ok(text), Some(signature)) => key.verify_der(&text, signature).is_ok(),
         _ => false,
     };
-    if is_ours && is_signed { Ok(ServerLeaf { pem, serial, not_after }) } else { Err(CaError::WrongIssuer) }
+    if is_ours && is_signed { Ok(Issued { pem, serial, not_after }) } else { Err(CaError::WrongIssuer) }
 }
 
 /// Whole hours between the two ends of a leaf; none where it cannot be read or its end comes first.
@@ -88,11 +71,14 @@ pub(super) fn check_server(der: &[u8], csr: &ServerCsr) -> Result<(String, UnixT
     if key != csr.key().der() {
         return Err(wrong("subjectPublicKey"));
     }
-    let extensions = tbs.extensions().map(Vec::as_slice).unwrap_or_default();
-    let names = extensions.iter().find(|extension| extension.extn_id.to_string() == SUBJECT_ALT_NAME);
-    if !names.is_some_and(|extension| csr.are_names(extension.extn_value.as_bytes())) {
+    if !extension(&leaf, SUBJECT_ALT_NAME).is_some_and(|value| csr.are_names(value)) {
         return Err(wrong("subjectAltName"));
     }
     let serial = tbs.serial_number().as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok((serial, UnixTime::from_secs(tbs.validity().not_after.to_unix_duration().as_secs())))
+}
+
+fn extension<'a>(certificate: &'a Certificate, oid: &str) -> Option<&'a [u8]> {
+    let found = certificate.tbs_certificate().extensions()?.iter().find(|found| found.extn_id.to_string() == oid)?;
+    Some(found.extn_value.as_bytes())
 }

@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::files::{self};
 
 use contract::blocks;
-pub use contract::{Ca, CaError, Issued, Issuing, PemChain, ServerLeaf, Trust};
+pub use contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
 pub(crate) use embedded::new_key;
 pub use embedded::{Authority, Embedded, make_issuing, make_root};
 pub use pauses::Pauses;
@@ -39,7 +39,7 @@ pub fn issue(
     if now > ca.not_after() {
         return Err(CaError::Ended { not_after: ca.not_after() });
     }
-    let PemChain { leaf, issuers } = ca.sign_node(csr, rules.hostname, rules.node_id, now)?;
+    let PemChain { leaf, issuers } = ca.sign_node(csr, rules, now)?;
     let pem = format!("{leaf}{issuers}");
     let read = |text: &str| Leaf::parse(text).and_then(|leaf| leaf.check(rules));
     let leaf = match ca.trust() {
@@ -57,7 +57,7 @@ pub fn issue(
                 return Err(CaError::Lifetime { hours: lifetime.as_secs() / 3600 });
             }
             chain::verify(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(CaError::Chain)?;
-            if blocks(&pem).get(1).map(Vec::as_slice) != Some(ca.issuing().der()) {
+            if blocks(&pem).get(1) != Some(&ca.issuing().der) {
                 return Err(CaError::WrongIssuer);
             }
             leaf

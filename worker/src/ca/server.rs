@@ -28,7 +28,7 @@ const COMMON_NAME: &str = "2.5.4.3";
 /// `extensionRequest`.
 const EXTENSION_REQUEST: &str = "1.2.840.113549.1.9.14";
 /// `subjectAltName`.
-const SUBJECT_ALT_NAME: &str = "2.5.29.17";
+pub(super) const SUBJECT_ALT_NAME: &str = "2.5.29.17";
 
 /// A server's request: its key signed it, and its names are among those the settings allow.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,8 +10,6 @@ use x509_cert::Certificate;
 use x509_cert::der::DecodePem as _;
 
 use super::*;
-use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::Hostname;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
@@ -118,10 +116,10 @@ fn the_endpoint_gets_exactly_its_names() {
 struct Foreign<'a>(&'a str, Issuing, UnixTime);
 
 impl Ca for Foreign<'_> {
-    fn sign_node(&self, _: &CheckedCsr, _: &Hostname, _: &NodeId, _: UnixTime) -> Result<PemChain, CaError> {
+    fn sign_node(&self, _: &CheckedCsr, _: &LeafRules<'_>, _: UnixTime) -> Result<PemChain, CaError> {
         Ok(PemChain { leaf: self.0.to_owned(), issuers: String::new() })
     }
-    fn sign_server(&self, _: &ServerCsr, _: Duration, _: UnixTime) -> Result<ServerLeaf, CaError> {
+    fn sign_server(&self, _: &ServerCsr, _: Duration, _: UnixTime) -> Result<Issued, CaError> {
         Err(CaError::Random)
     }
     fn not_after(&self) -> UnixTime {

@@ -16,7 +16,7 @@ use ldap3::{
 };
 use lucia_daemon::reach::{Reach, Unreached};
 use lucia_daemon::tls;
-use lucia_durable::{DirRules, FileRules, Loaded, PrivateDir};
+use lucia_durable::{DirRules, FileRules, PrivateDir};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::shown;
 use lucia_proto::node::directory::{Dn, LdapUri, SERVICES, reader_dn};
@@ -31,6 +31,7 @@ use super::error::DirectoryError;
 use super::password::Stored;
 use crate::config::{Config, DirectoryConfig};
 use crate::files::file;
+use crate::remote::within;
 
 /// The bind password, in the worker's own directory.
 pub const PASSWORD_FILE: &str = "directory.password";
@@ -60,7 +61,7 @@ pub struct Ldap {
 #[derive(Clone)]
 pub struct Link {
     /// For people, and for the library.
-    uri: String,
+    pub(super) uri: String,
     way: Way,
 }
 
@@ -149,10 +150,8 @@ impl Ldap {
 pub(super) fn password(home: &PrivateDir, name: &str) -> Result<Zeroizing<String>, DirectoryError> {
     let name = file(name);
     let none = || DirectoryError::Password { path: home.path_of(&name) };
-    let bytes = match home.read(&name, PASSWORD_MAX, FileRules::private()).map_err(DirectoryError::Read)? {
-        Loaded::Missing => return Err(none()),
-        Loaded::Found(bytes) => Zeroizing::new(bytes),
-    };
+    let read = home.read(&name, PASSWORD_MAX, FileRules::private()).map_err(DirectoryError::Read)?;
+    let bytes = Zeroizing::new(read.found().ok_or_else(none)?);
     let text = std::str::from_utf8(&bytes).map_err(|_| none())?;
     let text = text.strip_suffix('\n').unwrap_or(text);
     // An empty one would bind as nobody and succeed (RFC 4513, section 5.1.2).
@@ -180,12 +179,6 @@ impl Link {
         Self { uri: format!("ldapi://{}", path.display()), way: Way::Socket(path.to_owned()) }
     }
 
-    /// Where it leads, for people.
-    #[must_use]
-    pub fn uri(&self) -> &str {
-        &self.uri
-    }
-
     /// Connects, binds (as nobody where no one is given) and asks.
     ///
     /// # Errors
@@ -195,11 +188,6 @@ impl Link {
         who: Option<(&Dn, &Zeroizing<String>)>,
         question: impl AsyncFnOnce(&mut Asking) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .build()
-            .map_err(DirectoryError::Runtime)?;
         let whole = async {
             let (connection, ldap) = self.connect().await?;
             // Ends with the runtime; what it ends with shows in the answers.
@@ -207,16 +195,16 @@ impl Link {
             let mut asking = Asking { ldap, link: self.clone() };
             match (who, &self.way) {
                 (Some((dn, password)), _) => asking.bind(dn, password).await?,
-                (None, Way::Socket(_)) => asking.bind_as_process().await?,
+                (None, Way::Socket(_)) => {
+                    let result = asking.ldap.sasl_external_bind().await.map_err(|e| self.lost(e))?;
+                    done("bind as the user of this process", &result)?;
+                }
                 (None, Way::Tls { .. }) => {}
             }
             question(&mut asking).await
         };
-        // Made inside, where the runtime's clock is.
-        let answer = runtime.block_on(async { tokio::time::timeout(WHOLE, whole).await });
-        // A name that is still being looked up is not waited for.
-        runtime.shutdown_background();
-        answer.unwrap_or_else(|_| Err(DirectoryError::Slow { uri: self.uri.clone() }))
+        let answer = within(WHOLE, whole).map_err(DirectoryError::Runtime)?;
+        answer.unwrap_or_else(|| Err(DirectoryError::Slow { uri: self.uri.clone() }))
     }
 
     /// The library takes the stream: it would try one address after the other.
@@ -283,11 +271,6 @@ impl Asking {
         done("bind", &result)
     }
 
-    async fn bind_as_process(&mut self) -> Result<(), DirectoryError> {
-        let result = self.ldap.sasl_external_bind().await.map_err(|e| self.link.lost(e))?;
-        done("bind as the user of this process", &result)
-    }
-
     /// Entries below or at a place; none where the place itself is not there.
     ///
     /// # Errors
@@ -308,11 +291,8 @@ impl Asking {
         if entries.iter().any(ldap3::ResultEntry::is_ref) {
             return Err(DirectoryError::Referral { what: "search" });
         }
-        let read = |entry| {
-            let SearchEntry { dn, attrs, .. } = SearchEntry::construct(entry);
-            Entry { dn, attributes: attrs.into_iter().collect() }
-        };
-        Ok(entries.into_iter().map(read).collect())
+        let entries = entries.into_iter().map(SearchEntry::construct);
+        Ok(entries.map(|entry| Entry { dn: entry.dn, attributes: entry.attrs.into_iter().collect() }).collect())
     }
 
     /// Whether there is such an entry below or at a place. Wants no more than one, so that no limit of slapd's matters.
@@ -335,8 +315,7 @@ impl Asking {
     /// # Errors
     /// As [`Asking::find`].
     pub async fn add(&mut self, dn: &Dn, attributes: &[(&str, Vec<&str>)]) -> Result<bool, DirectoryError> {
-        let attributes =
-            attributes.iter().map(|(name, values)| (bytes(name), values.iter().map(|v| bytes(v)).collect()));
+        let attributes = attributes.iter().map(|(name, values)| (*name, values.iter().copied().collect()));
         let result = self.ldap.add(dn.as_str(), attributes.collect()).await.map_err(|e| self.link.lost(e))?;
         match result.rc {
             ALREADY_EXISTS => Ok(false),
@@ -350,8 +329,7 @@ impl Asking {
 
     /// Sets an attribute to exactly these values; says whether the entry is there.
     async fn set(&mut self, dn: &Dn, name: &str, values: &[&str]) -> Result<bool, DirectoryError> {
-        let values = values.iter().map(|value| bytes(value)).collect();
-        self.modify(dn.as_str(), vec![Mod::Replace(bytes(name), values)]).await
+        self.modify(dn.as_str(), vec![Mod::Replace(name, values.iter().copied().collect())]).await
     }
 
     /// Adds values to an attribute, in this order and in one step; says whether the entry is there.
@@ -360,11 +338,10 @@ impl Asking {
     /// The directory refused, or was lost.
     pub async fn add_values(&mut self, dn: &str, name: &str, values: &[String]) -> Result<bool, DirectoryError> {
         // A change for each value: a set of them has no order, and a rule's place moves the others.
-        let one = |value: &String| Mod::Add(bytes(name), [bytes(value)].into());
-        self.modify(dn, values.iter().map(one).collect()).await
+        self.modify(dn, values.iter().map(|value| Mod::Add(name, [value.as_str()].into())).collect()).await
     }
 
-    async fn modify(&mut self, dn: &str, changes: Vec<Mod<Vec<u8>>>) -> Result<bool, DirectoryError> {
+    async fn modify(&mut self, dn: &str, changes: Vec<Mod<&str>>) -> Result<bool, DirectoryError> {
         let result = self.ldap.modify(dn, changes).await.map_err(|e| self.link.lost(e))?;
         if result.rc == NO_SUCH_OBJECT {
             return Ok(false);
@@ -382,21 +359,12 @@ impl Asking {
     }
 }
 
-fn bytes(text: &str) -> Vec<u8> {
-    text.as_bytes().to_vec()
-}
-
 fn done(what: &'static str, result: &LdapResult) -> Result<(), DirectoryError> {
-    match result {
-        LdapResult { rc: REFERRAL, .. } => Err(DirectoryError::Referral { what }),
-        LdapResult { refs, .. } if !refs.is_empty() => Err(DirectoryError::Referral { what }),
-        LdapResult { rc: 0, .. } => Ok(()),
-        LdapResult { rc: code @ (TIME_LIMIT | SIZE_LIMIT | ADMIN_LIMIT), .. } => {
-            Err(DirectoryError::Limit { code: *code })
-        }
-        LdapResult { rc, text, .. } => {
-            Err(DirectoryError::Refused { what, code: *rc, text: shown(text).chars().take(256).collect() })
-        }
+    match result.rc {
+        code if code == REFERRAL || !result.refs.is_empty() => Err(DirectoryError::Referral { what }),
+        0 => Ok(()),
+        code @ (TIME_LIMIT | SIZE_LIMIT | ADMIN_LIMIT) => Err(DirectoryError::Limit { code }),
+        code => Err(DirectoryError::Refused { what, code, text: shown(&result.text).chars().take(256).collect() }),
     }
 }
 

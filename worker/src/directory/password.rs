@@ -19,7 +19,7 @@ const SHA1_LEN: usize = 20;
 
 /// What the directory holds: `{SSHA}` and base64 of SHA-1 and salt. Its Debug shows none of it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "String")]
 pub struct Stored(String);
 
 /// The text is not a stored password of ours.
@@ -87,12 +87,6 @@ impl TryFrom<String> for Stored {
     fn try_from(text: String) -> Result<Self, BadStored> {
         let both = text.strip_prefix(SCHEME).and_then(|rest| STANDARD.decode(rest).ok());
         if both.is_some_and(|both| both.len() == SHA1_LEN + SALT_LEN) { Ok(Self(text)) } else { Err(BadStored) }
-    }
-}
-
-impl From<Stored> for String {
-    fn from(stored: Stored) -> Self {
-        stored.0
     }
 }
 

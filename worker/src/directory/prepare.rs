@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::acl::{self, Drift, Plan};
 use super::error::DirectoryError;
-use super::ldap::{Asking, Ldap, Link, password};
+use super::ldap::{Asking, Entry, Ldap, Link, password};
 use super::secrets;
 use crate::config::DirectoryConfig;
 use crate::files::file;
@@ -63,8 +63,11 @@ impl Config {
         let found = self.ask(async |asking| databases(asking, base).await)?;
         let who = || self.who.as_ref().map_or_else(|| "the user that asks".to_owned(), |(dn, _)| dn.to_string());
         // Whoever may not read it is told the same as where there is none: result code 32.
-        let found = found.ok_or_else(|| PrepareError::NoConfig { uri: self.link.uri().to_owned(), who: who() })?;
-        one(found, base)
+        let found = found.ok_or_else(|| PrepareError::NoConfig { uri: self.link.uri.clone(), who: who() })?;
+        match found.as_slice() {
+            [entry] => Ok(Database { dn: entry.dn.clone(), rules: acl::in_order(entry.values("olcAccess"))? }),
+            _ => Err(PrepareError::Databases { count: found.len(), base: base.to_string() }),
+        }
     }
 }
 
@@ -82,7 +85,7 @@ pub struct Report {
 pub enum PrepareError {
     /// It cannot be asked, or refused.
     #[error("the directory is not prepared")]
-    Directory(#[source] DirectoryError),
+    Directory(#[from] DirectoryError),
     /// There is no cn=config for whoever asks.
     #[error(
         "{uri} shows no cn=config to {who}: slapd runs from a slapd.conf (`slaptest -f slapd.conf -F slapd.d` turns it into \
@@ -105,7 +108,7 @@ pub enum PrepareError {
     },
     /// Its rules are not as this program leaves or finds them.
     #[error("the directory's rules are not touched")]
-    Drift(#[source] Drift),
+    Drift(#[from] Drift),
     /// What was there could not be kept.
     #[error("the rules that are there could not be kept beside the ledger; nothing was changed")]
     Backup(#[source] WriteError),
@@ -155,11 +158,11 @@ pub fn prepare(
     check: bool,
     now: UnixTime,
 ) -> Result<Report, PrepareError> {
-    let config = Config::open(ldap, home, admin).map_err(PrepareError::Directory)?;
+    let config = Config::open(ldap, home, admin)?;
     let base = &site.base_dn;
     let before = config.database(base)?;
     let mut report = Report { prepared: true, ..Report::default() };
-    match acl::plan(&before.rules, base).map_err(PrepareError::Drift)? {
+    match acl::plan(&before.rules, base)? {
         Plan::Nothing => report.say(format!("the two rules lead those of {}", before.dn)),
         Plan::Add(at, rules) if check => {
             report.prepared = false;
@@ -185,9 +188,8 @@ pub fn prepare(
             report.say(format!("two rules were added in front of those of {}", before.dn));
         }
     }
-    place(ldap, site, check, &mut report).map_err(PrepareError::Directory)?;
-    let told = secrets::told(ldap, base, &acl::denied(&before.rules, base)).map_err(PrepareError::Directory)?;
-    told.into_iter().for_each(|note| report.say(note));
+    place(ldap, site, check, &mut report)?;
+    report.said.extend(secrets::told(ldap, base, &acl::denied(&before.rules, base))?);
     Ok(report)
 }
 
@@ -197,26 +199,13 @@ fn placed(at: usize, rules: &[String]) -> Vec<String> {
 }
 
 /// The databases of a base; nothing where there is no cn=config for whoever asks.
-async fn databases(asking: &mut Asking, base: &Dn) -> Result<Option<Vec<(String, Vec<String>)>>, DirectoryError> {
+async fn databases(asking: &mut Asking, base: &Dn) -> Result<Option<Vec<Entry>>, DirectoryError> {
     if !asking.any("cn=config", Scope::Base, "(objectClass=*)").await? {
         return Ok(None);
     }
-    let wanted = ["olcSuffix", "olcAccess"];
-    let found = asking.find("cn=config", Scope::Subtree, "(olcSuffix=*)", &wanted).await?;
-    let of_base =
-        found.iter().filter(|entry| entry.values("olcSuffix").iter().any(|s| s.eq_ignore_ascii_case(base.as_str())));
-    Ok(Some(of_base.map(|entry| (entry.dn.clone(), entry.values("olcAccess").to_vec())).collect()))
-}
-
-fn one(found: Vec<(String, Vec<String>)>, base: &Dn) -> Result<Database, PrepareError> {
-    let count = found.len();
-    match <[_; 1]>::try_from(found) {
-        Ok([(dn, values)]) => {
-            let rules = acl::in_order(&values).map_err(PrepareError::Drift)?;
-            Ok(Database { dn, rules })
-        }
-        Err(_) => Err(PrepareError::Databases { count, base: base.to_string() }),
-    }
+    let mut found = asking.find("cn=config", Scope::Subtree, "(olcSuffix=*)", &["olcSuffix", "olcAccess"]).await?;
+    found.retain(|entry| entry.values("olcSuffix").iter().any(|suffix| suffix.eq_ignore_ascii_case(base.as_str())));
+    Ok(Some(found))
 }
 
 /// Keeps the rules under a name of this moment; an earlier copy stays.

@@ -203,6 +203,7 @@ impl Readers {
                 Reader { access, record: ReaderRecord { current: new.stored, former } }
             }
         };
+        self.may(now)?;
         self.ask(now, |directory| directory.set_reader(who.node_id, &reader.record.values()))?;
         Ok(Some(reader))
     }
@@ -240,24 +241,19 @@ impl Readers {
         self.budget.begin(LOOK);
         let mut look = self.look.take().unwrap_or(Look { after: None, barred, has_failed: false });
         let (mut wanted, mut changed) = (wanted.into_iter(), 0);
-        let outcome = loop {
+        loop {
             let some: Vec<WantedReaders> = wanted.by_ref().take(self.at_once).collect();
             if some.is_empty() {
-                break Ok(true);
-            }
-            match self.put_right(&some, &mut look, &mut changed, now) {
-                Ok(true) => {}
-                other => break other,
-            }
-        };
-        match &outcome {
-            Ok(true) => {
                 let next = if look.has_failed { PAUSE_MAX } else { SWEEP_EVERY };
                 self.looked = Some(ScanResult { at: now, barred: look.barred, next });
+                return Ok(changed);
             }
-            _ => self.look = Some(look),
+            let goes_on = self.put_right(&some, &mut look, &mut changed, now);
+            if !matches!(goes_on, Ok(true)) {
+                self.look = Some(look);
+                return goes_on.map(|_| changed);
+            }
         }
-        outcome.map(|_| changed)
     }
 
     /// Puts some readers right, and the look behind them; says whether there is time for more.
@@ -272,19 +268,14 @@ impl Readers {
         if !self.has_room() {
             return Ok(false);
         }
-        let found = match self.ask(now, |directory| directory.readers(&nodes)) {
-            Ok(found) => found,
-            Err(error) => {
-                match &error {
-                    // Fewer at a time may be quicker.
-                    DirectoryError::Slow { .. } => self.at_once = (self.at_once / 2).max(1),
-                    // Else they would be the last ones that were ever looked at.
-                    error if is_of_entry(error) => look.leave(some.last()),
-                    _ => {}
-                }
-                return Err(error);
-            }
-        };
+        self.may(now)?;
+        let found = self.ask(now, |directory| directory.readers(&nodes)).inspect_err(|error| match error {
+            // Fewer at a time may be quicker.
+            DirectoryError::Slow { .. } => self.at_once = (self.at_once / 2).max(1),
+            // Else they would be the last ones that were ever looked at.
+            error if is_of_entry(error) => look.leave(some.last()),
+            _ => {}
+        })?;
         if self.budget.has_room() {
             self.at_once = (self.at_once * 2).min(AT_ONCE);
         }
@@ -296,7 +287,7 @@ impl Readers {
                     return Ok(false);
                 }
                 is_first = false;
-                let done = self.ask_anyway(now, |directory| match wanted {
+                let done = self.ask(now, |directory| match wanted {
                     WantedReaders::There(node_id, record) => directory.set_reader(node_id, &record.values()),
                     WantedReaders::Gone(node_id) => directory.delete_reader(node_id),
                 });
@@ -318,18 +309,8 @@ impl Readers {
         has_room
     }
 
-    /// Asks the directory, unless it failed a short while ago, or had its time of this turn.
-    fn ask<T>(
-        &mut self,
-        now: UnixTime,
-        question: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
-    ) -> Result<T, DirectoryError> {
-        self.may(now)?;
-        self.ask_anyway(now, question)
-    }
-
     /// Asks the directory, unless it failed a short while ago: one that is down costs a turn one time-out.
-    fn ask_anyway<T>(
+    fn ask<T>(
         &mut self,
         now: UnixTime,
         question: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
@@ -337,16 +318,9 @@ impl Readers {
         self.waits(now)?;
         let pause = self.failed.as_ref().map_or(PAUSE, |(_, pause, _)| (*pause * 2).min(PAUSE_MAX));
         let Self { directory, budget, .. } = self;
-        match budget.spend(|| question(directory.as_ref())) {
-            Ok(answer) => {
-                self.failed = None;
-                Ok(answer)
-            }
-            Err(error) => {
-                self.failed = Some((now.plus(pause), pause, chain(&error)));
-                Err(error)
-            }
-        }
+        let answer = budget.spend(|| question(directory.as_ref()));
+        self.failed = answer.as_ref().err().map(|error| (now.plus(pause), pause, chain(error)));
+        answer
     }
 
     fn waits(&self, now: UnixTime) -> Result<(), DirectoryError> {

@@ -5,14 +5,14 @@
 //! nothing, and what is cut off before it is a loss that a person must know of. It is read first, so it is also where a later
 //! format of the ledger says that it is one.
 
-use lucia_durable::{FileRules, Format, Loaded, PrivateDir};
+use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::error::LedgerError;
-use crate::files::file;
+use crate::files::{file, read_own};
 
 /// The file's name.
 pub(crate) const ANCHOR: &str = "ledger.head";
@@ -37,11 +37,9 @@ impl Anchor {
 
     /// Reads it; a ledger of an older worker has none.
     pub(super) fn read(dir: &PrivateDir) -> Result<Self, LedgerError> {
-        let max = u64::try_from(ANCHOR_MAX).unwrap_or(u64::MAX);
-        let read = dir.read_as(&file(ANCHOR), max, FileRules::private(), Format::schema(1));
-        match read.map_err(LedgerError::AnchorRead)? {
-            Loaded::Missing => Ok(Self::NONE),
-            Loaded::Found(bytes) => json::from_slice(&bytes, ANCHOR_MAX, JSON_DEPTH_MAX)
+        match read_own(dir, &file(ANCHOR), ANCHOR_MAX).map_err(LedgerError::AnchorRead)? {
+            None => Ok(Self::NONE),
+            Some(bytes) => json::from_slice(&bytes, ANCHOR_MAX, JSON_DEPTH_MAX)
                 .map_err(|source| LedgerError::AnchorBad { path: dir.path_of(&file(ANCHOR)), source }),
         }
     }

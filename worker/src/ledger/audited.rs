@@ -42,20 +42,15 @@ impl Anchors {
         if self.last().is_some_and(|known| chain.entries <= known.chain.entries) {
             return Err("an audit that does not go on");
         }
-        self.add(Anchored { at, chain, accepted: false });
+        if self.0.len() >= ANCHORS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(Anchored { at, chain, accepted: false });
         Ok(())
     }
 
     /// One that was accepted as it is: those before are another audit's.
     pub(super) fn accept(&mut self, at: UnixTime, chain: AuditChain) {
-        self.0.clear();
-        self.add(Anchored { at, chain, accepted: true });
-    }
-
-    fn add(&mut self, anchored: Anchored) {
-        if self.0.len() >= ANCHORS_MAX {
-            self.0.pop_front();
-        }
-        self.0.push_back(anchored);
+        self.0 = [Anchored { at, chain, accepted: true }].into();
     }
 }

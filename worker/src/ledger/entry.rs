@@ -156,16 +156,6 @@ macro_rules! entries {
         pub enum Entry { $($(#[$doc])* $kind $({ $($(#[$about])* $member: $ty,)* })? $(($all))?,)* }
 
         impl Entry {
-            /// The node it is about, if it is about one.
-            #[must_use]
-            pub fn node(&self) -> Option<&NodeNames> {
-                match self {
-                    $(Self::$kind $({ $($member),* })? $(($whole))? => {
-                        $(let _ = $whole;)?
-                        [$($(entries!(@node $member $member),)*)? None].into_iter().flatten().next()
-                    })*
-                }
-            }
 
             const fn kind(&self) -> Kind {
                 match self { $(Self::$kind { .. } => Kind::$kind,)* }
@@ -189,8 +179,6 @@ macro_rules! entries {
             }
         }
     };
-    (@node $member:ident node) => { Some($member) };
-    (@node $member:ident $name:ident) => { { let _ = $member; None } };
     (@put $line:ident $member:ident) => { $member.put($line) };
     (@put $line:ident $member:ident optional $place:ident) => { $line.$place.clone_from($member) };
     (@put $line:ident $member:ident $place:ident) => { $line.$place = Some($member.clone()) };

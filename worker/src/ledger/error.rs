@@ -105,3 +105,6 @@ pub enum LedgerError {
     #[error("an entry does not fit into a line of the ledger; this is a mistake in the program, report it")]
     Entry,
 }
+
+/// Whether an entry fits the lines before it, or what it contradicts.
+pub(super) type Applied = Result<(), &'static str>;

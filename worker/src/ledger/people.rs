@@ -6,6 +6,8 @@ use lucia_proto::orders::owner::{OwnerId, Role};
 use lucia_proto::orders::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
+use super::error::Applied;
+
 /// As the lines of the ledger add up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct People {
@@ -32,7 +34,7 @@ impl People {
     }
 
     /// Another roster, whoever is in it.
-    pub(super) fn change(&mut self, roster: &RosterMark) -> Result<(), &'static str> {
+    pub(super) fn change(&mut self, roster: &RosterMark) -> Applied {
         if self.roster.as_ref().is_some_and(|known| roster.version <= known.version) {
             return Err("a roster whose version does not rise");
         }
@@ -41,20 +43,14 @@ impl People {
     }
 
     /// Somebody comes.
-    pub(super) fn enter(
-        &mut self,
-        owner: &OwnerId,
-        role: Role,
-        key: Fingerprint,
-        roster: &RosterMark,
-    ) -> Result<(), &'static str> {
+    pub(super) fn enter(&mut self, owner: &OwnerId, role: Role, key: Fingerprint, roster: &RosterMark) -> Applied {
         self.change(roster)?;
         self.here.insert(owner.clone(), (role, BTreeSet::from([key])));
         Ok(())
     }
 
     /// Somebody goes, with every key.
-    pub(super) fn leave(&mut self, owner: &OwnerId, roster: &RosterMark) -> Result<(), &'static str> {
+    pub(super) fn leave(&mut self, owner: &OwnerId, roster: &RosterMark) -> Applied {
         if !self.here.contains_key(owner) {
             return Err("somebody is removed who is not in the roster");
         }
@@ -64,12 +60,7 @@ impl People {
     }
 
     /// Somebody has one key more.
-    pub(super) fn add_key(
-        &mut self,
-        owner: &OwnerId,
-        key: Fingerprint,
-        roster: &RosterMark,
-    ) -> Result<(), &'static str> {
+    pub(super) fn add_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
         if self.left.contains(&key) || self.here.values().any(|(_, keys)| keys.contains(&key)) {
             return Err("a key is given that was somebody's before");
         }
@@ -84,12 +75,7 @@ impl People {
     }
 
     /// Somebody has one key less, and at least one.
-    pub(super) fn drop_key(
-        &mut self,
-        owner: &OwnerId,
-        key: Fingerprint,
-        roster: &RosterMark,
-    ) -> Result<(), &'static str> {
+    pub(super) fn drop_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
         let has = |(_, keys): &(Role, BTreeSet<Fingerprint>)| keys.contains(&key) && keys.len() > 1;
         if !self.here.get(owner).is_some_and(has) {
             return Err("a key is taken away that is nobody's, or somebody's only one");

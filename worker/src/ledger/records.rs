@@ -15,6 +15,7 @@ use lucia_proto::orders::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
 use super::audited::Anchors;
+use super::error::Applied;
 use super::people::People;
 use super::{By, Entry, Mark, NodeNames, OrderEffect, OrderedBy, Recent};
 
@@ -254,14 +255,24 @@ impl Records {
     }
 
     /// Adds one entry, unless it contradicts what is known.
-    pub(super) fn apply(&mut self, at: UnixTime, entry: &Entry) -> Result<(), &'static str> {
+    pub(super) fn apply(&mut self, at: UnixTime, entry: &Entry) -> Applied {
         if (self.lines == 0) != matches!(entry, Entry::Initialised { .. }) {
             return Err("the first line, and no other, begins the fleet");
         }
         match entry {
             Entry::Initialised { root } => self.root = Some(*root),
             Entry::Admitted { node, by } => self.admit(at, node, *by)?,
-            Entry::Issued { node, serial, not_after, address } => self.issue(at, node, serial, *not_after, *address)?,
+            Entry::Issued { node, serial, not_after, address } => {
+                let record = self.not_barred(node)?;
+                if record.suspended.is_some() {
+                    return Err("a certificate for a suspended node");
+                }
+                record.leaf = Some((serial.clone(), *not_after));
+                record.address = *address;
+                record.issued += 1;
+                self.orphans.remove(&node.node_id);
+                self.rates.leaves.push(at);
+            }
             Entry::Orphaned { node, serial, not_after } => {
                 if node.fingerprint.node_id() != node.node_id {
                     return Err("a node id that is not its key's");
@@ -302,9 +313,7 @@ impl Records {
             Entry::Renamed { node, new, by } => self.rename(at, node, new, *by)?,
             Entry::Replaced { node, successor } => self.replace(at, node, successor)?,
             Entry::LapseReleased { node, serial } => self.release(at, node, serial)?,
-            Entry::OwnerApproved { owner, role, key, roster, .. } => {
-                self.people.enter(owner, *role, *key, roster)?;
-            }
+            Entry::OwnerApproved { owner, role, key, roster, .. } => self.people.enter(owner, *role, *key, roster)?,
             Entry::OwnerRemoved { owner, roster, .. } => self.people.leave(owner, roster)?,
             Entry::OwnerKeyAdded { owner, key, roster, .. } => self.people.add_key(owner, *key, roster)?,
             Entry::OwnerKeyRemoved { owner, key, roster, .. } => self.people.drop_key(owner, *key, roster)?,
@@ -330,7 +339,7 @@ impl Records {
         Ok(())
     }
 
-    fn order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, act: &OrderEffect) -> Result<(), &'static str> {
+    fn order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, act: &OrderEffect) -> Applied {
         if self.orders.contains_key(&by.intent) {
             return Err("an order is carried out twice");
         }
@@ -355,7 +364,7 @@ impl Records {
         Ok(())
     }
 
-    fn release(&mut self, at: UnixTime, node: &NodeNames, serial: &str) -> Result<(), &'static str> {
+    fn release(&mut self, at: UnixTime, node: &NodeNames, serial: &str) -> Applied {
         let record = self.not_barred(node)?;
         if record.leaf.as_ref().is_none_or(|(newest, _)| newest != serial) {
             return Err("a lapse of another certificate than the newest");
@@ -365,7 +374,7 @@ impl Records {
     }
 
     /// Whether a node can be let in but for who has its name.
-    fn is_new(&self, at: UnixTime, names: &NodeNames) -> Result<(), &'static str> {
+    fn is_new(&self, at: UnixTime, names: &NodeNames) -> Applied {
         if names.fingerprint.node_id() != names.node_id {
             return Err("a node id that is not its key's");
         }
@@ -378,20 +387,16 @@ impl Records {
         Ok(())
     }
 
-    fn admit(&mut self, at: UnixTime, names: &NodeNames, by: By) -> Result<(), &'static str> {
+    fn admit(&mut self, at: UnixTime, names: &NodeNames, by: By) -> Applied {
         self.is_new(at, names)?;
         if self.owner_of(&names.hostname).is_some_and(|owner| owner.successor.as_ref() != Some(&names.node_id)) {
             return Err("a name is given twice");
         }
         self.former.remove(&names.hostname);
         self.names.insert(names.hostname.clone(), names.node_id.clone());
-        let acted_at = match by {
-            By::Operator | By::Owner => Some(at),
-            By::Journal => {
-                self.rates.admissions.push(at);
-                None
-            }
-        };
+        if by == By::Journal {
+            self.rates.admissions.push(at);
+        }
         let record = NodeRecord {
             names: names.clone(),
             admitted_at: at,
@@ -404,33 +409,13 @@ impl Records {
             address: None,
             issued: 0,
             released: None,
-            acted_at,
+            acted_at: (by != By::Journal).then_some(at),
         };
         self.nodes.insert(names.node_id.clone(), record);
         Ok(())
     }
 
-    fn issue(
-        &mut self,
-        at: UnixTime,
-        node: &NodeNames,
-        serial: &str,
-        not_after: UnixTime,
-        address: Option<IpAddr>,
-    ) -> Result<(), &'static str> {
-        let record = self.not_barred(node)?;
-        if record.suspended.is_some() {
-            return Err("a certificate for a suspended node");
-        }
-        record.leaf = Some((serial.to_owned(), not_after));
-        record.address = address;
-        record.issued += 1;
-        self.orphans.remove(&node.node_id);
-        self.rates.leaves.push(at);
-        Ok(())
-    }
-
-    fn rename(&mut self, at: UnixTime, node: &NodeNames, new: &Hostname, by: By) -> Result<(), &'static str> {
+    fn rename(&mut self, at: UnixTime, node: &NodeNames, new: &Hostname, by: By) -> Applied {
         if self.owner_of(new).is_some() {
             return Err("a name is given twice");
         }
@@ -458,7 +443,7 @@ impl Records {
         Ok(())
     }
 
-    fn replace(&mut self, at: UnixTime, node: &NodeNames, successor: &NodeId) -> Result<(), &'static str> {
+    fn replace(&mut self, at: UnixTime, node: &NodeNames, successor: &NodeId) -> Applied {
         if *successor == node.node_id || self.nodes.contains_key(successor) {
             return Err("a name goes to a node that is known already");
         }
@@ -485,13 +470,5 @@ impl Records {
             Some(_) => Err("a node changes its key or name"),
             None => Err("a node that was never let in"),
         }
-    }
-}
-
-#[cfg(test)]
-impl Records {
-    /// Adds an entry that must fit: for tests of what rests on the ledger.
-    pub(crate) fn apply_in_test(&mut self, at: UnixTime, entry: &Entry) {
-        self.apply(at, entry).unwrap();
     }
 }

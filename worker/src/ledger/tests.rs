@@ -252,7 +252,7 @@ fn every_kind_of_line_is_read_as_it_was_written() {
         // A field of another kind, or one field less.
         let more = if text.contains("\"bytes\"") { "\"held\":true" } else { "\"bytes\":1" };
         assert!(read(&text.replace("\"prev\"", &format!("{more},\"prev\""))).unwrap().is_err(), "{text}");
-        if entry.node().is_some() {
+        if format!("{entry:?}").contains("NodeNames") {
             assert!(read(&text.replace("\"hostname\":\"n1\",", "")).unwrap().is_err(), "{text}");
         }
     }
@@ -430,4 +430,11 @@ fn a_ledger_of_the_version_before_is_verified_and_goes_on() {
         std::fs::read_to_string(dir.path().join(NAME)).unwrap().starts_with(BEFORE),
         "nothing of it is written again"
     );
+}
+
+impl Records {
+    /// Adds an entry that must fit: for tests of what rests on the ledger.
+    pub(crate) fn apply_in_test(&mut self, at: UnixTime, entry: &Entry) {
+        self.apply(at, entry).unwrap();
+    }
 }

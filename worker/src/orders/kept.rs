@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileRules, Format, Loaded, PrivateDir, ReadError, WriteError};
+use lucia_durable::{PrivateDir, ReadError, WriteError};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ORDER_MEMORY_MAX, SIGNED_INTENT_MAX};
@@ -15,7 +15,7 @@ use lucia_proto::orders::{OrderMemory, SignedOrder};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::files::file;
+use crate::files::{file, read_own};
 
 /// Orders looked at in one turn.
 pub const ORDERS_A_TURN: usize = 16;
@@ -83,14 +83,9 @@ impl OrderStore {
     /// # Errors
     /// [`KeptError::Read`], [`KeptError::Damaged`].
     pub fn read(dir: &PrivateDir) -> Result<Option<Self>, KeptError> {
-        let max = u64::try_from(FILE_MAX).unwrap_or(u64::MAX);
-        match dir.read_as(&file(NAME), max, FileRules::private(), Format::schema(1)).map_err(KeptError::Read)? {
-            Loaded::Missing => Ok(None),
-            Loaded::Found(bytes) => {
-                let kept = json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX);
-                kept.map(Some).map_err(|source| KeptError::Damaged { path: dir.path_of(&file(NAME)), source })
-            }
-        }
+        let Some(bytes) = read_own(dir, &file(NAME), FILE_MAX).map_err(KeptError::Read)? else { return Ok(None) };
+        let kept = json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX);
+        kept.map(Some).map_err(|source| KeptError::Damaged { path: dir.path_of(&file(NAME)), source })
     }
 
     /// Stores the file.

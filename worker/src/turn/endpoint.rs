@@ -12,8 +12,7 @@ use tracing::{info, warn};
 
 use super::error::TurnError;
 use super::pass::Pass;
-use super::summary::Summary;
-use crate::ca::{self, CaError, ServerLeaf};
+use crate::ca::{self, CaError, Issued};
 use crate::files::file;
 use crate::home::{ENDPOINT, EndpointReceipt};
 use crate::ledger::Entry;
@@ -27,32 +26,19 @@ pub(crate) const ENDPOINT_AN_HOUR: usize = 4;
 impl Pass<'_> {
     /// Signs the controller's endpoint certificate: the names in our own settings and no others. Rests on no journal, so
     /// that a damaged one does not take the endpoint down as well.
-    pub(super) fn endpoint(&mut self, summary: &mut Summary) -> Result<(), TurnError> {
-        let bytes = match self.queue.endpoint() {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Ok(()),
-            Err(error) => {
-                let text = chain(&error);
-                if self.remarks.is_new("endpoint", &text) {
-                    warn!("endpoint request ignored: {text}");
-                }
-                return Ok(());
-            }
-        };
+    pub(super) fn endpoint(&mut self) -> Result<(), TurnError> {
+        let request = self.queue.endpoint().inspect_err(|error| {
+            self.remarks.warn("endpoint", &format!("endpoint request ignored: {}", chain(error)));
+        });
+        let Ok(Some(bytes)) = request else { return Ok(()) };
         let hash = request_hash(&bytes);
         let before = self.queue.endpoint_answer().filter(|answer| answer.request_hash == hash);
         let is_young = |at: UnixTime| at <= self.now && self.now.since(at) < ENDPOINT_RENEWED;
         if before.as_ref().is_some_and(|answer| answer.success && is_young(answer.checked_at)) {
             return Ok(());
         }
-        let kept = self.home.endpoint().unwrap_or_else(|error| {
-            let text = chain(&error);
-            if self.remarks.is_new("endpoint's receipt", &text) {
-                warn!("{text}");
-            }
-            None
-        });
-        let kept = kept.filter(|kept| kept.request_hash == hash && is_young(kept.signed_at));
+        let kept = self.home.endpoint().inspect_err(|error| self.remarks.warn("endpoint's receipt", &chain(error)));
+        let kept = kept.ok().flatten().filter(|kept| kept.request_hash == hash && is_young(kept.signed_at));
         let signed = &self.transaction.records().rates().endpoint;
         if kept.is_none() && signed.count(self.now) >= ENDPOINT_AN_HOUR {
             let until = signed.frees_at(self.now).unwrap_or(self.now);
@@ -66,14 +52,11 @@ impl Pass<'_> {
         let outcome = match (self.endpoint_leaf(&bytes), &kept) {
             (Ok(_), Some(kept)) => Ok(kept.leaf()),
             (Ok(csr), None) => {
-                let now = self.now;
-                let signed = self
-                    .pauses
-                    .ask(self.identity.ca.as_ref(), "endpoint", now, |ca| ca.sign_server(&csr, LEAF_LIFETIME, now));
-                match signed {
+                let (ca, now) = (self.identity.ca.as_ref(), self.now);
+                match self.pauses.ask(ca, "endpoint", now, |ca| ca.sign_server(&csr, LEAF_LIFETIME, now)) {
                     // Not the request's fault: it stays in the queue and is tried again.
                     Err(error @ (CaError::Step(_) | CaError::Waits { .. } | CaError::NextTurn)) => {
-                        self.ca_trouble("endpoint", &error, summary);
+                        self.ca_trouble("endpoint", &error);
                         return Ok(());
                     }
                     signed => signed.map_err(|error| chain(&error)),
@@ -82,9 +65,7 @@ impl Pass<'_> {
             (Err(text), _) => Err(text),
         };
         if let Err(text) = &outcome {
-            if self.remarks.is_new("endpoint", text) {
-                warn!("endpoint certificate refused: {text}");
-            }
+            self.remarks.warn("endpoint", &format!("endpoint certificate refused: {text}"));
             if before.is_some_and(|answer| !answer.success && answer.message == answers::message(text)) {
                 return Ok(());
             }
@@ -92,39 +73,31 @@ impl Pass<'_> {
         let mut at = self.now;
         if let Ok(leaf) = &outcome {
             at = kept.as_ref().map_or(self.now, |kept| kept.signed_at);
-            self.endpoint_signed(EndpointReceipt::of(hash, leaf, at), kept.as_ref(), summary)?;
+            self.endpoint_signed(EndpointReceipt::of(hash, leaf, at), kept.as_ref())?;
         }
         let answer = answers::endpoint_file(hash, outcome.as_ref().cloned().map_err(String::as_str), at);
-        self.drafts.answers.push((file(ENDPOINT), answer.to_bytes().map_err(TurnError::Json)?));
+        self.drafts.answers.push((file(ENDPOINT), answer.to_bytes()?));
         Ok(())
     }
 
     /// Keeps a certificate, and counts it where it is not counted yet: a crash may have come after its receipt, its line in
     /// the ledger, or neither.
-    fn endpoint_signed(
-        &mut self,
-        receipt: EndpointReceipt,
-        kept: Option<&EndpointReceipt>,
-        summary: &mut Summary,
-    ) -> Result<(), TurnError> {
+    fn endpoint_signed(&mut self, receipt: EndpointReceipt, kept: Option<&EndpointReceipt>) -> Result<(), TurnError> {
         let EndpointReceipt { serial, not_after, .. } = &receipt;
         if self.transaction.records().endpoint().is_none_or(|(newest, _)| newest != serial) {
             info!(serial, until = %not_after, "endpoint certificate signed");
             self.add(Entry::EndpointIssued { serial: serial.clone(), not_after: *not_after })?;
         }
-        summary.endpoint = true;
+        self.summary.endpoint = true;
         if kept != Some(&receipt) {
-            let bytes = json::to_string(&receipt).map_err(TurnError::Json)?.into_bytes();
-            self.drafts.receipts.push((file(ENDPOINT), bytes));
+            self.drafts.receipts.push((file(ENDPOINT), json::to_string(&receipt)?.into_bytes()));
         }
         Ok(())
     }
 
     fn endpoint_leaf(&self, bytes: &[u8]) -> Result<ca::ServerCsr, String> {
-        let names =
-            self.config.endpoint_names.as_ref().ok_or(
-                "the worker signs no endpoint certificate; set endpoint-names in its worker.toml and restart it",
-            )?;
+        let none = "the worker signs no endpoint certificate; set endpoint-names in its worker.toml and restart it";
+        let names = self.config.endpoint_names.as_ref().ok_or(none)?;
         let request = EndpointRequest::from_bytes(bytes).map_err(|error| chain(&error))?;
         let csr = csr::endpoint_check(request.csr_pem.as_str(), names).map_err(|error| {
             format!("{}; they must be those of endpoint-names in worker.toml, with the same one first", chain(&error))
@@ -134,12 +107,12 @@ impl Pass<'_> {
 }
 
 impl EndpointReceipt {
-    fn of(request_hash: Digest, leaf: &ServerLeaf, signed_at: UnixTime) -> Self {
-        let ServerLeaf { pem, serial, not_after } = leaf.clone();
+    fn of(request_hash: Digest, leaf: &Issued, signed_at: UnixTime) -> Self {
+        let Issued { pem, serial, not_after } = leaf.clone();
         Self { request_hash, serial, certificate_pem: pem, not_after, signed_at }
     }
 
-    fn leaf(&self) -> ServerLeaf {
-        ServerLeaf { pem: self.certificate_pem.clone(), serial: self.serial.clone(), not_after: self.not_after }
+    fn leaf(&self) -> Issued {
+        Issued { pem: self.certificate_pem.clone(), serial: self.serial.clone(), not_after: self.not_after }
     }
 }

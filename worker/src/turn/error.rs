@@ -19,41 +19,41 @@ use crate::roster::RosterFileError;
 pub enum TurnError {
     /// Its own directory cannot be used.
     #[error("the worker cannot start")]
-    Home(#[source] HomeError),
+    Home(#[from] HomeError),
     /// The directory cannot be used, whatever it answers.
     #[error("the worker cannot start")]
-    Directory(#[source] DirectoryError),
+    Directory(#[from] DirectoryError),
     /// Another worker runs on it.
     #[error("the worker cannot start")]
-    Lease(#[source] LeaseError),
+    Lease(#[from] LeaseError),
     /// The ledger cannot be used.
     #[error("the worker stops")]
-    Ledger(#[source] LedgerError),
+    Ledger(#[from] LedgerError),
     /// The roster is not the one that the ledger has.
     #[error("the worker stops")]
-    Roster(#[source] RosterFileError),
+    Roster(#[from] RosterFileError),
     /// What was ordered before cannot be read or stored.
     #[error("the worker stops")]
-    Orders(#[source] KeptError),
+    Orders(#[from] KeptError),
     /// An answer to a node's question could not be put together.
     #[error("an answer could not be put together; this is a mistake in the program, report it")]
-    Freshness(#[source] FreshnessError),
+    Freshness(#[from] FreshnessError),
     /// A list could not be put together.
     #[error("a list could not be put together; this is a mistake in the program, report it")]
-    List(#[source] ListError),
+    List(#[from] ListError),
     /// The ledger began with another root.
     #[error("the ledger is of another fleet than ca/root.pem; restore both from one and the same backup")]
     OtherFleet,
     /// Something could not be written, and not for want of space.
     #[error("the worker stops")]
-    Write(#[source] WriteError),
+    Write(#[from] WriteError),
     /// An answer could not be put together.
     #[error("an answer could not be put together; this is a mistake in the program, report it")]
-    Answer(#[source] AnswerError),
+    Answer(#[from] AnswerError),
     /// A test stopped the worker.
     #[error("the worker was stopped; only tests do this")]
     Crashed(#[source] Crashed),
     /// A file could not be put together.
     #[error("a file could not be put together; this is a mistake in the program, report it")]
-    Json(#[source] JsonError),
+    Json(#[from] JsonError),
 }

@@ -9,7 +9,6 @@ use lucia_proto::pki::key::Fingerprint;
 
 use super::error::TurnError;
 use super::pass::Pass;
-use super::summary::Summary;
 use crate::files::file;
 use crate::ledger::Records;
 use crate::owner_queue::OwnerQueue;
@@ -55,14 +54,9 @@ fn names(records: &Records) -> Vec<NamedNode> {
 
 impl Pass<'_> {
     /// Publishes both lists where they are due.
-    pub(super) fn lists(
-        &mut self,
-        owners: &OwnerQueue,
-        lists: &mut Lists,
-        summary: &mut Summary,
-    ) -> Result<(), TurnError> {
-        self.list(owners, (BARRED_FILE, barred), &mut lists.barred, summary)?;
-        self.list(owners, (NAMES_FILE, names), &mut lists.names, summary)
+    pub(super) fn lists(&mut self, owners: &OwnerQueue, lists: &mut Lists) -> Result<(), TurnError> {
+        self.list(owners, (BARRED_FILE, barred), &mut lists.barred)?;
+        self.list(owners, (NAMES_FILE, names), &mut lists.names)
     }
 
     fn list<E: ListEntry + PartialEq>(
@@ -70,7 +64,6 @@ impl Pass<'_> {
         owners: &OwnerQueue,
         (name, entries): (&str, fn(&Records) -> Vec<E>),
         last: &mut Option<Sheet>,
-        summary: &mut Summary,
     ) -> Result<(), TurnError> {
         let (records, name) = (self.transaction.records(), file(name));
         let (lines, now, identity) = (records.lines(), self.now, self.identity);
@@ -88,8 +81,7 @@ impl Pass<'_> {
                 E::WHAT,
                 entries.len()
             );
-            self.owner_remark(name.as_str(), &text);
-            summary.problems.push(text);
+            self.owner_problem(name.as_str(), text);
             return Ok(());
         }
         // What lies there may be an older copy of ours, put back with the controller's directory.
@@ -114,8 +106,8 @@ impl Pass<'_> {
         // By the clock, so that it rises also where worker or controller were restored from an older copy.
         let number = now.secs().max(highest.saturating_add(1));
         let list = List { fleet, number, time: now, entries };
-        let signed = SignedList::sign(&list, &identity.worker_key).map_err(TurnError::List)?;
-        let bytes = signed.to_bytes().map_err(TurnError::List)?;
+        let signed = SignedList::sign(&list, &identity.worker_key)?;
+        let bytes = signed.to_bytes()?;
         *last = Some(Sheet { bytes: bytes.clone(), number, time: now, lines });
         self.draft_owner(owners, name, bytes);
         Ok(())

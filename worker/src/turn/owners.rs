@@ -1,15 +1,18 @@
-//! The owners' part of a turn: what the fleet's trust is now is published, nodes are told how late it is, and orders for
-//! the worker are carried out (design.md O2 to O4).
+//! The owners' part of a turn: what the fleet's trust is now is published, nodes are told how late it is, orders for
+//! the worker are carried out, and the audit is anchored (design.md O2 to O4, O6).
 
 use std::collections::BTreeSet;
 
 use lucia_durable::FileName;
+use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::json;
+use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SIGNED_PAYLOAD_MAX};
 use lucia_proto::base::text::shown;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::owner_queue::{BUNDLE_FILE, FreshnessFile, OrderAnswerFile, OwnerFile, ROSTER_FILE};
+use lucia_proto::files::owner_queue::{
+    AuditHeadFile, BUNDLE_FILE, FreshnessFile, OrderAnswerFile, Outcome, OwnerFile, ROSTER_FILE,
+};
 use lucia_proto::orders::freshness::FreshnessRequest;
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, SignedOrder};
@@ -17,105 +20,41 @@ use tracing::{info, warn};
 
 use super::error::TurnError;
 use super::pass::Pass;
-use super::places::OwnerFiles;
-use super::summary::Summary;
-use super::worker::Worker;
 use crate::files::file;
-use crate::home::{Home, Identity};
-use crate::ledger::{By, Entry, OrderEffect, OrderedBy, Transaction};
+use crate::ledger::{By, Entry, OrderEffect, OrderedBy};
 use crate::orders::kept::{Open, OrderStore};
 use crate::orders::{self, Acted, Facts, Judged};
-use crate::owner_queue::{OwnerQueue, file_name};
-use crate::{answers, chain, roster};
-
-/// The roster in force, as ledger and file agree on it.
-pub(super) fn current(
-    home: &Home,
-    identity: &Identity,
-    transaction: &Transaction<'_>,
-) -> Result<Option<VerifiedRoster>, TurnError> {
-    roster::current(&home.dir, identity, transaction).map_err(TurnError::Roster)
-}
+use crate::owner_queue::{OwnerQueue, OwnerScan, file_name};
+use crate::{answers, audit, chain, roster};
 
 /// What was told of an order before.
 fn said(owners: &OwnerQueue, name: &FileName) -> Option<OrderAnswerFile> {
     owners.ours(name, OrderAnswerFile::MAX).and_then(|bytes| OrderAnswerFile::from_bytes(&bytes).ok())
 }
 
-impl Worker {
-    /// The owners' queue, and what of it has its turn. Whatever is wrong with it holds up no certificate.
-    pub(super) fn owners(&mut self, summary: &mut Summary) -> Option<(OwnerQueue, OwnerFiles)> {
-        let opened = OwnerQueue::open(&self.config).and_then(|queue| {
-            let scan = queue.as_ref().map(OwnerQueue::scan).transpose()?;
-            Ok(queue.zip(scan))
-        });
-        let (queue, scan) = match opened {
-            Ok(Some(found)) => found,
-            Ok(None) => {
-                self.no_owners();
-                return None;
-            }
-            Err(error) => {
-                self.problem(summary, "owners' queue", &chain(&error));
-                return None;
-            }
-        };
-        self.troubles.settle("owners' queue");
-        if queue.is_whole() {
-            self.troubles.settle("owners");
-        } else {
-            self.no_owners();
-        }
-        for name in &scan.strange {
-            if self.remarks.is_new(&format!("owners {name}"), "strange") {
-                warn!(file = %name, "ignored in owner-requests: no program of ours writes such a file");
-            }
-        }
-        if !scan.complete {
-            self.problem(summary, "owner-requests", "owner-requests holds over 65536 files; find out what writes them");
-        }
-        let looked = self.places.next(&scan);
-        Some((queue, looked))
-    }
-
-    /// Says once that the controller does not know of owners; it is nothing that is wrong.
-    fn no_owners(&mut self) {
-        if self.troubles.is_new("owners", "none") {
-            info!(
-                "the controller has no owner-requests directory: it is older than owners, who cannot order through it"
-            );
-        }
-    }
-}
-
 impl Pass<'_> {
     /// Carries out orders. They rest on ledger and roster alone: a journal that is damaged or withheld stops no owner.
-    pub(super) fn orders(
-        &mut self,
-        owners: &OwnerQueue,
-        looked: &OwnerFiles,
-        summary: &mut Summary,
-    ) -> Result<(), TurnError> {
+    pub(super) fn orders(&mut self, owners: &OwnerQueue, looked: &OwnerScan) -> Result<(), TurnError> {
         let Some(in_force) = self.roster else {
             if !looked.intents.is_empty() && self.remarks.is_new("orders", "no roster") {
                 warn!("orders are ignored: nobody is an owner yet; see `owner pending`");
             }
             return Ok(());
         };
-        let before = OrderStore::read(&self.home.dir).map_err(TurnError::Orders)?;
+        let before = OrderStore::read(&self.home.dir)?;
         let mut kept = before.clone().unwrap_or_else(|| {
             warn!("intents.json is missing; every order that was signed before now is refused");
             OrderStore::begin(self.now)
         });
         for open in std::mem::take(&mut kept.open) {
-            self.complete(owners, in_force, open, &mut kept, summary)?;
+            self.complete(owners, in_force, open, &mut kept)?;
         }
         for id in &looked.intents {
-            self.one(owners, in_force, *id, &mut kept, summary)?;
+            self.one(owners, in_force, *id, &mut kept)?;
         }
         // Before any line of these orders: who is killed in between finds them in it.
         if before.as_ref() != Some(&kept) {
-            kept.store(&self.home.dir).map_err(TurnError::Orders)?;
+            kept.store(&self.home.dir)?;
         }
         Ok(())
     }
@@ -127,7 +66,6 @@ impl Pass<'_> {
         in_force: &VerifiedRoster,
         open: Open,
         kept: &mut OrderStore,
-        summary: &mut Summary,
     ) -> Result<(), TurnError> {
         let id = open.signed.id();
         if self.transaction.records().ordered_at(&id).is_some() {
@@ -135,24 +73,20 @@ impl Pass<'_> {
         }
         let Ok(intent) = OrderHead::parse(&open.signed.intent_json) else { return Ok(()) };
         let Ok(body) = Body::parse(intent.kind, &open.signed.body) else { return Ok(()) };
-        if let Err(refusal) = orders::still_ordered(&open.signed, &self.facts(in_force)) {
-            // It is remembered and was not carried out: whoever brings it again is not to hear that it was.
-            kept.memory.note_refused(id, &intent, refusal.code());
-            let Some(node) = intent.nodes.first() else { return Ok(()) };
-            return self.told(owners, id, node, Some((refusal.code(), &chain(&refusal))), summary);
-        }
-        match orders::act(&intent, &body, &self.facts(in_force), self.now) {
-            Ok(acted) => {
-                let by = OrderedBy { intent: id, signers: open.signers.clone() };
-                kept.open.push(open);
-                self.carry_out(owners, acted, by, summary)
-            }
-            Err(obstacle) => {
-                kept.memory.note_refused(id, &intent, OrderCode::NotPossible);
-                let Some(node) = intent.nodes.first() else { return Ok(()) };
-                self.told(owners, id, node, Some((OrderCode::NotPossible, &chain(&obstacle))), summary)
-            }
-        }
+        let facts = self.facts(in_force);
+        let (code, text) =
+            match orders::still_ordered(&open.signed, &facts).map(|()| orders::act(&intent, &body, &facts, self.now)) {
+                Err(refusal) => (refusal.code(), chain(&refusal)),
+                Ok(Err(obstacle)) => (OrderCode::NotPossible, chain(&obstacle)),
+                Ok(Ok(acted)) => {
+                    let by = OrderedBy { intent: id, signers: open.signers.clone() };
+                    kept.open.push(open);
+                    return self.carry_out(owners, acted, by);
+                }
+            };
+        // It is remembered and was not carried out: whoever brings it again is not to hear that it was.
+        kept.memory.note_refused(id, &intent, code);
+        intent.nodes.first().map_or(Ok(()), |node| self.told(owners, id, node, Some((code, &text))))
     }
 
     /// One file of the queue.
@@ -162,7 +96,6 @@ impl Pass<'_> {
         in_force: &VerifiedRoster,
         id: OrderId,
         kept: &mut OrderStore,
-        summary: &mut Summary,
     ) -> Result<(), TurnError> {
         let of = OwnerFile::OrderHead(id);
         let Some(signed) = self.read(owners, &of, SignedOrder::from_bytes) else { return Ok(()) };
@@ -171,53 +104,38 @@ impl Pass<'_> {
             true => Ok(intent),
             false => Err("it is another order than the one it is called after".to_owned()),
         });
-        let (intent, node) = match intent.map(|intent| (intent.nodes.first().cloned(), intent)) {
-            Ok((Some(node), intent)) => (intent, node),
-            Ok((None, _)) => return Ok(()),
-            Err(text) => {
-                self.ignored(&of, &text);
-                return Ok(());
-            }
-        };
+        let Ok(intent) = intent.inspect_err(|text| self.ignored(&of, text)) else { return Ok(()) };
+        let Some(node) = intent.nodes.first().cloned() else { return Ok(()) };
         if self.transaction.records().ordered_at(&id).is_some() {
-            return self.told(owners, id, &node, None, summary);
+            return self.told(owners, id, &node, None);
         }
         match orders::judge(&signed, &intent, &self.facts(in_force), &kept.memory, self.now) {
             Judged::Take { order, memory, acted } => {
                 let signers = order.signers().to_vec();
                 kept.memory = memory;
                 kept.open.push(Open { signed, signers: signers.clone() });
-                self.carry_out(owners, acted, OrderedBy { intent: id, signers }, summary)
+                self.carry_out(owners, acted, OrderedBy { intent: id, signers })
             }
             Judged::Refuse { code, text, memory } => {
                 kept.memory = memory.unwrap_or_else(|| kept.memory.clone());
-                self.told(owners, id, &node, Some((code, &text)), summary)
+                self.told(owners, id, &node, Some((code, &text)))
             }
             // What stood in its way the first time is what people read, if that lies there still.
             Judged::Again(code, text) => match said(owners, &file_name(&of)) {
                 Some(said) if said.outcome.refused == Some(code) => Ok(()),
-                Some(_) | None => self.told(owners, id, &node, Some((code, &text)), summary),
+                Some(_) | None => self.told(owners, id, &node, Some((code, &text))),
             },
         }
     }
 
     fn facts<'a>(&'a self, roster: &'a VerifiedRoster) -> Facts<'a> {
-        Facts {
-            config: self.config,
-            records: self.transaction.records(),
-            roster,
-            bundle_version: self.identity.bundle.bundle().version,
-        }
+        let bundle_version = self.identity.bundle.bundle().version;
+        Facts { config: self.config, records: self.transaction.records(), roster, bundle_version }
     }
 
     /// Adds the order's line, and drafts what follows from it.
-    fn carry_out(
-        &mut self,
-        owners: &OwnerQueue,
-        Acted { mut node, renamed, effect: act }: Acted,
-        by: OrderedBy,
-        summary: &mut Summary,
-    ) -> Result<(), TurnError> {
+    fn carry_out(&mut self, owners: &OwnerQueue, acted: Acted, by: OrderedBy) -> Result<(), TurnError> {
+        let Acted { mut node, renamed, effect: act } = acted;
         let (id, node_id) = (by.intent, node.node_id.clone());
         info!(intent = %id, node = %node_id, hostname = %node.hostname, ?act, "an owner's order is carried out");
         // What is left of a node whose key is barred goes in this turn.
@@ -232,8 +150,8 @@ impl Pass<'_> {
             node.hostname = new;
         }
         self.add(Entry::Ordered { node, by, act })?;
-        summary.ordered += 1;
-        self.told(owners, id, &node_id, None, summary)
+        self.summary.ordered += 1;
+        self.told(owners, id, &node_id, None)
     }
 
     /// Drafts what became of an order, unless that was told.
@@ -243,7 +161,6 @@ impl Pass<'_> {
         id: OrderId,
         node: &NodeId,
         refused: Option<(OrderCode, &str)>,
-        summary: &mut Summary,
     ) -> Result<(), TurnError> {
         let name = file_name(&OwnerFile::OrderHead(id));
         if self.drafts.owner_answers.iter().any(|(drafted, _)| *drafted == name) {
@@ -252,7 +169,8 @@ impl Pass<'_> {
         let before = said(owners, &name);
         let at = self.transaction.records().ordered_at(&id).unwrap_or(self.now);
         let (code, text) = refused.map_or((None, ""), |(code, text)| (Some(code), text));
-        let file = answers::intent_file(id, node.clone(), at, code, text);
+        let outcome = Outcome { node_id: node.clone(), at, refused: code };
+        let file = OrderAnswerFile { schema_version: Version, intent: id, outcome, message: answers::message(text) };
         // The same order come again says nothing about what became of it the first time; and when a refusal was told is
         // no news.
         let stands = before.is_some_and(|said| {
@@ -262,21 +180,21 @@ impl Pass<'_> {
             return Ok(());
         }
         if let Some(code) = code {
-            summary.orders_refused += 1;
+            self.summary.orders_refused += 1;
             if self.remarks.is_new(name.as_str(), code.as_str()) {
                 warn!(intent = %id, node = %node, code = code.as_str(), "an order is refused: {}", shown(text));
             }
         }
-        self.draft_owner(owners, name, file.to_bytes().map_err(TurnError::Json)?);
+        self.draft_owner(owners, name, file.to_bytes()?);
         Ok(())
     }
 
     /// Answers nodes that ask how late it is, and publishes bundle and roster.
-    pub(super) fn told_nodes(&mut self, owners: &OwnerQueue, looked: &OwnerFiles) -> Result<(), TurnError> {
-        let bundle = json::to_string(self.identity.bundle.signed()).map_err(TurnError::Json)?.into_bytes();
+    pub(super) fn told_nodes(&mut self, owners: &OwnerQueue, looked: &OwnerScan) -> Result<(), TurnError> {
+        let bundle = json::to_string(self.identity.bundle.signed())?.into_bytes();
         self.publish(owners, BUNDLE_FILE, bundle);
         if let Some(in_force) = self.roster {
-            self.publish(owners, ROSTER_FILE, roster::bytes(in_force).map_err(TurnError::Roster)?);
+            self.publish(owners, ROSTER_FILE, roster::bytes(in_force)?);
         }
         for node in &looked.questions {
             self.question(owners, node)?;
@@ -314,33 +232,40 @@ impl Pass<'_> {
             return Ok(());
         }
         let version = self.roster.map_or(0, VerifiedRoster::version);
-        let answer = answers::freshness_file(self.identity, version, &asked, self.now).map_err(TurnError::Freshness)?;
-        self.draft_owner(owners, name, answer.to_bytes().map_err(TurnError::Json)?);
+        let answer = answers::freshness_file(self.identity, version, &asked, self.now)?;
+        self.draft_owner(owners, name, answer.to_bytes()?);
+        Ok(())
+    }
+
+    /// Takes note of how far the audit reaches. One that went back is told of, and holds up nothing else.
+    pub(super) fn audit(&mut self, owners: &OwnerQueue, looked: &OwnerScan) -> Result<(), TurnError> {
+        let says = looked.audit.then(|| self.read(owners, &OwnerFile::AuditHead, AuditHeadFile::from_bytes)).flatten();
+        let Some(says) = says else { return Ok(()) };
+        match audit::next(self.transaction.records(), says.chain, self.now) {
+            Ok(Some(chain)) => self.add(Entry::AuditAnchored(chain))?,
+            Ok(None) => {}
+            Err(error) => self.owner_problem(&OwnerFile::AuditHead.name(), chain(&error)),
+        }
         Ok(())
     }
 
     /// A file of the queue, if it is one.
-    pub(super) fn read<T>(
-        &mut self,
-        owners: &OwnerQueue,
-        of: &OwnerFile,
-        parse: impl FnOnce(&[u8]) -> Result<T, json::JsonError>,
-    ) -> Option<T> {
+    fn read<T>(&mut self, owners: &OwnerQueue, of: &OwnerFile, parse: fn(&[u8]) -> Result<T, JsonError>) -> Option<T> {
         let bytes = owners.request(of).map_err(|error| chain(&error)).transpose()?;
-        match bytes.and_then(|bytes| parse(&bytes).map_err(|error| chain(&error))) {
-            Ok(read) => Some(read),
-            Err(text) => {
-                self.ignored(of, &text);
-                None
-            }
-        }
+        let read = bytes.and_then(|bytes| parse(&bytes).map_err(|error| chain(&error)));
+        read.inspect_err(|text| self.ignored(of, text)).ok()
     }
 
     fn ignored(&mut self, of: &OwnerFile, text: &str) {
         self.owner_remark(&of.name(), &format!("ignored: {text}"));
     }
 
-    pub(super) fn owner_remark(&mut self, about: &str, text: &str) {
+    pub(super) fn owner_problem(&mut self, about: &str, text: String) {
+        self.owner_remark(about, &text);
+        self.summary.problems.push(text);
+    }
+
+    fn owner_remark(&mut self, about: &str, text: &str) {
         if self.remarks.is_new(about, text) {
             warn!(file = about, "{text}");
         }

@@ -18,7 +18,6 @@ use lucia_proto::pki::csr::CheckedCsr;
 use tracing::{info, warn};
 
 use super::error::TurnError;
-use super::places::OwnerFiles;
 use super::summary::{CRASH_POINTS, Summary};
 use crate::authority::mark_of;
 use crate::ca::{self, CaError, Issued, Pauses};
@@ -29,7 +28,7 @@ use crate::directory::readers::{For, Readers};
 use crate::files::id_file;
 use crate::home::{Home, Identity, Receipt};
 use crate::ledger::{By, Entry, NodeRecord, Transaction};
-use crate::owner_queue::OwnerQueue;
+use crate::owner_queue::{OwnerQueue, OwnerScan};
 use crate::queue::Queue;
 use crate::remarks::Remarks;
 use crate::{answers, chain};
@@ -71,6 +70,7 @@ pub(super) struct Pass<'a> {
     pub(super) roster: Option<&'a VerifiedRoster>,
     pub(super) transaction: Transaction<'a>,
     pub(super) drafts: Drafts,
+    pub(super) summary: &'a mut Summary,
     pub(super) now: UnixTime,
 }
 
@@ -83,6 +83,7 @@ struct Granted {
     admit: Option<By>,
     live: Option<Issued>,
     rename: Option<Renaming>,
+    address: Option<IpAddr>,
 }
 
 impl Pass<'_> {
@@ -91,23 +92,22 @@ impl Pass<'_> {
         &mut self,
         journal: Option<&Journal>,
         removals: &[NodeId],
-        owners: Option<&(OwnerQueue, OwnerFiles)>,
+        owners: Option<&(OwnerQueue, OwnerScan)>,
         requests: &[(NodeId, Vec<u8>)],
-        summary: &mut Summary,
     ) -> Result<Option<usize>, TurnError> {
         if let Some((queue, looked)) = owners {
             // First, so that nothing of this turn is in the ledger before the orders are stored.
-            self.orders(queue, looked, summary)?;
+            self.orders(queue, looked)?;
             self.told_nodes(queue, looked)?;
-            self.audit(queue, looked, summary)?;
+            self.audit(queue, looked)?;
         }
         if let Some(journal) = journal {
-            self.removals(removals, journal, summary)?;
+            self.removals(removals, journal)?;
         }
-        self.endpoint(summary)?;
+        self.endpoint()?;
         let Some(journal) = journal else { return Ok(None) };
         for (at, (id, bytes)) in requests.iter().enumerate() {
-            if self.request(id, bytes, journal, summary)? == Handled::NextTurn {
+            if self.request(id, bytes, journal)? == Handled::NextTurn {
                 self.mark(journal)?;
                 return Ok(Some(at));
             }
@@ -118,7 +118,7 @@ impl Pass<'_> {
 
     /// Suspends nodes that the controller removed, bars as many of them as go without a person, and finishes what is left
     /// of barred ones. Where somebody is an owner none goes without a person: an owner's order bars, or `confirm-removals`.
-    fn removals(&mut self, ids: &[NodeId], journal: &Journal, summary: &mut Summary) -> Result<(), TurnError> {
+    fn removals(&mut self, ids: &[NodeId], journal: &Journal) -> Result<(), TurnError> {
         let here: BTreeSet<&NodeId> = journal.devices.iter().map(|device| &device.device_id).collect();
         let told: BTreeSet<&NodeId> = ids.iter().collect();
         // A copy of the few that something is to be done about: the ledger is written to in between.
@@ -132,7 +132,7 @@ impl Pass<'_> {
             if record.barred_at.is_some() {
                 self.clean(record)?;
             } else if record.suspended.is_some() || self.is_removed(&record, &told, journal) {
-                self.remove(record, summary)?;
+                self.remove(record)?;
             }
         }
         Ok(())
@@ -156,14 +156,14 @@ impl Pass<'_> {
         })
     }
 
-    fn remove(&mut self, record: NodeRecord, summary: &mut Summary) -> Result<(), TurnError> {
+    fn remove(&mut self, record: NodeRecord) -> Result<(), TurnError> {
         let (node, owned) = (record.names, self.transaction.records().has_owner());
         let held = match record.suspended {
             Some((_, held)) => held || owned,
             None => {
                 let held = owned || self.transaction.records().rates().barrings.count(self.now) >= REMOVALS_AN_HOUR;
                 self.add(Entry::Suspended { node: node.clone(), held })?;
-                summary.suspended += 1;
+                self.summary.suspended += 1;
                 if held {
                     let why = if owned { "no owner ordered it" } else { "more than go by themselves in an hour" };
                     let cure = "see `status`, then `confirm-removals`";
@@ -176,7 +176,7 @@ impl Pass<'_> {
             info!(node = %node.node_id, hostname = %node.hostname, "removed: its key is barred");
             self.drafts.gone.push(node.node_id.clone());
             self.add(Entry::Barred { node, by: By::Journal })?;
-            summary.removed += 1;
+            self.summary.removed += 1;
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl Pass<'_> {
     }
 
     /// Tells what is wrong with the CA: once in the log, and as a problem when it is the CA's and not one request's.
-    pub(super) fn ca_trouble(&mut self, about: &str, error: &CaError, summary: &mut Summary) -> Handled {
+    pub(super) fn ca_trouble(&mut self, about: &str, error: &CaError) -> Handled {
         if matches!(error, CaError::NextTurn) {
             return Handled::NextTurn;
         }
@@ -212,38 +212,27 @@ impl Pass<'_> {
             warn!(about, "{text}");
         }
         let text = self.pauses.trouble().map_or(text, str::to_owned);
-        if !summary.problems.contains(&text) {
-            summary.problems.push(text);
+        if !self.summary.problems.contains(&text) {
+            self.summary.problems.push(text);
         }
         Handled::Now
     }
 
     /// Tells why a request waits for the directory. What is wrong with the directory itself is told once, with its readers.
-    fn directory_trouble(
-        &mut self,
-        request: &EnrollmentRequest,
-        error: &DirectoryError,
-        summary: &mut Summary,
-    ) -> Handled {
+    fn directory_trouble(&mut self, request: &EnrollmentRequest, error: &DirectoryError) -> Handled {
         if matches!(error, DirectoryError::NextTurn) {
             return Handled::NextTurn;
         }
         let text = chain(error);
         self.remark(&request.node_id, &format!("{} waits: {text}", request.hostname));
         if self.readers.trouble().is_none() {
-            summary.problems.push(text);
+            self.summary.problems.push(text);
         }
         Handled::Now
     }
 
     /// Decides about one request and drafts what follows.
-    fn request(
-        &mut self,
-        id: &NodeId,
-        bytes: &[u8],
-        journal: &Journal,
-        summary: &mut Summary,
-    ) -> Result<Handled, TurnError> {
+    fn request(&mut self, id: &NodeId, bytes: &[u8], journal: &Journal) -> Result<Handled, TurnError> {
         let hash = request_hash(bytes);
         // A success is never repeated; after a failure the controller writes other bytes once the request expired. Only
         // an act at the worker makes a refusal worth another look.
@@ -258,7 +247,7 @@ impl Pass<'_> {
         let request = match EnrollmentRequest::from_bytes(bytes) {
             Ok(request) => request,
             Err(error) => {
-                summary.refused += 1;
+                self.summary.refused += 1;
                 self.remark(id, &format!("request ignored: {}", chain(&error)));
                 return Ok(Handled::Now);
             }
@@ -268,7 +257,7 @@ impl Pass<'_> {
             Err(error) => {
                 let text = chain(&error);
                 self.remark(id, &text);
-                summary.problems.push(text);
+                self.summary.problems.push(text);
                 return Ok(Handled::Now);
             }
         };
@@ -280,60 +269,40 @@ impl Pass<'_> {
             config: self.config,
             issuer_ends: Some(self.identity.ca.not_after()),
         };
-        match decide(&request, &facts, self.now) {
-            Decision::AwaitAdmission => {
-                summary.awaiting += 1;
-                let code = request.public_key_fingerprint.verification_code();
-                self.remark(
-                    id,
-                    &format!("{} waits for admission, code {code}: see `pending`, then `admit`", request.hostname),
-                );
-            }
-            Decision::AwaitOwner => {
-                summary.awaiting += 1;
-                let code = request.public_key_fingerprint.verification_code();
-                let text = format!(
-                    "{} waits for an owner's signed admit, code {code}: on an owner's machine `luciactl sign CODE`",
-                    request.hostname
-                );
-                self.remark(id, &text);
-            }
-            Decision::AwaitReplacement { owner } => {
-                summary.awaiting += 1;
-                let text = format!(
-                    "{} is to replace node {owner}, which needs an owner's order or somebody at the worker: see \
-                     `pending`, then `admit`",
-                    request.hostname
-                );
-                self.remark(id, &text);
-            }
-            Decision::AwaitRename { from } => {
-                summary.awaiting += 1;
-                let text = format!(
-                    "{from} is to be called {to}, which needs somebody at the worker: lucia-enrollment-worker rename {from} {to}",
-                    to = request.hostname
-                );
-                self.remark(id, &text);
-            }
+        let (name, code) = (&request.hostname, request.public_key_fingerprint.verification_code());
+        let awaited = match decide(&request, &facts, self.now) {
+            Decision::AwaitAdmission => format!("{name} waits for admission, code {code}: see `pending`, then `admit`"),
+            Decision::AwaitOwner => format!(
+                "{name} waits for an owner's signed admit, code {code}: on an owner's machine `luciactl sign CODE`"
+            ),
+            Decision::AwaitReplacement { owner } => format!(
+                "{name} is to replace node {owner}, which needs an owner's order or somebody at the worker: see \
+                 `pending`, then `admit`"
+            ),
+            Decision::AwaitRename { from } => format!(
+                "{from} is to be called {name}, which needs somebody at the worker: lucia-enrollment-worker rename {from} {name}"
+            ),
             Decision::AwaitRoom(limit) => {
-                summary.limited += 1;
-                self.remark(id, &format!("{} waits: {limit}", request.hostname));
+                self.summary.limited += 1;
+                self.remark(id, &format!("{name} waits: {limit}"));
+                return Ok(Handled::Now);
             }
             Decision::Refuse(refusal) => {
-                summary.refused += 1;
+                self.summary.refused += 1;
                 if matches!(refusal, Refusal::Expired) {
                     self.orphan(&request, receipt.as_ref(), before.as_ref())?;
                 }
                 let text = chain(&refusal);
                 self.remark(id, &format!("refused: {text}"));
-                self.draft(&answers::file(&request, hash, Err(&text), self.now))?;
+                return self.draft(&answers::file(&request, hash, Err(&text), self.now));
             }
             Decision::Issue { csr, admit, live, rename } => {
-                let granted = Granted { request, hash, csr, admit, live, rename };
                 let address = journal.device(id).map(|device| device.address);
-                return self.issue(granted, receipt, address, summary);
+                return self.issue(Granted { request, hash, csr, admit, live, rename, address }, receipt);
             }
-        }
+        };
+        self.summary.awaiting += 1;
+        self.remark(id, &awaited);
         Ok(Handled::Now)
     }
 
@@ -349,7 +318,7 @@ impl Pass<'_> {
         let leaf = receipt.and_then(|receipt| {
             let leaf =
                 Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&decide::rules(request))).ok()?;
-            Some((leaf.serial(), receipt.not_after, answers::issued_at(receipt)?))
+            Some((leaf.serial(), receipt.not_after, receipt.said()?.issued_at))
         });
         let Some((serial, not_after, signed_at)) = leaf else { return Ok(()) };
         let is_known = self.transaction.records().orphan(id).is_some_and(|(known, _)| *known == serial);
@@ -362,39 +331,31 @@ impl Pass<'_> {
     }
 
     /// Has the leaf signed unless there is a live one, and drafts receipt, ledger lines and answer.
-    fn issue(
-        &mut self,
-        granted: Granted,
-        receipt: Option<Receipt>,
-        address: Option<IpAddr>,
-        summary: &mut Summary,
-    ) -> Result<Handled, TurnError> {
-        let Granted { request, hash, csr, admit, live, rename } = granted;
+    fn issue(&mut self, granted: Granted, receipt: Option<Receipt>) -> Result<Handled, TurnError> {
+        let Granted { request, hash, csr, mut admit, live, rename, address } = granted;
         let (id, identity, now) = (&request.node_id, self.identity, self.now);
         let is_new = live.is_none();
         let who = For { node_id: id, key: csr.public_key(), csr_sha256: &csr.sha256() };
         let before = receipt.as_ref().and_then(answers::reader_of);
         // While the CA is not asked, no password is drawn for a leaf that does not come.
-        let may = if is_new { self.pauses.may(identity.ca.as_ref(), id.as_str(), now) } else { Ok(()) };
-        if let Err(error) = may {
-            return Ok(self.ca_trouble(id.as_str(), &error, summary));
+        if is_new && let Err(error) = self.pauses.may(identity.ca.as_ref(), id.as_str(), now) {
+            return Ok(self.ca_trouble(id.as_str(), &error));
         }
         if let Err(error) = self.readers.may(now) {
-            return Ok(self.directory_trouble(&request, &error, summary));
+            return Ok(self.directory_trouble(&request, &error));
         }
         let node = decide::names(&request);
-        let mut admit = admit;
         if self.config.directory.is_some()
             && let Some(by) = admit.take()
         {
             // In the ledger, on disk, before it has a reader: no reader is ever one that nobody answers for.
             self.add(Entry::Admitted { node: node.clone(), by })?;
-            self.transaction.flush().map_err(TurnError::Ledger)?;
+            self.transaction.flush()?;
         }
         // The directory first: where it fails no leaf is signed that nobody gets. The request stays and is tried again.
         let reader = match self.readers.of(&who, before, !is_new, now) {
             Ok(reader) => reader,
-            Err(error) => return Ok(self.directory_trouble(&request, &error, summary)),
+            Err(error) => return Ok(self.directory_trouble(&request, &error)),
         };
         let [reader_set, signed, ..] = CRASH_POINTS;
         let die = |at| crash_point(at, self.home.dir.path()).map_err(TurnError::Crashed);
@@ -409,7 +370,7 @@ impl Pass<'_> {
         let leaf = match leaf {
             Ok(leaf) => leaf,
             // Not the request's fault: it stays in the queue and is tried again.
-            Err(error) => return Ok(self.ca_trouble(id.as_str(), &error, summary)),
+            Err(error) => return Ok(self.ca_trouble(id.as_str(), &error)),
         };
         if let Some(by) = admit {
             self.add(Entry::Admitted { node: node.clone(), by })?;
@@ -425,35 +386,32 @@ impl Pass<'_> {
             self.add(Entry::Issued { node, serial: serial.clone(), not_after: leaf.not_after, address })?;
         }
         if is_new {
-            summary.issued += 1;
+            self.summary.issued += 1;
             info!(node = %id, hostname = %request.hostname, serial, until = %leaf.not_after, "issued");
         } else {
-            summary.reused += 1;
+            self.summary.reused += 1;
         }
         self.remarks.settle(id.as_str());
         let trust = (identity, self.roster.map(VerifiedRoster::signed));
-        let kept = answers::receipt(trust, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)
-            .map_err(TurnError::Answer)?;
+        let kept = answers::receipt(trust, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
         if receipt.as_ref() != Some(&kept) {
-            let bytes = json::to_string(&kept).map_err(TurnError::Json)?.into_bytes();
-            self.drafts.receipts.push((id_file(id), bytes));
+            self.drafts.receipts.push((id_file(id), json::to_string(&kept)?.into_bytes()));
         }
-        self.draft(&answers::file(&request, hash, Ok(kept.answer), now))?;
-        Ok(Handled::Now)
+        self.draft(&answers::file(&request, hash, Ok(kept.answer), now))
     }
 
     pub(super) fn add(&mut self, entry: Entry) -> Result<(), TurnError> {
         self.transaction.add(self.now, entry).map_err(TurnError::Ledger)
     }
 
-    fn draft(&mut self, answer: &EnrollmentAnswerFile) -> Result<(), TurnError> {
+    fn draft(&mut self, answer: &EnrollmentAnswerFile) -> Result<Handled, TurnError> {
         let name = id_file(&answer.node_id);
         if self.queue.is_blocked(&name) {
             self.remark(&answer.node_id, "a directory lies in the place of its answer; remove it");
-            return Ok(());
+        } else {
+            self.drafts.answers.push((name, answer.to_bytes()?));
         }
-        self.drafts.answers.push((name, answer.to_bytes().map_err(TurnError::Json)?));
-        Ok(())
+        Ok(Handled::Now)
     }
 
     fn remark(&mut self, id: &NodeId, text: &str) {

@@ -2,8 +2,6 @@
 
 use serde::Serialize;
 
-use tracing::warn;
-
 use crate::remarks::Remarks;
 
 /// Where a turn may die between two of its durable steps; the steps themselves have names of their own.
@@ -65,23 +63,16 @@ impl Summary {
     #[must_use]
     pub fn sentence(&self) -> String {
         let Self { issued, reused, refused, awaiting, limited, suspended, removed, ordered, orders_refused, .. } = self;
-        let mut out = format!(
+        let problems: String = self.problems.iter().map(|problem| format!("! {problem}\n")).collect();
+        format!(
             "issued {issued}, answered again {reused}, refused {refused}, awaiting admission {awaiting}, over the limits \
              {limited}, suspended {suspended}, removed {removed}, orders carried out {ordered}, orders refused \
-             {orders_refused}\n"
-        );
-        for problem in &self.problems {
-            out.push_str("! ");
-            out.push_str(problem);
-            out.push('\n');
-        }
-        out
+             {orders_refused}\n{problems}"
+        )
     }
 }
 
 pub(super) fn problem(troubles: &mut Remarks, summary: &mut Summary, about: &str, text: &str) {
-    if troubles.is_new(about, text) {
-        warn!("{text}");
-    }
+    troubles.warn(about, text);
     summary.problems.push(text.to_owned());
 }

@@ -20,15 +20,14 @@ use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use lucia_daemon::reach::{Reach, Unreached};
-use lucia_daemon::tls;
+use lucia_daemon::tls::{self, Failure};
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LEAF_LIFETIME;
-use lucia_proto::base::names::Hostname;
 use lucia_proto::base::pem;
 use lucia_proto::base::text::shown;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr::CheckedCsr;
 use lucia_proto::pki::endpoint_names::EndpointName;
@@ -40,11 +39,12 @@ use tokio_rustls::TlsConnector;
 
 pub use error::StepError;
 
-use super::contract::{Ca, CaError, Issuing, PemChain, ServerLeaf, Trust};
+use super::contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
 use super::issuing::server_leaf;
 use super::server::ServerCsr;
 use crate::config::StepCaConfig;
 use crate::files::{FileError, text};
+use crate::remote::within;
 use jwk::{Claims, ProvisionerKey};
 
 /// The provisioner's key, in `ca` of the worker's own directory.
@@ -141,28 +141,22 @@ impl StepCa {
         let audience = format!("https://{}{SIGN}", self.site.authority());
         let (iss, aud) = (self.site.provisioner.as_str(), audience.as_str());
         let claims = Claims { iss, aud, sub: subject, sans: names, sha: &self.root };
-        let strange = |what: &str| StepError::Strange { to: self.site.authority(), what: what.to_owned() };
-        let ott = self.key.token(&claims, jti, now).ok_or_else(|| strange("no token could be made for it"))?;
+        let ott = self.key.token(&claims, jti, now).ok_or_else(|| self.strange("no token could be made for it"))?;
         let lasts = lifetime.min(self.issuing.not_after.since(now)).as_secs();
         let question = StepQuestion { csr, ott: &ott, not_after: format!("{lasts}s") };
-        let body = serde_json::to_vec(&question).map_err(|_| strange("no question could be made for it"))?;
+        let body = serde_json::to_vec(&question).map_err(|_| self.strange("no question could be made for it"))?;
         let (status, body) = self.ask(Request::post(SIGN), body)?;
         Ok(self.read(status, &body)?)
     }
 
     /// One question, one answer, whatever it is.
     fn ask(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .build()
-            .map_err(StepError::Runtime)?;
-        // Made inside, where the runtime's clock is.
-        let answer =
-            runtime.block_on(async { tokio::time::timeout(self.limits.whole, self.exchange(request, body)).await });
-        // A name that is still being looked up is not waited for.
-        runtime.shutdown_background();
-        answer.unwrap_or_else(|_| Err(self.slow(self.limits.whole)))
+        let answer = within(self.limits.whole, self.exchange(request, body)).map_err(StepError::Runtime)?;
+        answer.unwrap_or_else(|| Err(self.slow(self.limits.whole)))
+    }
+
+    fn strange(&self, what: impl Into<String>) -> StepError {
+        StepError::Strange { to: self.site.authority(), what: what.into() }
     }
 
     fn slow(&self, limit: Duration) -> StepError {
@@ -170,14 +164,13 @@ impl StepCa {
     }
 
     async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
-        let to = self.site.authority();
-        let strange = |error: &dyn std::error::Error| StepError::Strange { to: to.clone(), what: crate::chain(error) };
+        let strange = |error: &dyn std::error::Error| self.strange(crate::chain(error));
         let connected = self.connect().await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(connected)).await.map_err(|e| strange(&e))?;
         // Ends with the runtime; what it ends with shows in the answer.
         let _driver = tokio::spawn(connection);
         let request = request
-            .header(HOST, &to)
+            .header(HOST, self.site.authority())
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(body)))
             .map_err(|e| strange(&e))?;
@@ -185,8 +178,7 @@ impl StepCa {
         let status = answer.status();
         let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                let what = format!("an answer of over {} kB", ANSWER_MAX / 1024);
-                return StepError::Strange { to: to.clone(), what };
+                return self.strange(format!("an answer of over {} kB", ANSWER_MAX / 1024));
             }
             strange(error.as_ref())
         })?;
@@ -195,18 +187,17 @@ impl StepCa {
 
     async fn connect(&self) -> Result<tokio_rustls::client::TlsStream<TcpStream>, StepError> {
         let to = self.site.authority();
-        let host = match &self.site.host {
-            EndpointName::Ip(address) => address.to_string(),
-            EndpointName::Dns(name) => name.as_str().to_owned(),
-        };
+        let host = self.site.host.to_string();
         let tls = TlsConnector::from(Arc::clone(&self.tls));
         let connect = async |_, tcp| tls.connect(self.name.clone(), tcp).await;
         let connected = Reach::new(host, self.site.port).connect(self.limits.connect, connect).await;
         connected.map_err(|failure| match failure {
             Unreached::Late => self.slow(self.limits.connect),
             Unreached::Name(source) | Unreached::Closed { source, .. } => StepError::Unreachable { to, source },
-            Unreached::Unusable { error, .. } if is_certificate(&error) => StepError::Stranger { to, source: error },
-            Unreached::Unusable { error, .. } => StepError::Unreachable { to, source: error },
+            Unreached::Unusable { error: source, .. } => match tls::failure(&source) {
+                Failure::Certificate | Failure::Time => StepError::Stranger { to, source },
+                Failure::Protocol | Failure::Connection => StepError::Unreachable { to, source },
+            },
         })
     }
 
@@ -225,12 +216,11 @@ impl StepCa {
         if status.is_server_error() {
             return Err(StepError::Failed { status: number, said: said() });
         }
-        let strange = |what: String| StepError::Strange { to: self.site.authority(), what };
         if status != StatusCode::CREATED {
-            return Err(strange(format!("it answered with {number}")));
+            return Err(self.strange(format!("it answered with {number}")));
         }
-        let answer: StepAnswer =
-            serde_json::from_slice(body).map_err(|error| strange(format!("its answer is no certificate: {error}")))?;
+        let answer: StepAnswer = serde_json::from_slice(body)
+            .map_err(|error| self.strange(format!("its answer is no certificate: {error}")))?;
         Ok(match answer.cert_chain.split_first() {
             Some((leaf, issuers)) => PemChain { leaf: leaf.clone(), issuers: issuers.concat() },
             None => PemChain { leaf: answer.crt, issuers: answer.ca },
@@ -239,25 +229,15 @@ impl StepCa {
 }
 
 impl Ca for StepCa {
-    fn sign_node(
-        &self,
-        csr: &CheckedCsr,
-        hostname: &Hostname,
-        node_id: &NodeId,
-        now: UnixTime,
-    ) -> Result<PemChain, CaError> {
+    fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError> {
         let text = pem::encode(csr.der(), super::server::LABEL);
-        self.sign(&text, node_id.as_str(), &[hostname.to_string()], LEAF_LIFETIME, now)
+        self.sign(&text, node.node_id.as_str(), &[node.hostname.to_string()], LEAF_LIFETIME, now)
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<ServerLeaf, CaError> {
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
         let names: Vec<String> = csr.names().iter().map(ToString::to_string).collect();
         let chain = self.sign(csr.pem(), &csr.names().first().to_string(), &names, lifetime, now)?;
         server_leaf(&chain, csr, &self.issuing, lifetime, now)
-    }
-
-    fn not_after(&self) -> UnixTime {
-        self.issuing.not_after
     }
 
     fn issuing(&self) -> &Issuing {
@@ -267,23 +247,14 @@ impl Ca for StepCa {
     fn health(&self) -> Result<String, CaError> {
         let to = self.site.authority();
         let (status, _) = self.ask(Request::get(HEALTH), Vec::new())?;
-        match status {
-            StatusCode::OK => Ok(format!("step-ca at {to}, answers")),
-            _ => Err(StepError::Failed {
-                status: status.as_u16(),
-                said: format!("{HEALTH} does not say that it is well"),
-            }
-            .into()),
+        if status != StatusCode::OK {
+            let said = format!("{HEALTH} does not say that it is well");
+            return Err(StepError::Failed { status: status.as_u16(), said }.into());
         }
+        Ok(format!("step-ca at {to}, answers"))
     }
 
     fn trust(&self) -> Trust {
         Trust::Foreign
     }
-}
-
-/// Whether TLS failed over the certificate, and not over the connection.
-fn is_certificate(error: &std::io::Error) -> bool {
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
 }

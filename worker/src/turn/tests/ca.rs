@@ -4,6 +4,7 @@
 use super::*;
 use crate::ca::fake::{FakeCa, Script, Scripted};
 use crate::ca::{Ca, CaError, Embedded, PemChain, StepError};
+use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::csr;
 
 /// A story whose worker asks a scripted CA; what it is to answer is signed by the fleet's own.
@@ -45,7 +46,9 @@ impl Foreign {
 
     fn leaf(&self, node: &TestNode, now: UnixTime) -> PemChain {
         let csr = csr::check(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap();
-        self.own.sign_node(&csr, &node.hostname, &node.node_id, now).unwrap()
+        let fingerprint = &csr.public_key().fingerprint();
+        let rules = LeafRules { node_id: &node.node_id, hostname: &node.hostname, fingerprint };
+        self.own.sign_node(&csr, &rules, now).unwrap()
     }
 
     #[track_caller]
