@@ -20,18 +20,10 @@ const CURE: &str = "find out who restored or changed it; keep what there is, com
 pub enum AuditWentBack {
     /// It has fewer lines.
     #[error("the controller's audit has {now} lines, and {} had been seen by {}: lines are missing; {CURE}", seen.chain.entries, seen.at)]
-    Short {
-        /// As it says now.
-        now: u64,
-        /// What was seen.
-        seen: Anchored,
-    },
+    Short { now: u64, seen: Anchored },
     /// It has as many lines, and the last of them is another one.
     #[error("line {} of the controller's audit is not the one that was seen by {}: it was rewritten; {CURE}", seen.chain.entries, seen.at)]
-    Other {
-        /// What was seen.
-        seen: Anchored,
-    },
+    Other { seen: Anchored },
 }
 
 /// What is to be kept in the ledger of what the controller says now; nothing while it is not time, or no news.

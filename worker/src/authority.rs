@@ -35,24 +35,14 @@ pub enum AuthorityError {
         "the controller's journal went back from generation {seen} to {found}: it was restored from an older copy, or \
          forged. Nothing is issued until it has caught up, or until somebody accepts it: lucia-enrollment-worker accept-journal"
     )]
-    WentBack {
-        /// Generation seen before.
-        seen: u64,
-        /// Its generation.
-        found: u64,
-    },
+    WentBack { seen: u64, found: u64 },
     /// It is no continuation of one that was seen.
     #[error(
         "the controller's journal (generation {found}) does not continue the one seen before (generation {seen}): its \
          events are others, so it was restored and went on, or was forged. Nothing is issued until somebody accepts it: \
          lucia-enrollment-worker accept-journal"
     )]
-    Differs {
-        /// Generation seen before.
-        seen: u64,
-        /// Its generation.
-        found: u64,
-    },
+    Differs { seen: u64, found: u64 },
 }
 
 /// Where a journal stands.

@@ -131,36 +131,18 @@ impl Default for Settings {
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read {path}; copy the shipped worker.toml there, or name another file with --config")]
-    Read {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        #[source]
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// Not TOML, an unknown key, or a value of the wrong kind.
     #[error("the settings are not readable; correct the line that is named")]
     Syntax(#[source] Box<toml::de::Error>),
     /// A path that is not absolute.
     #[error("{key} = {path:?} is not an absolute path; write it from / on")]
-    Relative {
-        /// Which setting.
-        key: &'static str,
-        /// Its value.
-        path: PathBuf,
-    },
+    Relative { key: &'static str, path: PathBuf },
     /// A user or group that this machine does not know.
     #[error(
         "{key} = {name:?} is no {what} of this machine; make it (systemd-sysusers does after an installation), or correct it"
     )]
-    Unknown {
-        /// Which setting.
-        key: &'static str,
-        /// Its value.
-        name: String,
-        /// `user` or `group`.
-        what: &'static str,
-    },
+    Unknown { key: &'static str, name: String, what: &'static str },
     /// A wrong name for the endpoint.
     #[error("endpoint-names cannot be used; correct the name that is named")]
     Endpoint(#[source] EndpointNameError),
@@ -175,14 +157,7 @@ pub enum ConfigError {
     Directory(#[source] BadDirectory),
     /// A number out of its range.
     #[error("{key} = {value} is out of range; write a number from 1 to {max}")]
-    Range {
-        /// Which setting.
-        key: &'static str,
-        /// Its value.
-        value: usize,
-        /// The largest one.
-        max: usize,
-    },
+    Range { key: &'static str, value: usize, max: usize },
 }
 
 /// How much is signed in an hour, whoever asks.

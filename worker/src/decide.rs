@@ -114,10 +114,7 @@ pub enum Refusal {
     Journal(#[source] Disagreement),
     /// A name no node may have.
     #[error("hostname: {name} is reserved by the worker's settings; approve the machine under another name")]
-    Reserved {
-        /// The name.
-        name: Hostname,
-    },
+    Reserved { name: Hostname },
     /// The node was removed or replaced once.
     #[error("nodeId: this key was removed from the fleet and stays barred; install the machine anew with a new key")]
     Removed,
@@ -126,26 +123,14 @@ pub enum Refusal {
         "nodeId: the controller removed this node at {at} and it is suspended; on the worker's host, either \
          `lucia-enrollment-worker resume {name}` or `lucia-enrollment-worker confirm-removals {name}`"
     )]
-    Suspended {
-        /// When.
-        at: UnixTime,
-        /// Its name.
-        name: Hostname,
-    },
+    Suspended { at: UnixTime, name: Hostname },
     /// The node was gone for longer than it may.
     #[error(
         "nodeId: reapproval_needed: this node's certificate ended {} days ago, and max-lapse is {}; make sure that it is \
          the machine it was, then on the worker's host: lucia-enrollment-worker release-lapse {name}",
         gone.as_secs() / 86400, max.as_secs() / 86400
     )]
-    Lapsed {
-        /// Since its certificate's end.
-        gone: Duration,
-        /// How long it may be.
-        max: Duration,
-        /// Its name.
-        name: Hostname,
-    },
+    Lapsed { gone: Duration, max: Duration, name: Hostname },
     /// The ledger has as many nodes as the lists that are signed from it have room for.
     #[error(
         "nodeId: {LIST_ENTRIES_MAX} nodes were let in, and the list of barred keys has no room for another key that may have \
@@ -157,44 +142,24 @@ pub enum Refusal {
     OtherKey,
     /// The ledger knows this node by another name, and the journal does not say that it is to have this one.
     #[error("hostname: the worker's ledger has this node as {name}; a node keeps its name until it is renamed")]
-    OtherName {
-        /// The name in the ledger.
-        name: Hostname,
-    },
+    OtherName { name: Hostname },
     /// Another node has or had this name.
     #[error(
         "hostname: the worker's ledger has it for node {owner}; approve the machine under another name. If it is that \
          machine with a new key, the name moves by `admit CODE --fingerprint HEX --replaces {name}` on the worker's host"
     )]
-    NameTaken {
-        /// The name.
-        name: Hostname,
-        /// Who has it.
-        owner: NodeId,
-    },
+    NameTaken { name: Hostname, owner: NodeId },
     /// The node whose name is to move does not have it.
     #[error(
         "hostname: node {node} does not have {name}, so there is nothing to replace; draft the order anew without it"
     )]
-    NameNotTheirs {
-        /// The name.
-        name: Hostname,
-        /// Who was to give it away.
-        node: NodeId,
-    },
+    NameNotTheirs { name: Hostname, node: NodeId },
     /// Another node was renamed and still has a leaf under this name.
     #[error(
         "hostname: node {owner} was called {name} and has a certificate under that name until {until}; take another name, or \
          wait until then"
     )]
-    NameHeld {
-        /// The name.
-        name: Hostname,
-        /// Who had it.
-        owner: NodeId,
-        /// Last second of its leaf.
-        until: UnixTime,
-    },
+    NameHeld { name: Hostname, owner: NodeId, until: UnixTime },
     /// The node has a live leaf for another CSR.
     #[error(
         "csrPem: this node's certificate was issued for another CSR; it sends the former one, or waits until 6 days of it remain"

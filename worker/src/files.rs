@@ -20,16 +20,10 @@ pub enum FileError {
     #[error(
         "{path} is missing; run `lucia-enrollment-worker init` for a new fleet, or restore the directory from a backup"
     )]
-    Missing {
-        /// Which file.
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// It is not UTF-8.
     #[error("{path} is not text; restore it from a backup")]
-    NotText {
-        /// Which file.
-        path: PathBuf,
-    },
+    NotText { path: PathBuf },
 }
 
 /// A name in the directory. They are constants, so the checks in [`FileName`] cannot fail.

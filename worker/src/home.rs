@@ -129,19 +129,10 @@ pub enum HomeError {
     Ca(#[source] CaError),
     /// Keys and bundle are of different fleets or times.
     #[error("the bundle does not name this {what}; restore bundle.json and keys from one and the same backup")]
-    NotInBundle {
-        /// `issuing CA` or `worker key`.
-        what: &'static str,
-    },
+    NotInBundle { what: &'static str },
     /// A receipt is damaged.
     #[error("{path} is damaged; move it away, and there is a new certificate at the next request")]
-    Receipt {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        #[source]
-        source: JsonError,
-    },
+    Receipt { path: PathBuf, source: JsonError },
 }
 
 impl Home {

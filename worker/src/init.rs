@@ -94,19 +94,13 @@ pub enum InitError {
         "{path} is there already and is never overwritten; a fleet has one root for ever. If an earlier `init` was cut \
          off (no ledger.jsonl beside it), nothing was ever issued: move the directory's contents away, then run `init` again"
     )]
-    AlreadyThere {
-        /// What is there.
-        path: PathBuf,
-    },
+    AlreadyThere { path: PathBuf },
     /// There was a fleet, and its files are gone.
     #[error(
         "a fleet was begun in {path}, and its files are gone; restore them from a backup. If another fleet is really to \
          begin here, remove {path}/.worker.lease as well: no node and no controller of the former one will trust it"
     )]
-    Lost {
-        /// The directory.
-        path: PathBuf,
-    },
+    Lost { path: PathBuf },
     /// A file could not be written.
     #[error("`init` did not finish; move what it made away, then run it again")]
     Write(#[from] WriteError),

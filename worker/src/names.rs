@@ -22,18 +22,12 @@ const PATTERN_MAX: usize = 63;
 pub enum BadNames {
     /// A reserved name that no node could have anyway, so it would protect nothing.
     #[error("reserved-names: {name:?} is not a DNS name; write it in letters, digits and -, as nodes would use it")]
-    Reserved {
-        /// The value.
-        name: String,
-    },
+    Reserved { name: String },
     /// A pattern that is none, so it would protect nothing.
     #[error(
         "denied-names: {pattern:?} is no pattern; write 1 to 63 letters, digits, -, * (any text) and ? (any one sign)"
     )]
-    Pattern {
-        /// The value.
-        pattern: String,
-    },
+    Pattern { pattern: String },
 }
 
 /// Names the worker refuses for nodes even when the journal agrees.

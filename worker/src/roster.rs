@@ -45,72 +45,36 @@ pub enum RosterFileError {
         "{path} is missing, and the ledger has roster {version}; put it back: a copy is the worker's own \
          nodes/owner-responses/roster.json in controller-state (mode 0600 here)"
     )]
-    Lost {
-        /// Where it should be.
-        path: PathBuf,
-        /// The version that counts.
-        version: u64,
-    },
+    Lost { path: PathBuf, version: u64 },
     /// It is no signed roster, or its payload is none.
     #[error(
         "{path} is damaged; restore it from a backup, or from nodes/owner-responses/roster.json in controller-state"
     )]
-    Damaged {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong with it.
-        #[source]
-        source: JsonError,
-    },
+    Damaged { path: PathBuf, source: JsonError },
     /// No worker key of the bundle signed it, or one of its entries is wrong.
     #[error(
         "{path} is not a roster of this worker; restore it, worker.key and bundle.json from one and the same backup"
     )]
-    Refused {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: RosterError,
-    },
+    Refused { path: PathBuf, source: RosterError },
     /// It is an older one.
     #[error(
         "{path} has version {found} and the ledger has {version}: it was put back to an older one, and whoever was removed \
          since would be an owner again. Put version {version} back: a copy is nodes/owner-responses/roster.json in \
          controller-state"
     )]
-    Older {
-        /// Which file.
-        path: PathBuf,
-        /// Its version.
-        found: u64,
-        /// The version that counts.
-        version: u64,
-    },
-    /// It is a newer one than the ledger knows of.
+    Older { path: PathBuf, found: u64, version: u64 },
+    /// It is a newer one than the ledger knows of; `version` is 0 where the ledger has none.
     #[error(
         "{path} has version {found} and the ledger has {version}: the ledger is older than the roster; restore both from \
          one and the same backup"
     )]
-    Newer {
-        /// Which file.
-        path: PathBuf,
-        /// Its version.
-        found: u64,
-        /// The version that counts; 0 where the ledger has none.
-        version: u64,
-    },
+    Newer { path: PathBuf, found: u64, version: u64 },
     /// It is another one of the same version.
     #[error(
         "{path} is not the roster {version} that the ledger has: it was edited; restore it from a backup, or from \
          nodes/owner-responses/roster.json in controller-state"
     )]
-    Edited {
-        /// Which file.
-        path: PathBuf,
-        /// The version of both.
-        version: u64,
-    },
+    Edited { path: PathBuf, version: u64 },
     /// It cannot be written.
     #[error("the roster cannot be written")]
     Write(#[source] WriteError),
@@ -126,10 +90,7 @@ pub enum RosterFileError {
          rules; nothing was changed. Take a key or somebody away first: owner list, then owner remove NAME --key FINGERPRINT \
          or owner remove NAME"
     )]
-    TooLong {
-        /// What it would have.
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
     /// It cannot be put together.
     #[error("the roster cannot be put together; nothing was changed")]
     Made(#[source] RosterError),

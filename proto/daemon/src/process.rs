@@ -9,7 +9,6 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 pub struct Unprotected {
     /// What was refused.
     what: &'static str,
-    #[source]
     source: nix::Error,
 }
 

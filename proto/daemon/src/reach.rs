@@ -73,7 +73,6 @@ pub enum Unreached<E> {
         /// The address that failed last.
         address: SocketAddr,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// A connection opened, and could not be used.

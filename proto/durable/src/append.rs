@@ -48,7 +48,6 @@ pub enum AppendError {
         /// Which file.
         path: PathBuf,
         /// Why, with the cure.
-        #[source]
         source: ReadError,
     },
     /// It could not be made.
@@ -57,7 +56,6 @@ pub enum AppendError {
         /// Which file.
         path: PathBuf,
         /// Why, with the cure.
-        #[source]
         source: WriteError,
     },
     /// Another process holds its lock.
@@ -96,7 +94,6 @@ pub enum AppendError {
         /// Which file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// The system said no.
@@ -107,7 +104,6 @@ pub enum AppendError {
         /// Which file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// An earlier failure left open what is on the disk.

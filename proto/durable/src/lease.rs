@@ -95,7 +95,6 @@ pub enum LeaseError {
         /// The lease file.
         path: PathBuf,
         /// Why, with the cure.
-        #[source]
         source: ReadError,
     },
     /// It could not be confirmed.
@@ -104,7 +103,6 @@ pub enum LeaseError {
         /// The lease file.
         path: PathBuf,
         /// Why, with the cure.
-        #[source]
         source: WriteError,
     },
     /// The system said no.
@@ -115,7 +113,6 @@ pub enum LeaseError {
         /// The lease file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// The marker is no line of 1 to 200 printable ASCII characters, or is the beginning of `starting`.

@@ -79,7 +79,6 @@ pub enum DirError {
         /// On which path.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// A test stopped the program.

@@ -61,7 +61,6 @@ pub enum ReadError {
         /// Which file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
 }

@@ -36,7 +36,6 @@ pub enum WriteError {
         /// Which file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// The system said no; the former file stands.
@@ -47,7 +46,6 @@ pub enum WriteError {
         /// Which file.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// The new bytes are in place, but the directory could not be synced: a power cut may bring the former ones back.
@@ -56,7 +54,6 @@ pub enum WriteError {
         /// Which file, or which directory when there were several.
         path: PathBuf,
         /// What the system said.
-        #[source]
         source: io::Error,
     },
     /// [`PrivateDir::create_new`] found something of that name; it stands.
@@ -77,7 +74,6 @@ pub enum WriteError {
         /// Which file, or which directory when there were several.
         path: PathBuf,
         /// What the guard said.
-        #[source]
         source: io::Error,
     },
     /// A test stopped the program.

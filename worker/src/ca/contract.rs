@@ -98,10 +98,7 @@ pub enum CaError {
     Issuing,
     /// The issuing CA has ended.
     #[error("the issuing CA was valid until {not_after}; make a new one with the root's key")]
-    Ended {
-        /// Its last second.
-        not_after: UnixTime,
-    },
+    Ended { not_after: UnixTime },
     /// A file of it cannot be read.
     #[error("a file of the issuing CA cannot be had")]
     File(#[source] FileError),
@@ -116,12 +113,7 @@ pub enum CaError {
     Step(#[from] StepError),
     /// It failed, or refused, a short while ago.
     #[error("the CA is asked again at {at}; {before}")]
-    Waits {
-        /// When.
-        at: UnixTime,
-        /// What it failed with.
-        before: String,
-    },
+    Waits { at: UnixTime, before: String },
     /// It had its questions of this turn.
     #[error("the CA is asked in the next turn")]
     NextTurn,
@@ -135,28 +127,19 @@ pub enum CaError {
     #[error(
         "the CA returned a certificate with another {field} than was asked for; it was thrown away. See its template"
     )]
-    WrongName {
-        /// `subject` or `subjectAltName`.
-        field: &'static str,
-    },
+    WrongName { field: &'static str },
     /// The CA returned a leaf of another lifetime; it was thrown away.
     #[error(
         "the CA returned a certificate of {hours} h; it was thrown away. Let its provisioner give what is asked for: \
          maxTLSCertDuration 168h"
     )]
-    Lifetime {
-        /// Its whole hours.
-        hours: u64,
-    },
+    Lifetime { hours: u64 },
     /// The CA returned a leaf that outlives its issuing CA; it was thrown away.
     #[error(
         "the CA returned a certificate that ends after its issuing CA does ({not_after}); it was rejected. Make a new \
          issuing CA, or correct the clock of the CA's host"
     )]
-    Outlives {
-        /// The last second of the issuing CA.
-        not_after: UnixTime,
-    },
+    Outlives { not_after: UnixTime },
     /// The CA returned a leaf that does not chain to our root; it was thrown away.
     #[error("the CA returned a certificate that does not chain to the root; it was thrown away")]
     Chain(#[source] ChainError),
@@ -168,10 +151,7 @@ pub enum CaError {
     WrongIssuer,
     /// The CA returned a server's certificate that breaks a rule; it was thrown away.
     #[error("the {field} of the server's certificate is not what it must be; it was thrown away")]
-    Server {
-        /// The part, in the words of RFC 5280.
-        field: &'static str,
-    },
+    Server { field: &'static str },
 }
 
 /// The issuing CA, without its key.

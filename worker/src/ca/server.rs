@@ -58,10 +58,7 @@ pub enum ServerCsrError {
     CommonName,
     /// An attribute or extension besides the names.
     #[error("the request asks for {oid} besides its names, which no certificate of this fleet has; leave it out")]
-    More {
-        /// The object identifier.
-        oid: String,
-    },
+    More { oid: String },
     /// No names.
     #[error("the request has no subjectAltName; add one, `sign-directory --help` shows how")]
     NoNames,
@@ -73,10 +70,7 @@ pub enum ServerCsrError {
     NameKind,
     /// A name that the settings do not allow.
     #[error("the request is for {name}, which is not among [directory] names in worker.toml; correct one of the two")]
-    NotOurs {
-        /// The name.
-        name: EndpointName,
-    },
+    NotOurs { name: EndpointName },
     /// The key did not sign it.
     #[error("the request's own signature does not verify (ECDSA with SHA-256)")]
     Signature,

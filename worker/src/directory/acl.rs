@@ -23,21 +23,13 @@ pub enum Plan {
 pub enum Drift {
     /// A value without its place.
     #[error("the rule {rule:?} has no place in front of it; this is no cn=config database that is understood")]
-    NoPlace {
-        /// The value.
-        rule: String,
-    },
+    NoPlace { rule: String },
     /// A rule about readers that is not ours, or not where ours belong.
     #[error(
         "rule {{{place}}} is about node readers and is not what it must be: {rule:?}; nothing was changed: compare it with \
          the two rules that --check prints, correct or delete it by hand, then run this again"
     )]
-    Other {
-        /// Which one.
-        place: usize,
-        /// The rule.
-        rule: String,
-    },
+    Other { place: usize, rule: String },
 }
 
 /// The rules for readers below this base, in their order, without their places.

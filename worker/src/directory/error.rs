@@ -18,10 +18,7 @@ pub enum DirectoryError {
     Read(#[source] ReadError),
     /// There is none, or it is none.
     #[error("{path} holds no password; write the bind password there, one line, mode 0600, owned by the worker's user")]
-    Password {
-        /// The file.
-        path: PathBuf,
-    },
+    Password { path: PathBuf },
     /// No TLS settings could be made of the root.
     #[error("the root cannot be used for the directory's TLS")]
     Tls(#[source] rustls::Error),
@@ -30,67 +27,33 @@ pub enum DirectoryError {
         "{uri} cannot be reached over TLS; see that slapd listens there, and that its certificate is of this name and \
          chains to the fleet's root"
     )]
-    Unreachable {
-        /// Where it should be.
-        uri: String,
-        /// What the library said.
-        #[source]
-        source: Box<ldap3::LdapError>,
-    },
+    Unreachable { uri: String, source: Box<ldap3::LdapError> },
     /// slapd's socket on this host cannot be used.
     #[error("{uri} cannot be used; see that slapd runs on this host with ldapi:/// in its -h, and run this as root")]
-    Socket {
-        /// The socket.
-        uri: String,
-        /// What the system said.
-        #[source]
-        source: std::io::Error,
-    },
+    Socket { uri: String, source: std::io::Error },
     /// It answers too slowly.
     #[error("{uri} does not answer in time; see that slapd is well")]
-    Slow {
-        /// Where it is.
-        uri: String,
-    },
+    Slow { uri: String },
     /// The password is not right.
     #[error("the directory refuses the password of {dn}; correct the file it is read from")]
-    Bind {
-        /// As whom.
-        dn: String,
-    },
-    /// It refused an operation.
+    Bind { dn: String },
+    /// It refused an operation. `text` is safe to show.
     #[error("the directory refused to {what}: LDAP result {code}, {text}")]
-    Refused {
-        /// What it was asked.
-        what: &'static str,
-        /// LDAP's result code.
-        code: u32,
-        /// The server's words, safe to show.
-        text: String,
-    },
+    Refused { what: &'static str, code: u32, text: String },
     /// A search met a limit, so its answer is not whole.
     #[error(
         "the directory ended a search at a limit of its own (LDAP result {code}), so what it gave is not all there is; give \
          the account that asked an olcLimits of its own"
     )]
-    Limit {
-        /// LDAP's result code: time, size, or what its administrator set.
-        code: u32,
-    },
+    Limit { code: u32 },
     /// It sent us elsewhere, where we do not go.
     #[error(
         "the directory refers to another server to {what}; name that one in worker.toml, referrals are not followed"
     )]
-    Referral {
-        /// What it was asked.
-        what: &'static str,
-    },
+    Referral { what: &'static str },
     /// Readers have no place.
     #[error("the directory has no {dn}; run `lucia-enrollment-worker prepare-directory`")]
-    NoPlace {
-        /// The entry that is missing.
-        dn: String,
-    },
+    NoPlace { dn: String },
     /// No random bytes.
     #[error("the system gave no random bytes")]
     Random,
@@ -99,12 +62,7 @@ pub enum DirectoryError {
     Seal(#[source] SealedError),
     /// It failed a short while ago.
     #[error("the directory is tried again at {at}; {before}")]
-    Waits {
-        /// When.
-        at: UnixTime,
-        /// What it failed with.
-        before: String,
-    },
+    Waits { at: UnixTime, before: String },
     /// It had its time of this turn.
     #[error("the directory had its time of this turn; what is left is done in the next one")]
     NextTurn,

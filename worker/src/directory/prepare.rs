@@ -92,20 +92,10 @@ pub enum PrepareError {
          one), or gives that account no right to it. Ask as whom olcDatabase={{0}}config has as olcRootDN (--config-dn), or as \
          root on slapd's own host (--ldapi)"
     )]
-    NoConfig {
-        /// Where it was asked.
-        uri: String,
-        /// As whom.
-        who: String,
-    },
+    NoConfig { uri: String, who: String },
     /// There is no one database for the base.
     #[error("cn=config has {count} databases with olcSuffix {base}; there must be one: correct base-dn in worker.toml")]
-    Databases {
-        /// How many.
-        count: usize,
-        /// The base.
-        base: String,
-    },
+    Databases { count: usize, base: String },
     /// Its rules are not as this program leaves or finds them.
     #[error("the directory's rules are not touched")]
     Drift(#[from] Drift),
@@ -116,19 +106,13 @@ pub enum PrepareError {
     #[error(
         "{database} was there and is not any more; somebody else changes cn=config: see that it is whole, then run this again"
     )]
-    Gone {
-        /// The database's entry.
-        database: String,
-    },
+    Gone { database: String },
     /// After the change something else is there than what was written.
     #[error(
         "the rules are not what was written; somebody else changes them: compare `olcAccess` of {database} with the copy \
          beside the ledger"
     )]
-    Changed {
-        /// The database's entry.
-        database: String,
-    },
+    Changed { database: String },
 }
 
 /// What is kept of the rules before they are changed.

@@ -32,49 +32,29 @@ pub enum Obstacle {
     Unknown(NodeId),
     /// The node was removed.
     #[error("{name} was removed and its key stays barred; install the machine anew with a new key")]
-    Barred {
-        /// Its name.
-        name: Hostname,
-    },
+    Barred { name: Hostname },
     /// The controller removed the node, and it is not decided yet.
     #[error(
         "{name} was removed by the controller and is suspended; on the worker's host: lucia-enrollment-worker resume {name}"
     )]
-    Suspended {
-        /// Its name.
-        name: Hostname,
-    },
+    Suspended { name: Hostname },
     /// The node is in the ledger under another name.
     #[error("the worker's ledger has this node as {name}; a node keeps its name until it is renamed")]
-    OtherName {
-        /// The name there.
-        name: Hostname,
-    },
+    OtherName { name: Hostname },
     /// It may not have the name.
     #[error("the name cannot be given")]
     Name(#[source] Refusal),
     /// The order speaks of another key.
     #[error("the worker's ledger has another key for {name}")]
-    OtherKey {
-        /// The node's name.
-        name: Hostname,
-    },
+    OtherKey { name: Hostname },
     /// The order speaks of another end.
     #[error(
         "{name}'s last certificate ends at {end}, and the order is about an end after that, or was given before it; draft it anew"
     )]
-    OtherEnd {
-        /// The node's name.
-        name: Hostname,
-        /// What the ledger has.
-        end: UnixTime,
-    },
+    OtherEnd { name: Hostname, end: UnixTime },
     /// Nothing lapsed.
     #[error("{name} never had a certificate, or is within max-lapse and renews by itself; there is nothing to release")]
-    NotLapsed {
-        /// The node's name.
-        name: Hostname,
-    },
+    NotLapsed { name: Hostname },
     /// Nodes carry it out, and not the worker.
     #[error("this is carried out by the node itself")]
     Elsewhere,

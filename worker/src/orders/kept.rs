@@ -56,13 +56,7 @@ pub enum KeptError {
     #[error(
         "{path} is damaged; restore it from a backup, or move it away: then every order that was signed before is refused"
     )]
-    Damaged {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong with it.
-        #[source]
-        source: JsonError,
-    },
+    Damaged { path: PathBuf, source: JsonError },
     /// It cannot be written.
     #[error("the memory of owners' orders cannot be written")]
     Write(#[source] WriteError),

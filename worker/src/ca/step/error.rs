@@ -18,10 +18,7 @@ pub enum StepError {
         "{path} is no private JWK on P-256; write there what `step crypto jwe decrypt` makes of the provisioner's \
          encryptedKey, mode 0600, owned by the worker's user"
     )]
-    Key {
-        /// The file.
-        path: PathBuf,
-    },
+    Key { path: PathBuf },
     /// No TLS settings could be made of the root.
     #[error("the root cannot be used for step-ca's TLS")]
     Tls(#[source] rustls::Error),
@@ -30,57 +27,25 @@ pub enum StepError {
     Runtime(#[source] std::io::Error),
     /// No connection.
     #[error("step-ca at {to} cannot be reached; see that it runs and listens there")]
-    Unreachable {
-        /// Where it should be.
-        to: String,
-        /// What the system said.
-        #[source]
-        source: std::io::Error,
-    },
+    Unreachable { to: String, source: std::io::Error },
     /// Who answers there is not step-ca of this fleet.
     #[error(
         "who answers at {to} does not prove to be step-ca: its certificate must be of this name and chain to the root"
     )]
-    Stranger {
-        /// Where it should be.
-        to: String,
-        /// What is wrong with its certificate.
-        #[source]
-        source: std::io::Error,
-    },
+    Stranger { to: String, source: std::io::Error },
     /// No answer in time.
     #[error("step-ca at {to} gave no whole answer within {} s; see that it is well", limit.as_secs())]
-    Slow {
-        /// How long was waited.
-        limit: Duration,
-        /// Where it is.
-        to: String,
-    },
-    /// It refused: 4xx.
+    Slow { limit: Duration, to: String },
+    /// It refused: 4xx. `said` is safe to show.
     #[error(
         "step-ca refused with {status}: {said}; see that the provisioner's name and key are right, and that its \
          maxTLSCertDuration is 168h or more"
     )]
-    Refused {
-        /// HTTP status.
-        status: u16,
-        /// Its words, safe to show.
-        said: String,
-    },
-    /// It failed: 5xx.
+    Refused { status: u16, said: String },
+    /// It failed: 5xx. `said` is safe to show.
     #[error("step-ca failed with {status}: {said}; see its log")]
-    Failed {
-        /// HTTP status.
-        status: u16,
-        /// Its words, safe to show.
-        said: String,
-    },
+    Failed { status: u16, said: String },
     /// It answered what step-ca does not.
     #[error("what answers at {to} is not step-ca: {what}")]
-    Strange {
-        /// Where.
-        to: String,
-        /// What is strange.
-        what: String,
-    },
+    Strange { to: String, what: String },
 }
