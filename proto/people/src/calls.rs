@@ -148,6 +148,8 @@ calls! {
     Names: "GET" "/api/host/names", Who::reads(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
     /// Drafts that wait for a signature or for who carries them out, and what became of the last ones.
     Drafts: "GET" "/api/host/orders" ? [Query::AfterCode], Who::reads(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
+    /// Orders in force, each with its body and signatures.
+    InForce: "GET" "/api/host/in-force", Who::reads(Some(Scope::Orders)), 0, () => owner_api::InForceView;
     /// Hands in a draft.
     AddDraft: "POST" "/api/host/orders", Who::changes(Act::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Makes a draft of the caller's own: the page sends what is meant, and signs what comes back.

@@ -85,6 +85,7 @@ async fn people(edge: &Edge, call: PeopleCall, asked: &Asked<'_>) -> Result<Http
         PeopleCall::Roster => whole::<on::Roster>(owners::roster(edge).await),
         PeopleCall::Names => whole::<on::Names>(owners::names(edge).await),
         PeopleCall::Drafts => whole::<on::Drafts>(orders::drafts(edge, asked).await),
+        PeopleCall::InForce => whole::<on::InForce>(orders::in_force(edge).await),
         PeopleCall::AddDraft => whole::<on::AddDraft>(orders::add_draft(edge, asked).await),
         PeopleCall::MakeDraft => whole::<on::MakeDraft>(orders::make_draft(edge, asked).await),
         PeopleCall::Draft => whole::<on::Draft>(orders::draft(edge, asked).await),

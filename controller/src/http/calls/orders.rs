@@ -1,7 +1,7 @@
 //! Drafts of orders, and signatures under them.
 
 use lucia_people::calls::on;
-use lucia_people::owner_api::{DraftView, DraftsView};
+use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::asked::Asked;
@@ -12,6 +12,10 @@ use crate::refusal::Refusal;
 pub(super) async fn drafts(edge: &Edge, asked: &Asked<'_>) -> Result<DraftsView, Refusal> {
     let after: Option<VerificationCode> = asked.wanted()?.after()?;
     blocking(edge, move |parts| parts.orders.drafts(after.as_ref())).await
+}
+
+pub(super) async fn in_force(edge: &Edge) -> Result<InForceView, Refusal> {
+    blocking(edge, |parts| Ok(parts.orders.in_force())).await
 }
 
 pub(super) async fn add_draft(edge: &Edge, asked: &Asked<'_>) -> Result<DraftView, Refusal> {

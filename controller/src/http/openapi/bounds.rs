@@ -7,8 +7,8 @@ use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, CREDENTIAL_ID_MAX, DEVICES_MAX,
-    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, INTERFACES_MAX, LIST_PAYLOAD_MAX,
-    MEMORY_BYTES_MAX, MESSAGE_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX,
+    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, INTERFACES_MAX,
+    LIST_PAYLOAD_MAX, MEMORY_BYTES_MAX, MESSAGE_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX,
     ORDER_SIGNATURES_MAX, ORDERS_TOLD_MAX, OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PUBLIC_KEY_PEM_MAX, SAMPLES_MAX,
     SESSIONS_PER_OWNER_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX, SPKI_DER_MAX, TOKEN_LIFETIME_MAX,
     TOKENS_PER_OWNER_MAX, WINDOW_MAX,
@@ -230,6 +230,7 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("StatusView", "version") => chars(64),
         ("Application", "publicKeyPem") => chars(PUBLIC_KEY_PEM_MAX),
         ("Application", "signature") => json!({"maxLength": 88, "pattern": SIGNATURE}),
+        ("InForceView", "orders") => items(DRAFTS_MAX),
         ("DraftsView", "drafts") => items(DRAFTS_PER_ANSWER_MAX),
         ("DraftLine", "signers") | ("DraftView", "signatures") => items(ORDER_SIGNATURES_MAX),
         // Each node tells, and of what the worker carries out the worker besides.

@@ -5,7 +5,7 @@ use lucia_people::audit::AuditView;
 use lucia_people::host_api::{
     ApproveForm, EventsView, KeepForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
-use lucia_people::owner_api::{Applied, DraftForm, DraftView, DraftsView, NamesView, RosterView};
+use lucia_people::owner_api::{Applied, DraftForm, DraftView, DraftsView, InForceView, NamesView, RosterView};
 use lucia_people::sign_in::{PasskeyAsked, PasskeyForm, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
 use lucia_people::token::{TokenForm, TokenMade, TokensView};
 use lucia_proto::base::code::ErrorBody;
@@ -198,6 +198,10 @@ fn people() -> Vec<Sample> {
         "code": CODE, "name": "prometheus", "owner": "alice", "scopes": ["nodes", "status"], "addedAt": AT,
         "expiresAt": AT, "usedAt": AT,
     });
+    let order = json!({
+        "draft": {"intentJson": "{}", "body": "{}"},
+        "signatures": [{"owner": ID, "key": HASH, "signature": signature()}],
+    });
     let passkey = json!({"code": CODE, "owner": "alice", "label": "phone", "addedAt": AT});
     let entry = |actor: Value| {
         json!({
@@ -225,13 +229,8 @@ fn people() -> Vec<Sample> {
                 "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}],
             }]}),
         ),
-        Sample::new::<DraftView>(
-            "DraftView",
-            json!({
-                "draft": {"intentJson": "{}", "body": "{}"},
-                "signatures": [{"owner": ID, "key": HASH, "signature": signature()}],
-            }),
-        ),
+        Sample::new::<InForceView>("InForceView", json!({"orders": [{"code": CODE, "state": "done", "order": order}]})),
+        Sample::new::<DraftView>("DraftView", order),
         Sample::new::<SignedIn>("SignedIn", json!({"name": "alice", "role": "owner", "expiresAt": AT})),
         Sample::new::<PasskeyAsked>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),
         Sample::new::<PasskeyView>("PasskeyView", passkey.clone()),

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::owner_api::{DraftForm, DraftLine, DraftState, DraftView, DraftsView, GoneNode};
+use lucia_people::owner_api::{
+    DraftForm, DraftLine, DraftState, DraftView, DraftsView, GoneNode, InForceView, StateOrder,
+};
 use lucia_people::why::Machine;
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::bounded::Label;
@@ -279,6 +281,27 @@ impl Orders {
             outcomes: entry.outcomes(),
         };
         entries.map(line).collect()
+    }
+
+    /// The orders in force. `DRAFTS_BYTES_MAX` bounds the answer.
+    pub fn in_force(&self) -> InForceView {
+        let (now, book) = (self.clock.now(), lock(&self.book));
+        let mut entries: Vec<&Entry> = book.all().filter(|entry| !entry.row.signatures.is_empty()).collect();
+        // Of two orders of one second, the higher revision is the newer.
+        let revision =
+            |entry: &Entry| if let Terms::State { revision, .. } = entry.intent.terms { revision } else { 0 };
+        entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, revision(entry), entry.id)));
+        let (mut given, mut orders) = (Vec::new(), Vec::new());
+        for entry in entries {
+            let Terms::State { subject, .. } = &entry.intent.terms else { continue };
+            let about = (entry.kind(), subject, entry.row.signatures.iter().map(|one| one.key).collect::<Vec<_>>());
+            if !given.contains(&about) {
+                let state = entry.state(now, |node| self.fleet.is_there(node));
+                given.extend(state.was_given().then_some(about));
+                orders.push(StateOrder { code: entry.id.code(), state, order: view(entry) });
+            }
+        }
+        InForceView { orders }
     }
 
     /// One draft.

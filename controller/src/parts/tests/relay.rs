@@ -234,6 +234,24 @@ fn of_one_subject_the_later_revision_is_handed_out_whichever_was_signed_first() 
     }
 }
 
+// spec: HT-560
+#[test]
+fn in_force_is_the_last_order_of_each_signer_with_its_bytes() {
+    let (world, fleet, _node) = owned();
+    let (orders, bobs, last) = (&world.parts.orders, keys(&fleet, 3), keys(&fleet, 5));
+    let mut head = bobs.read().unwrap().intent().clone();
+    head.owner = fleet.bob.id.clone();
+    let bobs = Draft::new(head, bobs.read().unwrap().body()).unwrap();
+    orders.add_draft(bobs.clone(), &OPERATOR).unwrap();
+    orders.sign(&bobs.read().unwrap().code(), fleet.bob.sign(&bobs), &OPERATOR).unwrap();
+    ordered(&world, &fleet, &keys(&fleet, 4));
+    ordered(&world, &fleet, &last);
+    orders.add_draft(keys(&fleet, 6), &OPERATOR).unwrap();
+    let sent: Vec<_> =
+        orders.in_force().orders.into_iter().map(|one| (one.order.signatures, one.order.draft)).collect();
+    assert_eq!(sent, [(vec![fleet.alice.sign(&last)], last), (vec![fleet.bob.sign(&bobs)], bobs)]);
+}
+
 // spec: CO-14, PG-98
 #[test]
 fn an_earlier_revision_that_was_carried_out_is_told_as_done_although_a_later_one_came_before_its_answer() {

@@ -55,6 +55,15 @@ pub enum DraftState {
 }
 
 impl DraftState {
+    /// Whether enough owners signed it: then it holds, or will, wherever it was not refused.
+    #[must_use]
+    pub const fn was_given(self) -> bool {
+        match self {
+            Self::Signed | Self::Done | Self::Refused | Self::Replaced | Self::NobodyLeft => true,
+            Self::Drafted | Self::Expired => false,
+        }
+    }
+
     /// In words, for the page and for `luciactl`.
     #[must_use]
     pub const fn words(self) -> &'static str {
@@ -260,6 +269,25 @@ pub struct DraftView {
     pub draft: Draft,
     /// What there is of signatures.
     pub signatures: Vec<OrderSignature>,
+}
+
+/// Answer to the call `InForce`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InForceView {
+    /// Signed orders that set a state, the newest first. An order is left out once the same keys gave a newer one about its
+    /// subject: the reader decides by the roster whose signatures count.
+    pub orders: Vec<StateOrder>,
+}
+
+/// A signed order that sets a state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateOrder {
+    /// Its code.
+    pub code: VerificationCode,
+    /// Where it stands.
+    pub state: DraftState,
+    /// Its bytes and signatures.
+    pub order: DraftView,
 }
 
 #[cfg(test)]
