@@ -63,7 +63,7 @@ fn refused(code: Code) -> &'static str {
 }
 
 /// An answer that is none.
-pub(crate) fn strange(error: &dyn Display) -> CallError {
+pub(crate) fn strange(error: impl Display) -> CallError {
     CallError::Strange(error.to_string())
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
+use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
@@ -17,6 +18,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{DEVICES_MAX, JSON_DEPTH_MAX};
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
+use lucia_proto::orders::OrderSignature;
 use lucia_proto::orders::owner::{OwnerId, PageOrigin};
 use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest, Target};
 use lucia_proto::orders::roster::VerifiedRoster;
@@ -38,7 +40,7 @@ const ASKED: &str = "asked";
 /// The note of an owner's id, beside the key.
 const OWNER_NOTE: &str = "id";
 /// Its length.
-const OWNER_NOTE_MAX: u64 = 64;
+const OWNER_NOTE_MAX: usize = 64;
 /// How long an answer may take beyond what was asked to be waited for.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -52,7 +54,7 @@ pub(crate) struct Me {
     known: OnceLock<OwnerId>,
     /// The roster, once this run asked for it and believed it.
     pub(crate) roster: OnceLock<VerifiedRoster>,
-    /// Whether a place was asked for with this key, and it was not seen since whose that is.
+    /// Whether a place was asked for with this key.
     asked: bool,
     /// Signs them.
     pub(crate) key: NodeKey,
@@ -71,16 +73,11 @@ impl Me {
     pub(crate) fn new(controller: &PageOrigin, root: Root, key: NodeKey, file: &Path) -> Result<Self, CallError> {
         let (tls, file) = (Tls::new(controller, &root)?, file.to_owned());
         let own = OwnerId::of(&key.public().fingerprint());
-        let (known, roster, challenge) = (OnceLock::new(), OnceLock::new(), Mutex::new(None));
-        let mut me = Self { own, known, roster, asked: false, root, key, file, tls, challenge };
         // A note that cannot be read is as none: then the key is taken for the first one of its owner.
-        if let Ok(text) = files::read(&me.note(OWNER_NOTE), OWNER_NOTE_MAX, Secret::Yes) {
-            match text.trim().parse::<OwnerId>() {
-                Ok(owner) => me.known = OnceLock::from(owner),
-                Err(_) => me.asked = true,
-            }
-        }
-        Ok(me)
+        let note = files::read(&file.with_extension(OWNER_NOTE), OWNER_NOTE_MAX, Secret::Yes).ok();
+        let owner = note.as_ref().and_then(|text| text.trim().parse::<OwnerId>().ok());
+        let (asked, known) = (note.is_some(), owner.map(OnceLock::from).unwrap_or_default());
+        Ok(Self { own, known, roster: OnceLock::new(), asked, root, key, file, tls, challenge: Mutex::new(None) })
     }
 
     /// Whose requests and orders these are.
@@ -132,16 +129,13 @@ impl Me {
             target: call.target.clone(),
             body_sha256: Digest::of(call.body.as_bytes()),
         };
-        let proof = OwnerProof::sign(&request, challenge, &self.key).map_err(|error| strange(&error))?;
-        Ok(proof.to_header())
+        Ok(OwnerProof::sign(&request, challenge, &self.key).map_err(strange)?.to_header())
     }
 
     async fn once(&self, call: &Call, proof: Option<String>) -> Result<Answer, CallError> {
         let stream = self.tls.connect().await?;
-        let answer = exchange(stream, call.message(&self.tls.authority(), proof)?, || {
-            CallError::Unreachable(self.tls.authority(), std::io::ErrorKind::ConnectionAborted.into())
-        })
-        .await?;
+        let closed = || self.tls.unreachable(std::io::ErrorKind::ConnectionAborted.into());
+        let answer = exchange(stream, call.message(&self.tls.authority(), proof)?, closed).await?;
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
             *self.challenge.lock().await = Some(next.challenge());
@@ -154,8 +148,7 @@ impl Me {
         if let Some(challenge) = self.challenge.lock().await.take() {
             return Ok(challenge);
         }
-        let call = Call::new(PeopleCall::Challenge, PeopleCall::Challenge.path().to_owned(), None)?;
-        let answer = self.once(&call, None).await?;
+        let answer = self.once(&Call::new(PeopleCall::Challenge, &"", "")?, None).await?;
         // What came in its header as well is not needed.
         *self.challenge.lock().await = None;
         answer.read()
@@ -164,7 +157,7 @@ impl Me {
     async fn signed(&self, call: &Call) -> Result<Answer, CallError> {
         let proof = self.proof(call, &self.next().await?)?;
         let answer = self.once(call, Some(proof)).await?;
-        if answer.refused().as_ref().and_then(CallError::code) != Some(Code::ChallengeRefused) {
+        if !answer.is_refused(Code::ChallengeRefused) {
             return Ok(answer);
         }
         // It was too old, or of before the controller's start: once more over a new one.
@@ -192,7 +185,13 @@ impl Client {
 
     /// A call without a form. `at` is the id or code in its path, and nothing where that has none.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: PeopleCall, at: &dyn Display) -> Result<T, CallError> {
-        self.send(Call::new(call, call.path_for(&at), None)?).await?.read()
+        self.send(Call::new(call, at, "")?).await?.read()
+    }
+
+    /// A call that a controller of 0.1 does not have; nothing from such a one.
+    pub(crate) async fn if_known<T: DeserializeOwned>(&self, call: PeopleCall) -> Result<Option<T>, CallError> {
+        let answer = self.send(Call::new(call, &"", "")?).await?;
+        if answer.is_refused(Code::NotFound) { Ok(None) } else { answer.read().map(Some) }
     }
 
     /// A call with a form.
@@ -202,16 +201,16 @@ impl Client {
         at: &dyn Display,
         form: &F,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, call.path_for(&at), Some(written(form)?))?).await?.read()
+        self.send(Call::new(call, at, "")?.with(form)?).await?.read()
     }
 
     /// The part of a list that comes after this one.
     pub(crate) async fn after<T: DeserializeOwned>(
         &self,
         call: PeopleCall,
-        after: &dyn Display,
+        last: &dyn Display,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, format!("{}?after={after}", call.path()), None)?).await?.read()
+        self.send(Call::new(call, &"", &format!("?after={last}"))?).await?.read()
     }
 
     /// Every node: part after part.
@@ -224,32 +223,26 @@ impl Client {
             if part.nodes.iter().any(|node| node.hostname <= last)
                 || part.next.as_ref().is_some_and(|next| *next <= last)
             {
-                return Err(strange(&"a list of nodes that does not go on"));
+                return Err(strange("a list of nodes that does not go on"));
             }
             all.nodes.append(&mut part.nodes);
             all.next = part.next;
         }
-        Err(strange(&"a list of nodes without an end"))
+        Err(strange("a list of nodes without an end"))
     }
 
     /// Every node's agent; nothing from a controller of 0.1, which has no such call.
     pub(crate) async fn agents(&self) -> Result<Vec<AgentLine>, CallError> {
-        let mut all: Vec<AgentLine> = Vec::new();
-        let mut next = String::new();
-        loop {
-            let query = if next.is_empty() { &next } else { &format!("?after={next}") };
-            let path = format!("{}{query}", PeopleCall::Agents.path());
-            let part: AgentsView = match self.send(Call::new(PeopleCall::Agents, path, None)?).await?.read() {
-                Err(CallError::Refused(body)) if body.error.code == Code::NotFound => return Ok(all),
-                part => part?,
-            };
-            all.extend(part.agents);
-            match part.next {
-                Some(last) if last.as_str() > next.as_str() => next = last.to_string(),
-                Some(_) => return Err(strange(&"a list of agents that does not go on")),
-                None => return Ok(all),
+        let Some(mut all) = self.if_known::<AgentsView>(PeopleCall::Agents).await? else { return Ok(Vec::new()) };
+        while let Some(last) = all.next {
+            let part: AgentsView = self.after(PeopleCall::Agents, &last).await?;
+            if part.next.as_ref().is_some_and(|next| *next <= last) {
+                return Err(strange("a list of agents that does not go on"));
             }
+            all.agents.extend(part.agents);
+            all.next = part.next;
         }
+        Ok(all.agents)
     }
 
     /// Events after `after`; with `wait`, not before there are some or 25 s are over.
@@ -258,21 +251,19 @@ impl Client {
         self.after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
     }
 
-    /// Does something about a draft; that it was done is all the answer.
-    pub(crate) async fn act<F: Serialize>(
-        &self,
-        call: PeopleCall,
-        code: &VerificationCode,
-        form: Option<&F>,
-    ) -> Result<(), CallError> {
-        let form = form.map(written).transpose()?;
-        self.send(Call::new(call, call.path_for(code), form)?).await?.done()
+    /// Hands in a signature; that it was taken is all the answer.
+    pub(crate) async fn sign(&self, code: &VerificationCode, signature: &OrderSignature) -> Result<(), CallError> {
+        self.send(Call::new(PeopleCall::Sign, code, "")?.with(signature)?).await?.done()
+    }
+
+    /// Discards an order.
+    pub(crate) async fn discard(&self, code: &VerificationCode) -> Result<(), CallError> {
+        self.send(Call::new(PeopleCall::DropDraft, code, "")?).await?.done()
     }
 
     /// Asks to become an owner: the one call that carries its own proof.
     pub(crate) async fn apply<F: Serialize, T: DeserializeOwned>(me: &Me, form: &F) -> Result<T, CallError> {
-        let call = Call::new(PeopleCall::Apply, PeopleCall::Apply.path().to_owned(), Some(written(form)?))?;
-        in_time(me.once(&call, None)).await?.read()
+        in_time(me.once(&Call::new(PeopleCall::Apply, &"", "")?.with(form)?, None)).await?.read()
     }
 
     /// A call that was refused since there were too many was not made: it is made again when its turn comes.
@@ -284,10 +275,10 @@ impl Client {
                 Self::Owner(me) => in_time(me.signed(&call)).await,
             }?;
             // A controller of the version before this one has orders under their former path.
-            if answer.refused().as_ref().and_then(CallError::code) == Some(Code::NotFound)
+            if answer.is_refused(Code::NotFound)
                 && let Some(rest) = call.target.as_str().strip_prefix(PeopleCall::Drafts.path())
             {
-                call.target = format!("{FORMER_ORDERS}{rest}").parse().map_err(|error| strange(&error))?;
+                call.target = format!("{FORMER_ORDERS}{rest}").parse().map_err(strange)?;
                 continue;
             }
             let Some(pause) = patience::pause(answer.status, &answer.headers, waited) else { return Ok(answer) };
@@ -305,10 +296,6 @@ async fn in_time<T>(answer: impl Future<Output = Result<T, CallError>>) -> Resul
     tokio::time::timeout(PATIENCE + EVENTS_WAIT_MAX, answer).await.map_err(|_| CallError::Silent)?
 }
 
-fn written<F: Serialize>(form: &F) -> Result<String, CallError> {
-    json::to_string(form).map_err(|error| strange(&error))
-}
-
 /// One request.
 struct Call {
     method: Method,
@@ -318,10 +305,13 @@ struct Call {
 }
 
 impl Call {
-    fn new(call: PeopleCall, target: String, form: Option<String>) -> Result<Self, CallError> {
-        let method = Method::of_word(call.method()).ok_or_else(|| strange(&call.method()))?;
-        let target = target.parse().map_err(|error| strange(&error))?;
-        Ok(Self { method, target, body: form.unwrap_or_default() })
+    fn new(call: PeopleCall, at: &dyn Display, query: &str) -> Result<Self, CallError> {
+        let method = Method::of_word(call.method()).ok_or_else(|| strange(call.method()))?;
+        Ok(Self { method, target: (call.path_for(&at) + query).parse().map_err(strange)?, body: String::new() })
+    }
+
+    fn with(self, form: &impl Serialize) -> Result<Self, CallError> {
+        Ok(Self { body: json::to_string(form).map_err(strange)?, ..self })
     }
 
     fn message(&self, host: &str, proof: Option<String>) -> Result<Request<Full<Bytes>>, CallError> {
@@ -333,7 +323,7 @@ impl Call {
         if let Some(proof) = proof {
             request = request.header(OWNER_PROOF_HEADER, proof);
         }
-        request.body(Full::from(self.body.clone())).map_err(|error| strange(&error))
+        request.body(Full::from(self.body.clone())).map_err(strange)
     }
 }
 
@@ -347,19 +337,19 @@ struct Answer {
 impl Answer {
     fn read<T: DeserializeOwned>(&self) -> Result<T, CallError> {
         self.done()?;
-        json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX).map_err(|error| strange(&error))
+        json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX).map_err(strange)
     }
 
     fn done(&self) -> Result<(), CallError> {
-        self.refused().map_or(Ok(()), Err)
-    }
-
-    fn refused(&self) -> Option<CallError> {
         if self.status.is_success() {
-            return None;
+            return Ok(());
         }
         let refused = json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX);
-        Some(refused.map_or_else(|_| CallError::Strange(format!("status {}", self.status)), CallError::Refused))
+        Err(refused.map_or_else(|_| CallError::Strange(format!("status {}", self.status)), CallError::Refused))
+    }
+
+    fn is_refused(&self, code: Code) -> bool {
+        self.done().is_err_and(|error| error.code() == Some(code))
     }
 }
 
@@ -374,17 +364,13 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send>(
     request: Request<Full<Bytes>>,
     closed: impl Fn() -> CallError,
 ) -> Result<Answer, CallError> {
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        .handshake::<_, Full<Bytes>>(TokioIo::new(stream))
-        .await
-        .map_err(|_| closed())?;
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|_| closed())?;
     let answer = async move {
         let response = sender.send_request(request).await.map_err(|_| closed())?;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, HOST_ANSWER_MAX).collect().await.map_err(|error| strange(&error))?;
+        let body = Limited::new(body, HOST_ANSWER_MAX).collect().await.map_err(strange)?;
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
     };
     // The connection does the work that the answer waits for; it ends by itself when the sender is gone.
-    let (answer, _) = tokio::join!(answer, connection);
-    answer
+    tokio::join!(answer, connection).0
 }

@@ -25,13 +25,13 @@ use lucia_proto::checked_text;
 use lucia_proto::orders::owner::{OwnerName, PageOrigin};
 use serde::{Deserialize, Serialize};
 
-use crate::files::{self, FileError};
+use crate::files::{self, FileError, parent};
 use crate::problem::{CONFIG, USAGE, problems};
 
 /// The controller's socket, where nothing else was said.
 const SOCKET: &str = "/run/lucia/controller.sock";
 /// The file of the contexts: some hundred of them.
-const CONFIG_MAX: u64 = 64 * 1024;
+const CONFIG_MAX: usize = 64 * 1024;
 
 checked_text! {
     /// What a context is called, and the directory of its files.
@@ -133,7 +133,7 @@ pub(crate) struct Contexts {
 /// The file of the contexts, and where it lies.
 #[derive(Debug)]
 pub(crate) struct Config {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) contexts: Contexts,
 }
 
@@ -163,7 +163,7 @@ impl Config {
 
     /// The directory of a context's files.
     pub(crate) fn directory(&self, name: &ContextName) -> PathBuf {
-        self.beside(Path::new(name.as_str()))
+        self.home().join(name.as_str())
     }
 
     /// The directory of the file itself.
@@ -171,23 +171,14 @@ impl Config {
         parent(&self.path).unwrap_or_else(|| Path::new("."))
     }
 
-    /// The file.
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    fn beside(&self, path: &Path) -> PathBuf {
-        self.home().join(path)
-    }
-
     /// The context of this name.
     pub(crate) fn get(&self, name: &ContextName) -> Result<Context, ContextError> {
         let entry = self.contexts.contexts.get(name).ok_or_else(|| ContextError::Unknown(name.clone()))?.clone();
-        let Entry { socket, controller, root, name: owner, key } = entry;
-        match (socket, controller, root, owner, key) {
-            (Some(socket), None, None, None, None) => Ok(Context::Socket(self.beside(&socket))),
+        let home = self.home();
+        match (entry.socket, entry.controller, entry.root, entry.name, entry.key) {
+            (Some(socket), None, None, None, None) => Ok(Context::Socket(home.join(socket))),
             (None, Some(controller), Some(root), Some(name), Some(key)) => {
-                Ok(Context::Owner(OwnerContext { controller, root: self.beside(&root), name, key: self.beside(&key) }))
+                Ok(Context::Owner(OwnerContext { controller, root: home.join(root), name, key: home.join(key) }))
             }
             _ => Err(ContextError::Neither(files::name(&self.path), name.clone())),
         }
@@ -225,11 +216,6 @@ fn usual(xdg: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
     let absolute = |value: OsString| Some(PathBuf::from(value)).filter(|path| path.is_absolute());
     let config = xdg.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".config")))?;
     Some(config.join("lucia/luciactl.toml"))
-}
-
-/// The directory a file is in; nothing for a bare name.
-fn parent(path: &Path) -> Option<&Path> {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty())
 }
 
 #[cfg(test)]

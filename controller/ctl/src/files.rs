@@ -4,12 +4,16 @@
 //! only when nobody else can have read it. What is written is whole or absent after a crash, and two runs at a time write
 //! one after the other.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use lucia_proto::base::json;
+use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use lucia_proto::base::text::shown;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use lucia_durable::Format;
 
@@ -31,10 +35,11 @@ problems! {
             ["run luciactl as that user, or use a file of your own"];
         Mode(path: PathBuf, mode: u32, what: &'static str, right: &'static str) = "file_mode", FAILED,
             ["{} has mode {mode:04o}, so that others can {what} it", name(path)], ["chmod {right} {}", name(path)];
-        TooLong(path: PathBuf, max: u64) = "file_too_long", FAILED, ["{} has more than {max} bytes", name(path)],
+        TooLong(path: PathBuf, max: usize) = "file_too_long", FAILED, ["{} has more than {max} bytes", name(path)],
             ["is it the file that you mean?"];
         Newer(path: PathBuf, found: u64) = "file_newer", FAILED,
             ["{} has format {found}, and this luciactl reads up to 1", name(path)], ["install the newer luciactl again"];
+        Note(path: PathBuf) = "", FAILED, ["{} is no note of luciactl's", name(path)], ["remove it if nobody but you can have changed it"];
         Text(path: PathBuf) = "file_not_text", FAILED, ["{} is no text", name(path)];
     }
 }
@@ -42,6 +47,11 @@ problems! {
 /// A path as it is shown.
 pub(crate) fn name(path: &Path) -> String {
     shown(&path.to_string_lossy())
+}
+
+/// The directory a file is in; nothing for a bare name.
+pub(crate) fn parent(path: &Path) -> Option<&Path> {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty())
 }
 
 impl FileError {
@@ -63,10 +73,7 @@ impl Turn {
     /// # Errors
     /// When the lock cannot be made or had.
     pub(crate) fn beside(path: &Path) -> Result<Self, FileError> {
-        let directory = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-            Some(_) | None => PathBuf::from("."),
-        };
+        let directory = parent(path).unwrap_or_else(|| Path::new(".")).to_owned();
         // A run as another user may have left one that is not ours.
         let failed = |source| FileError::Io(directory.join(LOCK), source);
         let mut how = OpenOptions::new();
@@ -76,25 +83,15 @@ impl Turn {
         Ok(Self { directory, _lock: lock })
     }
 
-    /// Writes a file of the directory, over the former one.
-    ///
-    /// # Errors
-    /// When it cannot be written.
-    pub(crate) fn replace(&self, path: &Path, text: &str) -> Result<(), FileError> {
-        self.whole(path, text, |from, to| std::fs::rename(from, to))
+    /// Notes something in JSON for later runs, over the former note.
+    pub(crate) fn note(&self, path: &Path, value: &impl Serialize) -> Result<(), FileError> {
+        let text = json::to_string(value).map_err(|_| FileError::Note(path.to_owned()))?;
+        self.whole(path, &text, |from, to| std::fs::rename(from, to))
     }
 
-    fn whole(
-        &self,
-        path: &Path,
-        text: &str,
-        put: impl FnOnce(&Path, &Path) -> io::Result<()>,
-    ) -> Result<(), FileError> {
+    fn whole(&self, path: &Path, text: &str, put: fn(&Path, &Path) -> io::Result<()>) -> Result<(), FileError> {
         let failed = |source| FileError::Io(path.to_owned(), source);
-        let name = path.file_name().ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
-        let mut beside = name.to_owned();
-        beside.push(".new");
-        let beside = self.directory.join(beside);
+        let beside = path.with_added_extension("new");
         match std::fs::remove_file(&beside) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => (),
@@ -122,23 +119,18 @@ pub(crate) enum Secret {
 ///
 /// # Errors
 /// When the file is not there, or is not to be trusted; see [`FileError`].
-pub(crate) fn read(path: &Path, max: u64, secret: Secret) -> Result<String, FileError> {
+pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
-    let file = OpenOptions::new()
-        .read(true)
-        // A queue in its place must not make us wait, a link not lead us elsewhere.
-        .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK)
-        .open(path)
-        .map_err(failed)?;
+    // A queue in its place must not make us wait, a link not lead us elsewhere.
+    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+    let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(failed)?;
     let found = file.metadata().map_err(failed)?;
     if !found.is_file() {
         return Err(FileError::Kind(path.to_owned()));
     }
-    ours(path, found.uid())?;
-    narrow(path, found.mode(), secret)?;
+    narrow(path, &found, secret)?;
     let mut text = Vec::new();
-    file.take(max + 1).read_to_end(&mut text).map_err(failed)?;
-    if u64::try_from(text.len()).unwrap_or(u64::MAX) > max {
+    if file.take(max as u64 + 1).read_to_end(&mut text).map_err(failed)? > max {
         return Err(FileError::TooLong(path.to_owned(), max));
     }
     String::from_utf8(text).map_err(|_| FileError::Text(path.to_owned()))
@@ -148,7 +140,7 @@ pub(crate) fn read(path: &Path, max: u64, secret: Secret) -> Result<String, File
 ///
 /// # Errors
 /// As [`read`].
-pub(crate) fn find(path: &Path, max: u64) -> Result<Option<String>, FileError> {
+pub(crate) fn find(path: &Path, max: usize) -> Result<Option<String>, FileError> {
     match read(path, max, Secret::Yes) {
         Err(error) if error.is_missing() => Ok(None),
         found => {
@@ -158,22 +150,26 @@ pub(crate) fn find(path: &Path, max: u64) -> Result<Option<String>, FileError> {
     }
 }
 
+/// What an earlier run noted in JSON, if anything.
+pub(crate) fn noted<T: DeserializeOwned>(path: &Path, max: usize) -> Result<Option<T>, FileError> {
+    let read = |text: String| json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|_| FileError::Note(path.to_owned()));
+    find(path, max)?.map(read).transpose()
+}
+
 /// The first line of whatever `path` leads to: a file, or a descriptor that was passed.
 ///
 /// # Errors
 /// When it cannot be read, or is a file that others can read.
-pub(crate) fn first_line(path: &Path, max: u64) -> Result<zeroize::Zeroizing<String>, FileError> {
+pub(crate) fn first_line(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     let file = File::open(path).map_err(failed)?;
     let found = file.metadata().map_err(failed)?;
     if found.is_file() {
-        ours(path, found.uid())?;
-        narrow(path, found.mode(), Secret::Yes)?;
+        narrow(path, &found, Secret::Yes)?;
     }
     // Room for all of it from the start: what grows leaves copies behind.
-    let mut text = zeroize::Zeroizing::new(String::with_capacity(usize::try_from(max).unwrap_or(0) + 2));
-    file.take(max + 1).read_to_string(&mut text).map_err(failed)?;
-    if u64::try_from(text.len()).unwrap_or(u64::MAX) > max {
+    let mut text = zeroize::Zeroizing::new(String::with_capacity(max + 2));
+    if file.take(max as u64 + 1).read_to_string(&mut text).map_err(failed)? > max {
         return Err(FileError::TooLong(path.to_owned(), max));
     }
     Ok(zeroize::Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
@@ -195,9 +191,7 @@ pub(crate) fn directory(path: &Path) -> Result<(), FileError> {
 /// When it is not there, is another user's, or others may write there.
 pub(crate) fn checked_directory(path: &Path) -> Result<(), FileError> {
     let found = std::fs::metadata(path).map_err(|source| FileError::Io(path.to_owned(), source))?;
-    ours(path, found.uid())?;
-    let mode = found.mode() & 0o7777;
-    if mode & OTHERS_WRITE == 0 { Ok(()) } else { Err(FileError::Mode(path.to_owned(), mode, "write in", "700")) }
+    narrow(path, &found, Secret::No)
 }
 
 /// Writes a file that was not there before.
@@ -217,18 +211,18 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
 /// # Errors
 /// When it cannot be written.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    Turn::beside(path)?.replace(path, text)
+    Turn::beside(path)?.whole(path, text, |from, to| std::fs::rename(from, to))
 }
 
-/// Ours, or the system's.
-fn ours(path: &Path, owner: u32) -> Result<(), FileError> {
-    if owner == 0 || owner == nix::unistd::geteuid().as_raw() { Ok(()) } else { Err(FileError::Owner(path.to_owned())) }
-}
-
-fn narrow(path: &Path, mode: u32, secret: Secret) -> Result<(), FileError> {
-    let mode = mode & 0o7777;
+/// Checks that it is ours or the system's, and closed to others.
+fn narrow(path: &Path, found: &Metadata, secret: Secret) -> Result<(), FileError> {
+    if found.uid() != 0 && found.uid() != nix::unistd::geteuid().as_raw() {
+        return Err(FileError::Owner(path.to_owned()));
+    }
+    let mode = found.mode() & 0o7777;
     let (mask, what, cure) = match secret {
         Secret::Yes => (OTHERS, "read or write", "600"),
+        Secret::No if found.is_dir() => (OTHERS_WRITE, "write in", "700"),
         Secret::No => (OTHERS_WRITE, "write", "644"),
     };
     if mode & mask == 0 { Ok(()) } else { Err(FileError::Mode(path.to_owned(), mode, what, cure)) }

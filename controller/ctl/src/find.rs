@@ -11,6 +11,7 @@ use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::Client;
 use crate::names;
+use crate::nodes_named::has_code;
 use crate::problem::{FAILED, Failure, problems};
 
 problems! {
@@ -95,11 +96,8 @@ pub(crate) async fn find_to_look(client: &Client, text: &str) -> Result<Looked, 
 
 /// The node that had this name, id or code when it was removed, as far as the controller's events tell.
 pub(crate) async fn removed(client: &Client, text: &str) -> Result<Option<NodeId>, Failure> {
-    let code = text.parse::<VerificationCode>().ok().map(|code| code.as_str().replace('-', ""));
     let is_it = |id: &NodeId, name: Option<&Hostname>| {
-        name.is_some_and(|name| name.as_str() == text)
-            || id.as_str() == text
-            || code.as_ref().is_some_and(|code| id.as_str().starts_with(code))
+        name.is_some_and(|name| name.as_str() == text) || id.as_str() == text || has_code(id, text)
     };
     let removals = names::removals(client).await?;
     Ok(removals.into_iter().rev().find(|(id, name)| is_it(id, name.as_ref())).map(|(id, _)| id))

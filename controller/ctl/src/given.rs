@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use crate::files::name;
 use crate::problem::{FAILED, problems};
-use crate::tell::paste;
+use crate::tell::note;
 
 problems! {
     /// Why it cannot be used.
@@ -26,7 +26,9 @@ pub(crate) fn read(file: &Path, max: usize, what: &str) -> Result<String, GivenE
     let max = u64::try_from(max).unwrap_or(u64::MAX);
     let mut text = String::new();
     let read = if file == Path::new("-") {
-        paste(what);
+        if io::stdin().is_terminal() {
+            note(&format!("Paste {what} here, all of it; then press Enter, and Ctrl-D to end it."));
+        }
         io::stdin().lock().take(max).read_to_string(&mut text)
     } else {
         File::open(file).and_then(|file| file.take(max).read_to_string(&mut text))

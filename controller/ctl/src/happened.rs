@@ -10,35 +10,40 @@ use crate::table::{Growing, LEFT_OUT, Row};
 use crate::tell::{in_json, write};
 use crate::text::wrapped;
 
-pub(crate) struct Happened {
+pub(crate) struct Happened<'a> {
+    session: &'a Session,
+    follow: bool,
     table: Growing,
     names: Names,
     told: bool,
 }
 
-impl Happened {
+impl<'a> Happened<'a> {
     /// One of which nothing came yet; `ids` are columns that only a wide one has.
-    pub(crate) fn new(heading: &[&str], ids: &[&str], wide: bool) -> Self {
-        let ids = if wide { ids } else { &[] };
-        Self { table: Growing::new(&[heading, ids].concat()), names: Names::default(), told: false }
+    pub(crate) fn new(session: &'a Session, heading: &[&str], ids: &[&str], follow: bool) -> Self {
+        let table = Growing::new(&[heading, if session.out.wide { ids } else { &[] }].concat());
+        Self { session, follow, table, names: Names::default(), told: false }
+    }
+
+    /// Says `nothing` to a person if no line came.
+    pub(crate) fn end(self, nothing: &str) -> Result<(), Failure> {
+        if self.table.begun || self.session.out.json { Ok(()) } else { Ok(write(nothing.as_bytes())?) }
     }
 
     /// Writes these lines: whom each is about, its row, and what hangs under that.
-    pub(crate) async fn write<'a, T: Serialize, I: Iterator<Item = &'a NodeId>>(
+    pub(crate) async fn write<'l, T: Serialize, I: Iterator<Item = &'l NodeId>>(
         &mut self,
-        session: &Session,
-        lines: &'a [T],
-        follow: bool,
-        ids: impl Fn(&'a T) -> I,
+        lines: &'l [T],
+        ids: impl Fn(&'l T) -> I,
         row: impl Fn(&T, &Names) -> (Row, String),
     ) -> Result<(), Failure> {
-        if session.out.json {
+        if self.session.out.json {
             return lines.iter().try_for_each(|line| Ok(write(format!("{}\n", in_json(line)?).as_bytes())?));
         }
-        self.names.learn(&session.client, lines.iter().flat_map(ids), follow).await;
+        self.names.learn(&self.session.client, lines.iter().flat_map(ids), self.follow).await;
         let rows: Vec<_> = lines.iter().map(|line| row(line, &self.names)).collect();
-        let text = self.table.more(&rows, session.out.screen);
-        Ok(write(wrapped(&text, session.out.screen.width).as_bytes())?)
+        let text = self.table.more(&rows, self.session.out.screen);
+        Ok(write(wrapped(&text, self.session.out.screen.width).as_bytes())?)
     }
 
     /// Says once the list is caught up with, and only once, that something stands in a column that does not fit.

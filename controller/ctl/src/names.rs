@@ -39,8 +39,7 @@ pub(crate) struct Names {
 impl Names {
     /// Asks for them when one of `ids` is not known: once, and again where somebody goes on looking. Names that cannot be had
     /// are no reason to show nothing.
-    pub(crate) async fn learn<'a>(&mut self, client: &Client, ids: impl Iterator<Item = &'a NodeId>, follow: bool) {
-        let mut ids = ids;
+    pub(crate) async fn learn<'a>(&mut self, client: &Client, mut ids: impl Iterator<Item = &'a NodeId>, follow: bool) {
         if self.asked && !follow {
             return;
         }

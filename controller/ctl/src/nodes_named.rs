@@ -7,21 +7,16 @@
 //! node compare. The controller found the node by it, and it may have found another.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
-use std::path::PathBuf;
 
 use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::NamesView;
-use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, LIST_ENTRIES_MAX};
+use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{chain, shown};
-use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::ReadDraft;
-use lucia_proto::orders::lists::{ListError, Names};
+use lucia_proto::orders::lists::Names;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
@@ -39,18 +34,7 @@ const NOTE: &str = "names";
 /// The nodes that stood in an order that was signed here, beside it.
 const SEEN: &str = "nodes-seen";
 /// That file at its longest: 35 bytes a node.
-const SEEN_MAX: u64 = 2 * 1024 * 1024;
-
-problems! {
-    /// Why no names are shown.
-    enum NoNames {
-        None = "", FAILED, ["the controller has no list of names from the worker"];
-        NoBundle = "", FAILED, ["it came without the bundle that says who signs it"];
-        Bundle(why: RosterProblem) = "", FAILED, ["{why}"], ["{}", why.cure()];
-        List(why: ListError) = "", FAILED, ["{}", shown(&chain(why))];
-        Old(time: UnixTime) = "", FAILED, ["it is of {time}, which is not within 24 h of this machine's clock"];
-    }
-}
+const SEEN_MAX: usize = 2 * 1024 * 1024;
 
 problems! {
     /// Why an order is not signed.
@@ -66,7 +50,6 @@ problems! {
         ControllersWord(typed: String, node: NodeId) = "name_unverified", USAGE,
             ["nothing was signed: that {} is node {node} is the controller's word alone, the worker's list does not say so.", shown(typed)],
             ["Name it by its id or its code, as its own screen shows it; or run it on a terminal, without --yes, and type its code"];
-        BadNote(file: String) = "", FAILED, ["{file} is no note of nodes"], ["remove it if nobody but you can have changed it"];
         Note(error: FileError) = "", FAILED, ["the nodes that were seen cannot be noted: {error}"], ["{}", error.cure()];
     }
 }
@@ -92,7 +75,7 @@ impl Meant {
 }
 
 /// A node's id and its code begin with the same digits of its key's fingerprint.
-fn has_code(node: &NodeId, text: &str) -> bool {
+pub(crate) fn has_code(node: &NodeId, text: &str) -> bool {
     let code = text.trim().parse::<VerificationCode>().ok();
     code.is_some_and(|code| node.as_str().starts_with(&code.as_str().replace('-', "")))
 }
@@ -104,40 +87,29 @@ struct Seen {
     nodes: BTreeSet<NodeId>,
 }
 
-/// The worker's list, if it is believed and recent.
-async fn list(client: &Client, me: &Me) -> Result<Result<Names, NoNames>, Failure> {
-    let view: NamesView = match client.call(PeopleCall::Names, &"").await {
-        Ok(view) => view,
-        // A controller of before these lists.
-        Err(error) if error.code() == Some(Code::NotFound) => return Ok(Err(NoNames::None)),
+/// The worker's list, if it is believed and recent; else why no names are shown.
+async fn list(client: &Client, me: &Me) -> Result<Result<Names, String>, CallError> {
+    let view = match client.if_known(PeopleCall::Names).await {
         Err(error @ CallError::Strange(_)) => {
             note(&format!("The controller's list of names cannot be read: {error}"));
-            return Ok(Err(NoNames::None));
+            None
         }
-        Err(error) => return Err(error.into()),
+        view => view?,
     };
-    Ok(believed(&view, me))
+    Ok(believed(view.unwrap_or(NamesView { names: None, bundle: None }), me))
 }
 
-fn believed(view: &NamesView, me: &Me) -> Result<Names, NoNames> {
-    let signed = view.names.as_ref().ok_or(NoNames::None)?;
-    let bundle = view.bundle.as_ref().ok_or(NoNames::NoBundle)?;
-    let bundle = roster::newest_bundle(bundle, me).map_err(NoNames::Bundle)?;
-    let names = signed.verify(&bundle, &me.fleet()).map_err(NoNames::List)?;
-    let mut stale = None;
-    let noted = roster::advance(&roster::note(me, NOTE), None, names.taken(), |held| {
-        names.supersedes(held, &bundle).map_err(|error| {
-            let text = chain(&error);
-            stale = Some(error);
-            RosterProblem::Strange(text)
-        })
-    });
-    match (stale, noted) {
-        (Some(error), _) => Err(NoNames::List(error)),
-        (None, Err(error)) => Err(NoNames::Bundle(error)),
-        (None, Ok(())) if !names.is_fresh(clock::now()) => Err(NoNames::Old(names.list().time)),
-        (None, Ok(())) => Ok(names),
+fn believed(view: NamesView, me: &Me) -> Result<Names, String> {
+    let signed = view.names.ok_or("the controller has no list of names from the worker")?;
+    let bundle = view.bundle.ok_or("it came without the bundle that says who signs it")?;
+    let bundle = roster::newest_bundle(&bundle, me).map_err(|why| why.to_string())?;
+    let names = signed.verify(&bundle, &me.fleet()).map_err(|why| shown(&chain(&why)))?;
+    let supersedes = |held: Option<&_>| names.supersedes(held, &bundle).map_err(RosterProblem::List);
+    roster::advance(&roster::note(me, NOTE), None, names.taken(), supersedes).map_err(|why| why.to_string())?;
+    if !names.is_fresh(clock::now()) {
+        return Err(format!("it is of {}, which is not within 24 h of this machine's clock", names.list().time));
     }
+    Ok(names)
 }
 
 /// The nodes that an order is about. The machine that it admits is none yet: its fingerprint is what is compared.
@@ -159,10 +131,10 @@ pub(crate) async fn tell(
     if nodes.is_empty() && by_name.is_empty() {
         return Ok(());
     }
-    let (names, seen) = (list(client, me).await?, seen(me)?);
+    let (names, seen) = (list(client, me).await?, seen(me).map_err(NodesProblem::Note)?);
     let named = |id: &NodeId| names.as_ref().ok().and_then(|names| names.get(id)).map(|node| &node.hostname);
     if !nodes.is_empty() {
-        write_beside(&lines(nodes, &names, &seen, signed_name(read)))?;
+        write_beside(&lines(read, &names, &seen))?;
     }
     for id in nodes.iter().filter(|id| named(id).is_none()) {
         code_typed(id, yes, || NodesProblem::NobodyKnows(id.clone()))?;
@@ -200,8 +172,7 @@ fn code_typed(node: &NodeId, yes: bool, nobody: impl FnOnce() -> NodesProblem) -
 /// Has the name typed that is signed, where another one was typed before.
 fn name_typed(said: &str, node: &NodeId, signed: &Hostname, yes: bool) -> Result<(), Failure> {
     let sentence = format!(
-        "You typed {}. The order is for {signed} ({node}), and no believed list of the worker calls that node {}.",
-        shown(said),
+        "You typed {0}. The order is for {signed} ({node}), and no believed list of the worker calls that node {0}.",
         shown(said)
     );
     let question = format!("{}\nType {signed} to go on: ", wrapped(&sentence, table::beside()));
@@ -217,69 +188,47 @@ pub(crate) fn otherwise(read: &ReadDraft<'_>, meant: &[Meant]) -> Option<String>
     Some(format!("You typed {}; the order is for {signed} ({}).", shown(&other.typed), other.node))
 }
 
-/// The lines under an order. `signed` is the name that stands in it, where one does.
-fn lines(
-    nodes: &[NodeId],
-    names: &Result<Names, NoNames>,
-    seen: &BTreeSet<NodeId>,
-    signed: Option<&Hostname>,
-) -> Vec<String> {
+/// The lines under an order.
+fn lines(read: &ReadDraft<'_>, names: &Result<Names, String>, seen: &BTreeSet<NodeId>) -> Vec<String> {
     let mut lines = vec![match names {
         Ok(names) => format!("Nodes, as the worker named them at {}:", names.list().time),
         Err(why) => format!("WARNING: names cannot be shown ({why}). Nodes:"),
     }];
-    for id in nodes {
-        let mut line = format!("  {id}");
-        match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
-            Ok(Some(name)) => {
-                let _ = write!(line, "  {name}");
-                if signed.is_some_and(|signed| signed != name) {
-                    line.push_str("  WARNING: the order calls it otherwise");
-                }
-            }
-            Ok(None) => line.push_str("  WARNING: the worker's list does not have it"),
-            Err(_) => {}
-        }
-        if !seen.contains(id) {
-            line.push_str("  (first seen: no order for it was signed here before)");
-        }
-        lines.push(line);
+    for id in nodes(read) {
+        let name = match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
+            Ok(Some(name)) if signed_name(read).is_none_or(|signed| signed == name) => format!("  {name}"),
+            Ok(Some(name)) => format!("  {name}  WARNING: the order calls it otherwise"),
+            Ok(None) => "  WARNING: the worker's list does not have it".to_owned(),
+            Err(_) => String::new(),
+        };
+        let first = if seen.contains(id) { "" } else { "  (first seen: no order for it was signed here before)" };
+        lines.push(format!("  {id}{name}{first}"));
     }
     lines
 }
 
-fn file(me: &Me) -> PathBuf {
-    roster::note(me, SEEN)
-}
-
-fn seen(me: &Me) -> Result<BTreeSet<NodeId>, NodesProblem> {
-    let file = file(me);
-    let Some(text) = files::find(&file, SEEN_MAX).map_err(NodesProblem::Note)? else { return Ok(BTreeSet::new()) };
-    let most = usize::try_from(SEEN_MAX).unwrap_or(usize::MAX);
-    let bad = |_| NodesProblem::BadNote(files::name(&file));
-    json::from_str::<Seen>(&text, most, JSON_DEPTH_MAX).map(|seen| seen.nodes).map_err(bad)
+fn seen(me: &Me) -> Result<BTreeSet<NodeId>, FileError> {
+    Ok(files::noted::<Seen>(&roster::note(me, SEEN), SEEN_MAX)?.unwrap_or_default().nodes)
 }
 
 /// Remembers the nodes of an order that was signed. What cannot be remembered is shown as new the next time.
 pub(crate) fn remember(me: &Me, read: &ReadDraft<'_>) {
     if let Err(error) = try_remember(me, nodes(read)) {
-        note(&error.to_string());
+        note(&NodesProblem::Note(error).to_string());
     }
 }
 
-fn try_remember(me: &Me, nodes: &[NodeId]) -> Result<(), NodesProblem> {
-    let is_known = |known: &BTreeSet<NodeId>| nodes.iter().all(|id| known.contains(id));
-    if is_known(&seen(me)?) {
+fn try_remember(me: &Me, nodes: &[NodeId]) -> Result<(), FileError> {
+    let (file, known) = (roster::note(me, SEEN), seen(me)?);
+    if nodes.iter().all(|id| known.contains(id)) {
         return Ok(());
     }
-    let turn = Turn::beside(&file(me)).map_err(NodesProblem::Note)?;
+    let turn = Turn::beside(&file)?;
     let mut known = seen(me)?;
     known.extend(nodes.iter().cloned());
     if known.len() > LIST_ENTRIES_MAX {
         // More than a fleet ever has: they begin anew, and are shown as new.
         known = nodes.iter().cloned().collect();
     }
-    let bad = |_| NodesProblem::BadNote(files::name(&file(me)));
-    let text = json::to_string(&Seen { nodes: known }).map_err(bad)?;
-    turn.replace(&file(me), &text).map_err(NodesProblem::Note)
+    turn.note(&file, &Seen { nodes: known })
 }

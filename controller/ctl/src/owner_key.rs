@@ -17,7 +17,7 @@ use crate::problem::{CONFIG, FAILED, problems};
 const PLAIN: &str = "PRIVATE KEY";
 const SEALED: &str = "ENCRYPTED PRIVATE KEY";
 /// A key in PEM under a passphrase: 400 bytes in truth.
-const KEY_FILE_MAX: u64 = 4096;
+const KEY_FILE_MAX: usize = 4096;
 /// 2^14 blocks of 1 KiB, five times over: 16 MiB, which is as much as OpenSSL takes by itself, and half a second.
 const SCRYPT: (u8, u32, u32) = (14, 8, 5);
 
@@ -48,7 +48,7 @@ pub(crate) fn make(path: &Path, passphrase: Option<&str>) -> Result<NodeKey, Own
         Some(passphrase) => {
             let mut salt_and_iv = [0; 32];
             random(&mut salt_and_iv)?;
-            seal(&key, passphrase, salt_and_iv)?
+            seal(&key, passphrase, salt_and_iv).map_err(|error| OwnerKeyError::Make(error.to_string()))?
         }
         None => key.to_pem().map_err(|error| OwnerKeyError::Make(error.to_string()))?,
     };
@@ -75,18 +75,19 @@ pub(crate) fn random(bytes: &mut [u8]) -> Result<(), OwnerKeyError> {
     getrandom::fill(bytes).map_err(|error| OwnerKeyError::Make(error.to_string()))
 }
 
-fn seal(key: &NodeKey, passphrase: &str, salt_and_iv: [u8; 32]) -> Result<Zeroizing<String>, OwnerKeyError> {
-    let failed = |error: &dyn std::fmt::Display| OwnerKeyError::Make(error.to_string());
-    let plain = key.to_pem().map_err(|error| failed(&error))?;
-    let der = Zeroizing::new(pem::one(&plain, PLAIN, plain.len()).map_err(|error| failed(&error))?);
+fn seal(
+    key: &NodeKey,
+    passphrase: &str,
+    salt_and_iv: [u8; 32],
+) -> Result<Zeroizing<String>, Box<dyn std::error::Error>> {
+    let plain = key.to_pem()?;
+    let der = Zeroizing::new(pem::one(&plain, PLAIN, plain.len())?);
     let (log_n, r, p) = SCRYPT;
-    let cost = scrypt::Params::new(log_n, r, p).map_err(|error| failed(&error))?;
+    let cost = scrypt::Params::new(log_n, r, p)?;
     let (salt, iv) = salt_and_iv.split_at(16);
-    let iv = iv.try_into().map_err(|error| failed(&error))?;
-    let how = pbes2::Parameters::generate_scrypt_aes256cbc(cost, salt, iv).map_err(|error| failed(&error))?;
-    let info = PrivateKeyInfoRef::try_from(der.as_slice()).map_err(|error| failed(&error))?;
-    let sealed = info.encrypt_with_params(how, passphrase).map_err(|error| failed(&error))?;
-    sealed.to_pem(SEALED, LineEnding::LF).map_err(|error| failed(&error))
+    let how = pbes2::Parameters::generate_scrypt_aes256cbc(cost, salt, iv.try_into()?)?;
+    let sealed = PrivateKeyInfoRef::try_from(der.as_slice())?.encrypt_with_params(how, passphrase)?;
+    Ok(sealed.to_pem(SEALED, LineEnding::LF)?)
 }
 
 fn unseal(text: &str, passphrase: &str, name: &str) -> Result<NodeKey, OwnerKeyError> {

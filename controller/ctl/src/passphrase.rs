@@ -39,7 +39,7 @@ impl Source<'_> {
     pub(crate) fn known(self, of: &str) -> Result<Zeroizing<String>, PassphraseError> {
         match self.0 {
             None => typed(&format!("Passphrase of {of}: ")),
-            Some(file) => files::first_line(file, file_most()).map_err(PassphraseError::File),
+            Some(file) => files::first_line(file, MOST).map_err(PassphraseError::File),
         }
     }
 
@@ -54,10 +54,6 @@ impl Source<'_> {
         }
         Ok(passphrase)
     }
-}
-
-fn file_most() -> u64 {
-    u64::try_from(MOST).unwrap_or(u64::MAX)
 }
 
 /// Puts the terminal back as it was, whatever happens.
@@ -91,12 +87,10 @@ fn typed(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
     let mut line = Line::new();
     loop {
         let mut byte = [0];
-        match quiet.terminal.read(&mut byte) {
-            Ok(0) => return Err(PassphraseError::Cancelled),
-            Ok(_) => (),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(PassphraseError::NoTerminal(error)),
-        }
+        quiet.terminal.read_exact(&mut byte).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => PassphraseError::Cancelled,
+            _ => PassphraseError::NoTerminal(error),
+        })?;
         if let Some(done) = line.take(byte[0])? {
             return Ok(done);
         }
@@ -124,12 +118,8 @@ impl Line {
             8 | 127 => while self.0.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
             // The whole line.
             21 => self.0.clear(),
-            byte => {
-                if self.0.len() >= MOST {
-                    return Err(PassphraseError::TooLong);
-                }
-                self.0.push(byte);
-            }
+            _ if self.0.len() >= MOST => return Err(PassphraseError::TooLong),
+            byte => self.0.push(byte),
         }
         Ok(None)
     }

@@ -1,7 +1,7 @@
 //! Waiting where the controller says that it takes no more calls this second, and telling a person meanwhile.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Once;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode, header};
@@ -25,10 +25,8 @@ pub(crate) fn pause(status: StatusCode, headers: &HeaderMap, waited: Duration) -
 
 /// Says once that there is a wait.
 pub(crate) fn say_once() {
-    static SAID: AtomicBool = AtomicBool::new(false);
-    if !SAID.swap(true, Ordering::Relaxed) {
-        note("The controller takes no more calls at this moment; waiting for its turn.");
-    }
+    static SAID: Once = Once::new();
+    SAID.call_once(|| note("The controller takes no more calls at this moment; waiting for its turn."));
 }
 
 /// How far something is that takes many calls: one line on the terminal of the errors, which goes when it is done.

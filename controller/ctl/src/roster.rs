@@ -10,7 +10,8 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::text::{chain, shown};
-use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::orders::lists::ListError;
+use lucia_proto::orders::owner::{Owner, OwnerId, OwnerName, Role};
 use lucia_proto::orders::roster::{self, Roster, RosterError, TakenRoster, VerifiedRoster};
 use lucia_proto::orders::{OrderKind, Rule};
 use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
@@ -22,7 +23,7 @@ use crate::files::{self, FileError, Turn};
 use crate::problem::{FAILED, Failure, problems};
 
 /// The note of a version, a hash and who signed it: 230 bytes in truth.
-const MARK_MAX: u64 = 512;
+const MARK_MAX: usize = 512;
 /// What it is called, beside the key, before the fleet. Without a fleet it is one of before there was one for each.
 const NOTE: &str = "roster";
 /// The same of the bundle.
@@ -43,9 +44,8 @@ problems! {
         Roster(why: RosterError) = refused(why), FAILED,
             ["the roster is not believed: {}; somebody changed it, or withholds a newer one", shown(&chain(why))];
         Mark(error: FileError) = "", FAILED, ["the newest that was seen cannot be noted: {error}"], ["{}", error.cure()];
-        BadMark(file: String) = "", FAILED, ["{file} is no note of a roster or bundle"],
-            ["remove it if nobody but you can have changed it"];
         Strange(why: String) = "", FAILED, ["the roster is not understood ({why})"], ["is luciactl of the same version?"];
+        List(why: ListError) = "", FAILED, ["{}", shown(&chain(why))];
         NotIn = "not_in_roster", FAILED, ["nothing was done: the roster does not have this context's key."],
             ["Run luciactl login again and have it approved on the worker's host, or use another context (luciactl context list)"];
         Viewer(name: OwnerName) = "role_required", FAILED,
@@ -76,8 +76,7 @@ pub(crate) async fn ask(client: &Client, me: &Me) -> Result<VerifiedRoster, Fail
     if let Some(seen) = me.roster.get() {
         return Ok(seen.clone());
     }
-    let view: RosterView = client.call(PeopleCall::Roster, &"").await?;
-    let roster = newest(&view, me)?;
+    let roster = newest(&client.call(PeopleCall::Roster, &"").await?, me)?;
     Ok(me.roster.get_or_init(|| roster).clone())
 }
 
@@ -90,14 +89,7 @@ pub(crate) async fn names(client: &Client, of: impl Iterator<Item = &OwnerId>) -
     if of.count() == 0 {
         return OwnerNames::new();
     }
-    let roster = match client.me() {
-        Some(me) => ask(client, me).await.ok().map(|roster| roster.roster().clone()),
-        None => {
-            let view: Result<RosterView, _> = client.call(PeopleCall::Roster, &"").await;
-            view.ok().and_then(|view| unchecked(&view).ok())
-        }
-    };
-    let owners = roster.map(|roster| roster.owners).unwrap_or_default();
+    let owners = to_show(client).await.map(|roster| roster.owners).unwrap_or_default();
     owners.into_iter().map(|owner| (owner.id, owner.name)).collect()
 }
 
@@ -110,9 +102,7 @@ pub(crate) async fn signer(client: &Client, me: &Me, kinds: &[OrderKind]) -> Res
         Role::Owner => (),
         Role::Viewer => return Err(RosterProblem::Viewer(owner.name.clone()).into()),
     }
-    for kind in kinds {
-        may_order(&roster, *kind)?;
-    }
+    kinds.iter().try_for_each(|kind| may_order(&roster, *kind))?;
     Ok(roster)
 }
 
@@ -121,13 +111,6 @@ pub(crate) fn may_order(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), 
     match roster.policy().rule(kind) {
         Rule::Allow | Rule::TwoOwners => Ok(()),
         Rule::Forbid => Err(RosterProblem::Forbidden(kind)),
-    }
-}
-
-/// Finds out whom the roster has with this key, if that is not known. Whoever is not in it hears so by what they do next.
-pub(crate) async fn settle(client: &Client) {
-    if let Some(me) = client.me().filter(|me| me.is_waiting()) {
-        let _ = ask(client, me).await;
     }
 }
 
@@ -144,6 +127,12 @@ pub(crate) fn newest(view: &RosterView, me: &Me) -> Result<VerifiedRoster, Roste
         me.note_owner(&owner.id).map_err(RosterProblem::Mark)?;
     }
     Ok(roster)
+}
+
+/// Whom the roster has with this key; nobody where there is no roster yet.
+pub(crate) fn entry(view: &RosterView, me: &Me) -> Result<Option<Owner>, RosterProblem> {
+    let roster = view.roster.is_some().then(|| newest(view, me)).transpose()?;
+    Ok(roster.and_then(|roster| Some(roster.caller(&me.key.public().fingerprint())?.0.clone())))
 }
 
 /// Checks a bundle, and that it is not older than one that was seen; then notes it. The root signed it, so it counts
@@ -198,31 +187,26 @@ pub(crate) fn advance<M: Serialize + DeserializeOwned + PartialEq>(
     offered: &M,
     mut accepts: impl FnMut(Option<&M>) -> Result<(), RosterProblem>,
 ) -> Result<(), RosterProblem> {
-    let held = |former: Option<PathBuf>| match (mark(file)?, former) {
-        (None, Some(former)) => mark(&former),
-        (held, _) => Ok(held),
-    };
+    let mark = |file: &Path| files::noted::<M>(file, MARK_MAX).map_err(RosterProblem::Mark);
     let mut is_noted = |held: Option<M>| accepts(held.as_ref()).map(|()| held.as_ref() == Some(offered));
     // Most runs see nothing new, and wait for nobody.
     if is_noted(mark(file)?)? {
         return Ok(());
     }
     let turn = Turn::beside(file).map_err(RosterProblem::Mark)?;
-    is_noted(held(former)?)?;
-    let text = json::to_string(offered).map_err(|error| RosterProblem::Strange(error.to_string()))?;
-    turn.replace(file, &text).map_err(RosterProblem::Mark)
+    is_noted(match (mark(file)?, former) {
+        (None, Some(former)) => mark(&former)?,
+        (held, _) => held,
+    })?;
+    turn.note(file, offered).map_err(RosterProblem::Mark)
 }
 
-fn mark<M: DeserializeOwned>(file: &Path) -> Result<Option<M>, RosterProblem> {
-    let Some(text) = files::find(file, MARK_MAX).map_err(RosterProblem::Mark)? else { return Ok(None) };
-    let most = usize::try_from(MARK_MAX).unwrap_or(usize::MAX);
-    let bad = |_| RosterProblem::BadMark(files::name(file));
-    json::from_str(&text, most, JSON_DEPTH_MAX).map(Some).map_err(bad)
-}
-
-/// Reads it where there is no root to check it by: on the controller's own host.
-pub(crate) fn unchecked(view: &RosterView) -> Result<Roster, RosterProblem> {
-    let signed = view.roster.as_ref().ok_or(RosterProblem::None)?;
-    json::from_slice(signed.parts().payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX)
-        .map_err(|error| RosterProblem::Strange(shown(&error.to_string())))
+/// The roster to be shown: checked for an owner, unchecked on the controller's own host, which has no root to check it by.
+pub(crate) async fn to_show(client: &Client) -> Result<Roster, Failure> {
+    if let Some(me) = client.me() {
+        return Ok(ask(client, me).await?.roster().clone());
+    }
+    let signed = client.call::<RosterView>(PeopleCall::Roster, &"").await?.roster.ok_or(RosterProblem::None)?;
+    let roster = json::from_slice(signed.parts().payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX);
+    Ok(roster.map_err(|error| RosterProblem::Strange(shown(&error.to_string())))?)
 }

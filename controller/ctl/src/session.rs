@@ -59,7 +59,10 @@ impl Session {
                 Client::Owner(Box::new(Me::new(&owner.controller, root, key, &owner.key)?))
             }
         };
-        roster::settle(&client).await;
+        if let Some(me) = client.me().filter(|me| me.is_waiting()) {
+            // The roster says whose key this is. Whoever is not in it hears so by what they do next.
+            let _ = roster::ask(&client, me).await;
+        }
         Ok(Self { name, context, client, out })
     }
 
@@ -71,7 +74,6 @@ impl Session {
 
 /// Reads a root.
 pub(crate) fn root(file: &Path) -> Result<Root, SessionError> {
-    let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX);
-    let text = files::read(file, most, Secret::No).map_err(SessionError::RootFile)?;
+    let text = files::read(file, ROOT_PEM_MAX, Secret::No).map_err(SessionError::RootFile)?;
     Root::from_pem(&text).map_err(|why| SessionError::NotRoot(files::name(file), why))
 }

@@ -95,11 +95,10 @@ fn beside(read: &ReadDraft<'_>, roster: Option<&Roster>) -> Vec<String> {
 /// Signs an order that the controller has, and hands the signature in. What fails says how far it came.
 pub(crate) async fn hand_in(client: &Client, me: &Me, read: &ReadDraft<'_>) -> Result<OrderSignature, Failure> {
     let (code, signature) = (read.code(), read.sign(me.id().clone(), &me.key));
-    let sent = client.act(PeopleCall::Sign, &code, Some(&signature)).await;
-    sent.map_err(|error| {
+    if let Err(error) = client.sign(&code, &signature).await {
         let ending = error.ending(&code);
-        Failure::from(error).ended(ending)
-    })?;
+        return Err(Failure::from(error).ended(ending));
+    }
     nodes_named::remember(me, read);
     Ok(signature)
 }

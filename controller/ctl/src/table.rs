@@ -64,6 +64,11 @@ pub(crate) fn plain(text: impl ToString) -> (String, Tone) {
     (text.to_string(), Tone::Plain)
 }
 
+/// A plain cell of something that may be absent.
+pub(crate) fn or(text: Option<impl ToString>, absent: &str) -> (String, Tone) {
+    text.map_or_else(|| plain(absent), plain)
+}
+
 /// Colours text, where colours are wanted. The text has been made harmless before.
 pub(crate) fn paint(text: &str, tone: Tone, screen: Screen) -> String {
     let code = match tone {
@@ -91,10 +96,16 @@ pub(crate) fn table(heading: &[&str], rows: &[Row], screen: Screen) -> String {
     out
 }
 
-/// A table that comes in parts: its columns only become wider.
+/// A table, or the line `empty` where it has no rows.
+pub(crate) fn listing(heading: &[&str], rows: impl IntoIterator<Item = Row>, empty: &str, screen: Screen) -> String {
+    let rows: Vec<Row> = rows.into_iter().collect();
+    if rows.is_empty() { format!("{empty}\n") } else { table(heading, &rows, screen) }
+}
+
+/// A table that comes in parts: its columns only become wider. Cells beyond the heading are not shown.
 pub(crate) struct Growing {
-    heading: Vec<String>,
-    begun: bool,
+    heading: Row,
+    pub(crate) begun: bool,
     widths: Vec<usize>,
     /// Columns that go, because nothing stands in them and the others need the room.
     empty: Vec<bool>,
@@ -105,8 +116,8 @@ pub(crate) struct Growing {
 impl Growing {
     /// An empty one.
     pub(crate) fn new(heading: &[&str]) -> Self {
-        let heading: Vec<String> = heading.iter().map(|title| (*title).to_owned()).collect();
         let widths = heading.iter().map(|title| display_width(title)).collect();
+        let heading: Row = heading.iter().map(plain).collect();
         Self { widths, empty: vec![false; heading.len()], heading, begun: false, lost: false }
     }
 
@@ -137,8 +148,7 @@ impl Growing {
                 *empty = rows.iter().all(|row| row.get(at).is_none_or(is_empty));
             }
         }
-        let titles: Row = self.heading.iter().map(|title| (title.clone(), Tone::Plain)).collect();
-        self.drawn(&titles, screen).0
+        self.drawn(&self.heading, screen).0
     }
 
     /// One row, as a line.
@@ -150,16 +160,13 @@ impl Growing {
 
     /// The line of a row, and whether something of it is not in it.
     fn drawn(&self, row: &[(String, Tone)], screen: Screen) -> (String, bool) {
-        let stays = |at: usize| !self.empty.get(at).copied().unwrap_or_default();
-        let cells: Row = row.iter().map(|(text, tone)| (shown(text), *tone)).collect();
-        let (cells, gone): (Vec<_>, Vec<_>) = cells.into_iter().enumerate().partition(|(at, _)| stays(*at));
-        let cells: Row = cells.into_iter().map(|(_, cell)| cell).collect();
-        let widths = self.widths.iter().enumerate().filter(|(at, _)| stays(*at)).map(|(_, width)| *width).collect();
-        let widths = screen.width.map_or_else(|| Vec::clone(&widths), |all| fit(widths.clone(), all));
-        let (mut out, drawn) = line(&cells, &widths, screen);
-        out.push('\n');
-        let lost = cells.iter().skip(drawn).chain(gone.iter().map(|(_, cell)| cell)).any(|cell| !is_empty(cell));
-        (out, lost)
+        let columns = || row.iter().zip(&self.widths).zip(&self.empty);
+        let staying = columns().filter(|(_, empty)| !**empty);
+        let (cells, widths): (Row, _) =
+            staying.map(|(((text, tone), width), _)| ((shown(text), *tone), *width)).unzip();
+        let (out, drawn) = line(&cells, &fit(widths, screen.width.unwrap_or(usize::MAX)), screen);
+        let gone = columns().filter(|(_, empty)| **empty).map(|((cell, _), _)| cell);
+        (out + "\n", !cells.iter().skip(drawn).chain(gone).all(is_empty))
     }
 }
 
@@ -176,11 +183,9 @@ fn over(widths: &[usize], all: usize) -> usize {
 
 /// The widest columns made narrower, the widest first, until they all fit or none is wide any more.
 fn fit(mut widths: Vec<usize>, all: usize) -> Vec<usize> {
-    let mut over = over(&widths, all);
-    while over > 0 {
+    for _ in 0..over(&widths, all) {
         let Some(widest) = widths.iter_mut().max().filter(|widest| **widest > NARROW) else { break };
         *widest -= 1;
-        over -= 1;
     }
     widths
 }
@@ -195,14 +200,9 @@ fn line(row: &[(String, Tone)], widths: &[usize], screen: Screen) -> (String, us
         if room < 3 || (room < *width && *width <= SHORT) {
             break;
         }
-        let text = fitted(text, room.min(*width));
-        let length = display_width(&text);
-        out.push_str(&" ".repeat(gap));
-        out.push_str(&paint(&text, *tone, screen));
         let padded = room.min(*width);
-        if at + 1 < row.len() {
-            out.push_str(&" ".repeat(padded - length));
-        }
+        let text = fitted(text, padded);
+        out.extend([" ".repeat(gap), paint(&text, *tone, screen), " ".repeat(padded - display_width(&text))]);
         used += gap + padded;
         drawn += 1;
     }

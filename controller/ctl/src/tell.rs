@@ -34,11 +34,8 @@ pub(crate) struct Out {
 
 impl Out {
     pub(crate) fn new(json: bool, wide: bool) -> Self {
-        let mut screen = Screen::stdout();
-        if wide {
-            screen.width = None;
-        }
-        Self { json, wide, screen }
+        let screen = Screen::stdout();
+        Self { json, wide, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
     }
 
     /// Writes the view as JSON, or in words that fit.
@@ -49,7 +46,7 @@ impl Out {
 }
 
 pub(crate) fn in_json<T: Serialize>(view: &T) -> Result<String, Failure> {
-    Ok(json::to_string(view).map_err(|error| strange(&error))?)
+    Ok(json::to_string(view).map_err(strange)?)
 }
 
 /// What went wrong, for programs: one line on standard error, `{"error":{"code","message","type":"luciactl_error","cure"}}`,
@@ -71,21 +68,10 @@ pub(crate) fn typed(question: &str, yes: bool) -> Result<Option<String>, AskErro
     if yes || !io::stdin().is_terminal() {
         return Ok(None);
     }
-    prompted(question).map(Some)
-}
-
-fn prompted(question: &str) -> Result<String, AskError> {
     let (mut out, mut line) = (io::stderr(), String::new());
     write!(out, "{question}").and_then(|()| out.flush()).map_err(AskError::Output)?;
     io::stdin().lock().read_line(&mut line).map_err(AskError::Output)?;
-    Ok(line)
-}
-
-/// Says on a terminal what is to be pasted there, and how it is ended; whatever else standard input is, it ends by itself.
-pub(crate) fn paste(what: &str) {
-    if io::stdin().is_terminal() {
-        note(&format!("Paste {what} here, all of it; then press Enter, and Ctrl-D to end it."));
-    }
+    Ok(Some(line))
 }
 
 /// Asks on the terminal for `word`, unless `yes` was said before.
@@ -93,11 +79,8 @@ pub(crate) fn ask(sentence: &str, word: &str, yes: bool) -> Result<(), AskError>
     if yes {
         return Ok(());
     }
-    if !io::stdin().is_terminal() {
-        return Err(AskError::NobodyToAsk);
-    }
     let sentence = wrapped(sentence, table::beside());
-    let line = prompted(&format!("{sentence}\nType {word} to go on: "))?;
+    let line = typed(&format!("{sentence}\nType {word} to go on: "), false)?.ok_or(AskError::NobodyToAsk)?;
     if line.trim_end_matches(['\r', '\n']) == word { Ok(()) } else { Err(AskError::NotConfirmed) }
 }
 

@@ -20,6 +20,13 @@ pub(crate) fn line(out: &mut String, name: &str, value: &str) {
     let _ = writeln!(out, "  {name:<11}  {value}");
 }
 
+/// A line that is left out where there is no value.
+pub(crate) fn maybe(out: &mut String, name: &str, value: Option<impl ToString>) {
+    if let Some(value) = value {
+        line(out, name, &value.to_string());
+    }
+}
+
 /// A fingerprint as it is to be compared by eye, in two rows.
 pub(crate) fn compared(out: &mut String, name: &str, key: &Fingerprint) {
     let [first, second] = key.rows();

@@ -54,22 +54,18 @@ impl Tls {
     pub(crate) async fn connect(&self) -> Result<TlsStream<TcpStream>, CallError> {
         let connect = async |_, tcp| self.connector.connect(self.name.clone(), tcp).await;
         let connected = Reach::new(&self.host, self.port).connect(CONNECT, connect).await;
-        connected.map_err(|failure| match failure {
+        connected.map_err(|unreached| match unreached {
             Unreached::Late => self.unreachable(io::ErrorKind::TimedOut.into()),
             Unreached::Name(source) | Unreached::Closed { source, .. } => self.unreachable(source),
-            Unreached::Unusable { error, .. } => self.refused(error),
+            Unreached::Unusable { error, .. } => match failure(&error) {
+                Failure::Time => CallError::Clock(self.authority()),
+                Failure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
+                Failure::Protocol | Failure::Connection => self.unreachable(error),
+            },
         })
     }
 
-    fn unreachable(&self, err: io::Error) -> CallError {
+    pub(crate) fn unreachable(&self, err: io::Error) -> CallError {
         CallError::Unreachable(self.authority(), err)
-    }
-
-    fn refused(&self, error: io::Error) -> CallError {
-        match failure(&error) {
-            Failure::Time => CallError::Clock(self.authority()),
-            Failure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
-            Failure::Protocol | Failure::Connection => self.unreachable(error),
-        }
     }
 }

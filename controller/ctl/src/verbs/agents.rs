@@ -6,7 +6,7 @@ use lucia_proto::base::text::shown;
 
 use crate::problem::Failure;
 use crate::session::Session;
-use crate::table::{Screen, Tone, plain, table};
+use crate::table::{Row, Tone, listing, plain};
 
 /// Show each node's agent: its version, and which orders it does not carry out.
 #[derive(Debug, Args)]
@@ -15,19 +15,13 @@ pub(crate) struct Agents;
 
 pub(super) async fn list(session: &Session, _: Agents) -> Result<(), Failure> {
     let agents = session.client.agents().await?;
-    session.out.say(&agents, || rows(&agents, session.out.screen))
+    let empty = "No node has sent a heartbeat yet, or the controller is of version 0.1, which does not tell.";
+    let heading = ["HOSTNAME", "AGENT", "NOT CARRIED OUT"];
+    session.out.say(&agents, || listing(&heading, agents.iter().map(row), empty, session.out.screen))
 }
 
-fn rows(agents: &[AgentLine], screen: Screen) -> String {
-    if agents.is_empty() {
-        return "No node has sent a heartbeat yet, or the controller is of version 0.1, which does not tell.\n"
-            .to_owned();
-    }
-    let row = |agent: &AgentLine| {
-        let obstacles = agent.obstacles();
-        let (words, tone) =
-            if obstacles.is_empty() { ("-".to_owned(), Tone::Plain) } else { (obstacles.join(". "), Tone::Attention) };
-        vec![plain(&agent.hostname), plain(shown(&agent.version_words())), (words, tone)]
-    };
-    table(&["HOSTNAME", "AGENT", "NOT CARRIED OUT"], &agents.iter().map(row).collect::<Vec<_>>(), screen)
+fn row(agent: &AgentLine) -> Row {
+    let obstacles = agent.obstacles();
+    let obstacles = if obstacles.is_empty() { plain("-") } else { (obstacles.join(". "), Tone::Attention) };
+    vec![plain(&agent.hostname), plain(shown(&agent.version_words())), obstacles]
 }

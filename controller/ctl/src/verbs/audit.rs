@@ -15,8 +15,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::words;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{AUDIT_LINE_MAX, JSON_DEPTH_MAX};
+use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::base::text::{chain, counted, shown};
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::orders::OrderCode;
@@ -29,15 +28,15 @@ use crate::names::Names;
 use crate::patience::Progress;
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::{At, Session};
-use crate::table::{Row, Tone, plain};
-use crate::tell::{Out, in_json, write};
+use crate::table::{Row, Tone, or, plain};
+use crate::tell::{Out, write};
 
 /// Between two looks for more.
 const PAUSE: Duration = Duration::from_secs(5);
 /// A step of the progress through a file.
 const MIB: u64 = 1 << 20;
 /// The note of a number and a hash.
-const NOTE_MAX: u64 = 256;
+const NOTE_MAX: usize = 256;
 /// What it is called, beside the key.
 const NOTE: &str = "audit";
 
@@ -53,7 +52,6 @@ problems! {
             ["the controller says that there are {said} lines and sends no more than {sent}"],
             ["try again, its log may say why"];
         Note(error: FileError) = "", FAILED, ["how far the audit was seen cannot be noted: {error}"], ["{}", error.cure()];
-        BadNote(file: String) = "", FAILED, ["{file} is no note of an audit"], ["remove it if nobody but you can have changed it"];
     }
 }
 
@@ -165,23 +163,18 @@ fn verify_file(out: Out, file: &Path, anchor: Option<AuditChain>) -> Result<(), 
 }
 
 async fn watch(session: &Session, mut after: u64, follow: bool) -> Result<(), Failure> {
-    let (begin, wide) = (after, session.out.wide);
     let heading = ["NUMBER", "AT", "WHAT", "RESULT", "BY", "NODE", "ORDER", "FROM"];
-    let mut list = Happened::new(&heading, &["NODE ID", "REFUSAL"], wide);
+    let mut list = Happened::new(session, &heading, &["NODE ID", "REFUSAL"], follow);
     loop {
         let view: AuditView = session.client.after(PeopleCall::Audit, &after).await?;
-        let line = |entry: &AuditEntry, names: &Names| (row(entry, names, wide), String::new());
-        list.write(session, &view.entries, follow, ids, line).await?;
+        list.write(&view.entries, ids, |entry, names| (row(entry, names), String::new())).await?;
         after = view.entries.iter().map(|entry| entry.sequence).fold(after, u64::max);
         if after < view.last_sequence && !view.entries.is_empty() {
             continue;
         }
         list.cut()?;
         if !follow {
-            if after == begin && !session.out.json {
-                write(b"No lines yet.\n")?;
-            }
-            return Ok(());
+            return list.end("No lines yet.\n");
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -237,10 +230,7 @@ impl<'a> Checked<'a> {
     fn follow(&mut self, line: &[u8]) -> Result<(), AuditProblem> {
         lucia_people::audit::follow(&mut self.chain, line).map_err(AuditProblem::Broken)?;
         let is_other = |anchor: &&AuditChain| anchor.entries == self.chain.entries && anchor.head != self.chain.head;
-        match self.anchors.iter().find(is_other) {
-            Some(anchor) => Err(AuditProblem::Anew(anchor.entries)),
-            None => Ok(()),
-        }
+        self.anchors.iter().find(is_other).map_or(Ok(()), |anchor| Err(AuditProblem::Anew(anchor.entries)))
     }
 
     fn entry(&mut self, entry: &AuditEntry) -> Result<String, AuditProblem> {
@@ -251,10 +241,9 @@ impl<'a> Checked<'a> {
     }
 
     fn end(self) -> Result<AuditChain, AuditProblem> {
-        match self.anchors.iter().find(|anchor| anchor.entries > self.chain.entries) {
-            Some(anchor) => {
-                Err(AuditProblem::Broken(AuditError::Short { found: self.chain.entries, anchored: anchor.entries }))
-            }
+        let found = self.chain.entries;
+        match self.anchors.iter().find(|anchor| anchor.entries > found) {
+            Some(anchor) => Err(AuditProblem::Broken(AuditError::Short { found, anchored: anchor.entries })),
             None => Ok(self.chain),
         }
     }
@@ -262,11 +251,7 @@ impl<'a> Checked<'a> {
 
 /// How far this machine saw it.
 fn seen(me: &Me) -> Result<Option<AuditChain>, AuditProblem> {
-    let file = me.note(NOTE);
-    let Some(text) = files::find(&file, NOTE_MAX).map_err(AuditProblem::Note)? else { return Ok(None) };
-    let most = usize::try_from(NOTE_MAX).unwrap_or(usize::MAX);
-    let bad = |_| AuditProblem::BadNote(files::name(&file));
-    json::from_str(&text, most, JSON_DEPTH_MAX).map(Some).map_err(bad)
+    files::noted(&me.note(NOTE), NOTE_MAX).map_err(AuditProblem::Note)
 }
 
 /// Notes how far it was seen, unless another run saw more of it meanwhile.
@@ -276,31 +261,22 @@ fn note(me: &Me, chain: &AuditChain) -> Result<(), Failure> {
     if seen(me)?.is_some_and(|seen| seen.entries > chain.entries) {
         return Ok(());
     }
-    turn.replace(&file, &in_json(chain)?).map_err(|error| AuditProblem::Note(error).into())
+    turn.note(&file, chain).map_err(|error| AuditProblem::Note(error).into())
 }
 
-fn row(entry: &AuditEntry, names: &Names, wide: bool) -> Row {
-    let mut cells = vec![
+fn row(entry: &AuditEntry, names: &Names) -> Row {
+    vec![
         plain(entry.sequence),
         plain(entry.at),
         plain(entry.action.words()),
         result(entry),
         plain(who(entry, names)),
-        plain(entry.node.as_ref().map(|id| names.of(id)).unwrap_or_default()),
-        plain(entry.intent.map(|intent| intent.code().to_string()).unwrap_or_default()),
-        plain(entry.from.map(|from| from.to_string()).unwrap_or_default()),
-    ];
-    if wide {
-        cells.push(plain(entry.node.as_ref().map(ToString::to_string).unwrap_or_default()));
-        cells.push(plain(code(entry)));
-    }
-    cells
-}
-
-/// The code of a refusal, as programs know it.
-fn code(entry: &AuditEntry) -> &'static str {
-    let refused = entry.refused.map(Code::as_str);
-    refused.or_else(|| entry.intent_refused.map(OrderCode::as_str)).unwrap_or_default()
+        or(entry.node.as_ref().map(|id| names.of(id)), ""),
+        or(entry.intent.map(|intent| intent.code()), ""),
+        or(entry.from, ""),
+        or(entry.node.as_ref(), ""),
+        or(entry.refused.map(Code::as_str).or_else(|| entry.intent_refused.map(OrderCode::as_str)), ""),
+    ]
 }
 
 /// What came of it.
@@ -340,12 +316,9 @@ fn verified(chain: &AuditChain, anchor: Option<&AuditChain>) -> String {
             "Nothing was known of it before: what is missing at its end, or was written anew, is not seen.".to_owned()
         }
     };
-    format!(
-        "{}, each following from the one before.\n{known}\nAnchor for the next time: {}:{}\n",
-        counted(chain.entries, "line"),
-        chain.entries,
-        chain.head
-    )
+    let AuditChain { entries, head } = chain;
+    let lines = counted(*entries, "line");
+    format!("{lines}, each following from the one before.\n{known}\nAnchor for the next time: {entries}:{head}\n")
 }
 
 #[cfg(test)]
@@ -360,7 +333,7 @@ mod tests {
                 r#"{{"sequence":1,"prev":"{}","at":"2026-11-30T20:00:00Z","actor":{actor},"action":"window-opened"{more}}}"#,
                 "0".repeat(64)
             );
-            json::from_str::<AuditEntry>(&text, 4096, 8).unwrap()
+            lucia_proto::base::json::from_str::<AuditEntry>(&text, 4096, 8).unwrap()
         };
         let id = "1a2b3c4d5e6f00000000000000000000";
         for (actor, event) in [

@@ -5,13 +5,12 @@ use std::fmt::Write as _;
 
 use clap::Subcommand;
 use lucia_people::host_api::{KeepForm, NodeView};
-use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::ids::StartId;
 use lucia_proto::base::text::shown;
-use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderKind};
+use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind};
 
 use super::nodes::{self, holder};
 use super::onboarding;
-use crate::client::{Client, Me};
 use crate::find::{about, find};
 use crate::nodes_named::Meant;
 use crate::problem::{FAILED, Failure, problems};
@@ -60,77 +59,48 @@ pub(crate) enum Clone {
     },
 }
 
+/// Decides for one holder or for none: by an owner's order, or by the operator's call.
 pub(super) async fn clone(session: &Session, asked: Clone) -> Result<(), Failure> {
-    match asked {
-        Clone::Keep { node, start, yes } => keep(session, &node, start, yes).await,
-        Clone::Split { node, yes } => split(session, &node, yes).await,
-    }
-}
-
-/// A frozen node, its name, and what its holders are. An owner has to be one who may decide about it.
-async fn frozen(client: &Client, node: &str) -> Result<(NodeId, String, NodeView), Failure> {
+    let client = &session.client;
+    let (node, decision, start_id, yes) = match asked {
+        Clone::Keep { node, start, yes } => (node, Decision::Keep, Some(start), yes),
+        Clone::Split { node, yes } => (node, Decision::Split, None, yes),
+    };
     if let Some(me) = client.me() {
         roster::signer(client, me, &[OrderKind::CloneDecision]).await?;
     }
-    let (id, name) = find(client, node).await?;
+    let (id, name) = find(client, &node).await?;
     let view = about(client, &id).await?;
-    if view.frozen.is_none() {
-        return Err(CloneError::NotFrozen(name).into());
-    }
-    Ok((id, name, view))
-}
-
-/// The order that decides: for the holder of `start`, or for none.
-fn decide(me: &Me, view: &NodeView, start: Option<StartId>) -> Result<Draft, Failure> {
-    let hostname = view.node.certified_name().clone();
-    let decision = if start.is_some() { Decision::Keep } else { Decision::Split };
-    let body = Body::CloneDecision(CloneDecision { hostname, decision, start_id: start });
-    order::once(me, view.node.node_id.clone(), &body)
-}
-
-/// Decides for one holder, by the call itself or by an owner's order.
-async fn keep(session: &Session, node: &str, start: StartId, yes: bool) -> Result<(), Failure> {
-    let client = &session.client;
-    let (id, name, view) = frozen(client, node).await?;
-    if !view.frozen.iter().flat_map(|frozen| &frozen.holders).any(|holder| holder.start_id.as_ref() == Some(&start)) {
-        return Err(CloneError::NoHolder(name, start).into());
-    }
+    let holders = &view.frozen.as_ref().ok_or_else(|| CloneError::NotFrozen(name.clone()))?.holders;
+    let sentence = match &start_id {
+        Some(start) if holders.iter().any(|holder| holder.start_id == start_id) => keeping(&view, start),
+        Some(start) => return Err(CloneError::NoHolder(name, start.clone()).into()),
+        None => splitting(&view),
+    };
     if let Some(me) = client.me() {
-        let draft = decide(me, &view, Some(start.clone()))?;
-        let meant = [Meant::new(node, &id)];
-        return sign::order(session, me, &draft, &meant, &keeping(&view, &start), yes).await;
+        let hostname = view.node.certified_name().clone();
+        let draft = order::once(me, id.clone(), &Body::CloneDecision(CloneDecision { hostname, decision, start_id }))?;
+        return sign::order(session, me, &draft, &[Meant::new(&node, &id)], &sentence, yes).await;
     }
-    ask(&keeping(&view, &start), &name, yes)?;
-    let view = client.post(PeopleCall::KeepClone, &id, &KeepForm { start_id: start }).await?;
-    nodes::say(session.out, &view)
-}
-
-/// Decides against every holder, in the same two ways.
-async fn split(session: &Session, node: &str, yes: bool) -> Result<(), Failure> {
-    let client = &session.client;
-    let (id, name, view) = frozen(client, node).await?;
-    if let Some(me) = client.me() {
-        let draft = decide(me, &view, None)?;
-        return sign::order(session, me, &draft, &[Meant::new(node, &id)], &splitting(&view), yes).await;
+    ask(&sentence, &name, yes)?;
+    match start_id {
+        Some(start_id) => {
+            nodes::say(session.out, &client.post(PeopleCall::KeepClone, &id, &KeepForm { start_id }).await?)
+        }
+        None => onboarding::say(session.out, &client.call(PeopleCall::SplitClone, &id).await?),
     }
-    ask(&splitting(&view), &name, yes)?;
-    onboarding::say(session.out, &client.call(PeopleCall::SplitClone, &id).await?)
 }
 
 /// What `clone keep` will do.
 fn keeping(view: &NodeView, start: &StartId) -> String {
-    let holders = view.frozen.iter().flat_map(|frozen| &frozen.holders);
     let mut out = String::new();
-    for who in holders {
+    for who in view.frozen.iter().flat_map(|frozen| &frozen.holders) {
         let stays = who.start_id.as_ref() == Some(start);
         let becomes = if stays { "goes on as before" } else { "is told that it is frozen, and gets nothing new" };
         let _ = writeln!(out, "{}\n  {becomes}", holder(who));
     }
-    out.push_str(
-        "The other machine still has the key, and with it can renew the certificate: run `lucia-node-agent rekey` on it, \
-         or destroy its disk. If somebody else may have it, split instead.",
-    );
-    out
+    out + "The other machine still has the key, and with it can renew the certificate: run `lucia-node-agent rekey` on it, \
+         or destroy its disk. If somebody else may have it, split instead."
 }
 
 /// What `clone split` will do.
@@ -139,14 +109,11 @@ fn splitting(view: &NodeView) -> String {
     for who in view.frozen.iter().flat_map(|frozen| &frozen.holders) {
         let _ = writeln!(out, "{}\n  is refused from its next call on", holder(who));
     }
-    let _ = write!(
-        out,
-        "This removes {} ({}) for good. Each machine that is to be a node again needs `lucia-node-agent rekey` and a new \
-         approval, under a name that is free.",
-        view.node.certified_name(),
-        view.node.node_id
-    );
-    out
+    let (name, id) = (view.node.certified_name(), &view.node.node_id);
+    format!(
+        "{out}This removes {name} ({id}) for good. Each machine that is to be a node again needs `lucia-node-agent rekey` and a new \
+         approval, under a name that is free."
+    )
 }
 
 #[cfg(test)]

@@ -1,29 +1,23 @@
 //! Contexts: which there are, which one is used, and who one is there.
 
-use std::fmt::Write as _;
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::StatusView;
-use lucia_people::owner_api::RosterView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::text::shown;
-use lucia_proto::orders::owner::{self, Owner, OwnerId, OwnerName, PageOrigin, Role};
+use lucia_proto::orders::owner::{self, OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
 use super::owners::role;
-use crate::call::CallError;
-use crate::client::Me;
-use crate::context::{self, Config, ContextError, ContextName, Contexts, Entry, OwnerContext};
+use crate::context::{self, Config, ContextError, ContextName, Contexts, OwnerContext};
+use crate::files;
 use crate::problem::Failure;
-use crate::roster::{self, RosterProblem};
+use crate::roster::{self};
 use crate::session::{At, Session};
-use crate::table::{Screen, plain, table};
+use crate::table::{Screen, listing, or, plain};
 use crate::tell::note;
-use crate::text::{compared, line};
+use crate::text::{compared, line, maybe};
 
 /// Lists, chooses, shows and removes contexts.
 #[derive(Debug, Subcommand)]
@@ -76,7 +70,14 @@ pub(super) async fn context(at: &At, asked: Context) -> Result<(), Failure> {
                 config.contexts.current = None;
             }
             config.save()?;
-            note(&forgotten(&name, &entry, &config.directory(&name), config.path()));
+            note(&format!("Context {name} is no more in {}.", files::name(&config.path)));
+            if entry.key.is_some() {
+                note(&format!(
+                    "Key and root are still in {}: remove them if nobody needs them, and have the key taken out of the roster on \
+                     the worker's host.",
+                    files::name(&config.directory(&name))
+                ));
+            }
             Ok(())
         }
     }
@@ -88,81 +89,56 @@ pub(super) async fn context(at: &At, asked: Context) -> Result<(), Failure> {
 pub(crate) struct Whoami;
 
 pub(super) async fn whoami(session: &Session, _: Whoami) -> Result<(), Failure> {
-    let (Some(me), context::Context::Owner(context)) = (session.client.me(), &session.context) else {
-        // Whoever may not call is nobody there.
-        let _: StatusView = session.client.call(PeopleCall::Status, &"").await?;
-        return session.out.say(&"operator", || operator(&session.context));
+    let context = match &session.context {
+        context::Context::Owner(context) => context,
+        context::Context::Socket(socket) => {
+            // Whoever may not call is nobody there.
+            let _: StatusView = session.client.call(PeopleCall::Status, &"").await?;
+            return session.out.say(&"operator", || format!("The operator, over {}.\n", files::name(socket)));
+        }
     };
-    let looked: Result<RosterView, CallError> = session.client.call(PeopleCall::Roster, &"").await;
-    let roster = match looked {
-        Ok(view) => match roster::newest(&view, me) {
-            Err(RosterProblem::None) => None,
-            roster => Some(roster?),
-        },
+    let me = session.owner("whoami")?;
+    let entry = match session.client.call(PeopleCall::Roster, &"").await {
         Err(error) if matches!(error.code(), Some(Code::ActorRequired | Code::NoRoster)) => None,
-        Err(error) => return Err(error.into()),
+        view => roster::entry(&view?, me)?,
     };
-    let entry = roster.as_ref().and_then(|roster| roster.caller(&me.key.public().fingerprint()));
-    let who = Who::new(session.name.as_ref(), context, me, entry.map(|(owner, _)| owner));
+    let who = Who {
+        context: session.name.clone(),
+        controller: context.controller.clone(),
+        fleet: me.fleet(),
+        name: entry.as_ref().map_or(&context.name, |owner| &owner.name).clone(),
+        owner: me.id().clone(),
+        verification_code: owner::code(me.key.public()),
+        fingerprint: me.key.public().fingerprint(),
+        role: entry.map(|owner| owner.role),
+    };
     session.out.say(&who, || who.words())
 }
 
 /// `context list`.
 fn contexts(all: &Contexts, screen: Screen) -> String {
-    if all.contexts.is_empty() {
-        return "No contexts. luciactl login makes one; without any the controller's socket on this host is used.\n"
-            .to_owned();
-    }
-    let rows: Vec<_> = all
-        .contexts
-        .iter()
-        .map(|(name, entry)| {
-            let mark = if all.current.as_ref() == Some(name) { "*" } else { "" };
-            let socket = entry.socket.as_ref().map(|socket| shown(&socket.to_string_lossy()));
-            let to = entry.controller.as_ref().map(PageOrigin::to_string).or(socket);
-            let who = entry.name.as_ref().map_or_else(|| "operator".to_owned(), OwnerName::to_string);
-            vec![plain(mark.to_owned()), plain(name), plain(who), plain(to.unwrap_or_default())]
-        })
-        .collect();
-    table(&["", "CONTEXT", "AS", "CONTROLLER"], &rows, screen)
+    let rows = all.contexts.iter().map(|(name, entry)| {
+        let mark = if all.current.as_ref() == Some(name) { "*" } else { "" };
+        let socket = entry.socket.as_deref().map(files::name).unwrap_or_default();
+        vec![plain(mark), plain(name), or(entry.name.as_ref(), "operator"), or(entry.controller.as_ref(), &socket)]
+    });
+    let empty = "No contexts. luciactl login makes one; without any the controller's socket on this host is used.";
+    listing(&["", "CONTEXT", "AS", "CONTROLLER"], rows, empty, screen)
 }
 
 /// `context show`.
 fn described(name: &ContextName, context: &context::Context) -> String {
     let mut out = format!("{name}\n");
-    let path = |path: &Path| shown(&path.to_string_lossy());
     match context {
-        context::Context::Socket(socket) => line(&mut out, "socket", &path(socket)),
+        context::Context::Socket(socket) => line(&mut out, "socket", &files::name(socket)),
         context::Context::Owner(OwnerContext { controller, root, name, key }) => {
             line(&mut out, "controller", controller.as_str());
-            line(&mut out, "root", &path(root));
+            line(&mut out, "root", &files::name(root));
             line(&mut out, "name", name.as_str());
-            line(&mut out, "key", &path(key));
+            line(&mut out, "key", &files::name(key));
         }
     }
     out
-}
-
-/// What stays of a context that was removed.
-fn forgotten(name: &ContextName, entry: &Entry, directory: &Path, config: &Path) -> String {
-    let mut out = format!("Context {name} is no more in {}.", shown(&config.to_string_lossy()));
-    if entry.key.is_some() {
-        let _ = write!(
-            out,
-            " Key and root are still in {}: remove them if nobody needs them, and have the key taken out of the roster on \
-             the worker's host.",
-            shown(&directory.to_string_lossy())
-        );
-    }
-    out
-}
-
-/// `whoami` of the operator.
-fn operator(context: &context::Context) -> String {
-    match context {
-        context::Context::Socket(socket) => format!("The operator, over {}.\n", shown(&socket.to_string_lossy())),
-        context::Context::Owner(owner) => format!("{} at {}.\n", owner.name, owner.controller),
-    }
 }
 
 /// `whoami` of an owner.
@@ -180,20 +156,6 @@ struct Who {
 }
 
 impl Who {
-    /// Whom the context has, and whom the roster has under this key.
-    fn new(name: Option<&ContextName>, context: &OwnerContext, me: &Me, entry: Option<&Owner>) -> Self {
-        Self {
-            context: name.cloned(),
-            controller: context.controller.clone(),
-            fleet: me.fleet(),
-            name: entry.map_or_else(|| context.name.clone(), |owner| owner.name.clone()),
-            owner: me.id().clone(),
-            verification_code: owner::code(me.key.public()),
-            fingerprint: me.key.public().fingerprint(),
-            role: entry.map(|owner| owner.role),
-        }
-    }
-
     /// For a person.
     fn words(&self) -> String {
         let mut out = format!("{}\n", self.name);
@@ -205,9 +167,7 @@ impl Who {
         line(&mut out, "code", self.verification_code.as_str());
         compared(&mut out, "fingerprint", &self.fingerprint);
         line(&mut out, "owner", self.owner.as_str());
-        if let Some(context) = &self.context {
-            line(&mut out, "context", context.as_str());
-        }
+        maybe(&mut out, "context", self.context.as_ref());
         line(&mut out, "controller", self.controller.as_str());
         line(&mut out, "fleet", &format!("of root {}", self.fleet));
         out

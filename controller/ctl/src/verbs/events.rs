@@ -9,8 +9,7 @@ use crate::happened::Happened;
 use crate::names::Names;
 use crate::problem::Failure;
 use crate::session::Session;
-use crate::table::{Row, plain};
-use crate::tell::write;
+use crate::table::{Row, or, plain};
 
 /// Shows what happened to the window, to devices and to nodes.
 #[derive(Debug, Args)]
@@ -25,40 +24,32 @@ pub(crate) struct Events {
 }
 
 pub(super) async fn events(session: &Session, asked: Events) -> Result<(), Failure> {
-    let (mut after, wide) = (asked.after, session.out.wide);
-    let mut list = Happened::new(&["NUMBER", "AT", "WHAT", "BY", "NODE", "MORE"], &["NODE ID"], wide);
+    let Events { mut after, follow } = asked;
+    let mut list = Happened::new(session, &["NUMBER", "AT", "WHAT", "BY", "NODE", "MORE"], &["NODE ID"], follow);
     loop {
-        let view: EventsView = session.client.events(after, asked.follow).await?;
-        let line = |event: &EventLine, names: &Names| (row(event, names, wide), under(event));
-        list.write(session, &view.events, asked.follow, |event| event.device_id.iter(), line).await?;
+        let view: EventsView = session.client.events(after, follow).await?;
+        list.write(&view.events, |event| event.device_id.iter(), |event, names| (row(event, names), under(event)))
+            .await?;
         after = view.events.last().map_or(after, |event| event.sequence);
-        let caught_up = after >= view.last_sequence || view.events.is_empty();
-        if caught_up {
+        if after >= view.last_sequence || view.events.is_empty() {
             list.cut()?;
-        }
-        if !asked.follow && caught_up {
-            if after == 0 && !session.out.json {
-                write(b"No events yet.\n")?;
+            if !follow {
+                return list.end(if after == 0 { "No events yet.\n" } else { "" });
             }
-            return Ok(());
         }
     }
 }
 
-fn row(line: &EventLine, names: &Names, wide: bool) -> Row {
-    let names_of = line.names.as_ref();
-    let mut cells = vec![
+fn row(line: &EventLine, names: &Names) -> Row {
+    vec![
         plain(line.sequence),
         plain(line.at),
         plain(words::event_named(line.kind.as_str())),
         plain(words::actor(line.actor.as_str())),
-        plain(line.device_id.as_ref().map(|id| names.of(id)).unwrap_or_default()),
-        plain(names_of.map(|names| format!("{} -> {}", names.from, names.to)).unwrap_or_default()),
-    ];
-    if wide {
-        cells.push(plain(line.device_id.as_ref().map(ToString::to_string).unwrap_or_default()));
-    }
-    cells
+        or(line.device_id.as_ref().map(|id| names.of(id)), ""),
+        or(line.names.as_ref().map(|names| format!("{} -> {}", names.from, names.to)), ""),
+        or(line.device_id.as_ref(), ""),
+    ]
 }
 
 /// Who held an identity, under the event that it froze.

@@ -4,13 +4,12 @@
 //! word: an older one is refused by nodes that hold a newer, and the next is shown whole before it is signed, each key that
 //! the account will have, in full. Which node has which name is the worker's word.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeLine;
-use lucia_people::owner_api::{DraftLine, DraftState, DraftView};
+use lucia_people::owner_api::{DraftLine, DraftState, InForceView, StateOrder};
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{SSH_KEY_LINE_MAX, SSH_KEYS_PER_ACCOUNT_MAX};
@@ -31,7 +30,7 @@ use crate::order::drafted;
 use crate::patience::Progress;
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Session;
-use crate::table::{Screen, plain, table};
+use crate::table::{Screen, listing, plain};
 use crate::{roster, sign};
 
 problems! {
@@ -110,14 +109,26 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
     let (client, me, out) = (&session.client, session.owner("to order SSH keys")?, session.out);
     let (account, change, wanted) = match asked {
         Keys::List => {
-            let view = Reader { client, me, roster: roster::ask(client, me).await? }.list().await?;
+            let mut view = orders(client, me, None).await?;
+            view.retain(|order| order.state.was_given());
+            // The sort is stable, so the newest of each account stays.
+            view.sort_by(|one, two| one.account.cmp(&two.account));
+            view.dedup_by(|one, two| one.account == two.account);
             return out.say(&view, || ordered(&view, out.screen));
         }
         Keys::Add { account, file, label, wanted } => (account, Change::Add(label, public_key(&file)?), wanted),
         Keys::Remove { account, fingerprint, wanted } => (account, Change::Remove(fingerprint), wanted),
     };
-    let roster = roster::signer(client, me, &[OrderKind::SshKey]).await?;
-    let (last, keys, nodes) = Reader { client, me, roster }.last(&account).await?;
+    roster::signer(client, me, &[OrderKind::SshKey]).await?;
+    // An order that still waits for a second signature has taken its revision, but its keys do not hold yet.
+    let (mut last, mut keys, mut nodes) = (0, Vec::new(), Vec::new());
+    for order in orders(client, me, Some(&account)).await?.into_iter().filter(|order| order.account == account) {
+        last = last.max(order.revision);
+        if order.state.was_given() {
+            (keys, nodes) = (order.keys, order.nodes);
+            break;
+        }
+    }
     let keys = change.of(&account, keys)?;
     let (mut nodes, meant) = named(&client.nodes().await?.nodes, &wanted, nodes)?;
     nodes.sort();
@@ -125,10 +136,7 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
     if nodes.is_empty() {
         return Err(KeysError::NoNodes.into());
     }
-    let revision = match wanted.revision {
-        Some(revision) => revision,
-        None => last.checked_add(1).ok_or(KeysError::NoRevision)?,
-    };
+    let revision = wanted.revision.or_else(|| last.checked_add(1)).ok_or(KeysError::NoRevision)?;
     let no_subject = |_| KeysError::NoKey(account.clone(), String::new());
     let terms = Terms::State { subject: account.as_str().parse().map_err(no_subject)?, revision };
     let count = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
@@ -173,25 +181,18 @@ enum Change {
 
 impl Change {
     fn of(self, account: &AccountName, mut keys: Vec<LabelledKey>) -> Result<Vec<LabelledKey>, KeysError> {
+        let before = keys.len();
         match self {
-            Self::Add(label, key) => {
-                if keys.iter().any(|held| *held.key.key() == key) {
-                    return Err(KeysError::HasKey(account.clone()));
-                }
-                if keys.len() >= SSH_KEYS_PER_ACCOUNT_MAX {
-                    return Err(KeysError::TooManyKeys(account.clone()));
-                }
-                keys.push(LabelledKey { label, key: key.into() });
+            Self::Add(_, key) if keys.iter().any(|held| *held.key.key() == key) => {
+                Err(KeysError::HasKey(account.clone()))
             }
+            Self::Add(..) if before >= SSH_KEYS_PER_ACCOUNT_MAX => Err(KeysError::TooManyKeys(account.clone())),
+            Self::Add(label, key) => Ok([keys, vec![LabelledKey { label, key: key.into() }]].concat()),
             Self::Remove(fingerprint) => {
-                let before = keys.len();
                 keys.retain(|held| held.key.key().fingerprint() != fingerprint);
-                if keys.len() == before {
-                    return Err(KeysError::NoKey(account.clone(), fingerprint));
-                }
+                if keys.len() < before { Ok(keys) } else { Err(KeysError::NoKey(account.clone(), fingerprint)) }
             }
         }
-        Ok(keys)
     }
 }
 
@@ -211,120 +212,53 @@ fn named(all: &[NodeLine], wanted: &NodesWanted, last: Vec<NodeId>) -> Result<(V
     Ok((meant.iter().map(|meant| meant.node.clone()).collect(), meant))
 }
 
-/// Reads the orders about SSH keys that there are.
-struct Reader<'a> {
-    client: &'a Client,
-    me: &'a Me,
-    roster: VerifiedRoster,
+/// The orders about SSH keys that count, the newest first. From a controller of 0.1 each takes a call of its own, so there
+/// the reading ends with the last one that was given about `account`.
+async fn orders(client: &Client, me: &Me, account: Option<&AccountName>) -> Result<Vec<Ordered>, Failure> {
+    let roster = roster::ask(client, me).await?;
+    if let Some(InForceView { orders }) = client.if_known(PeopleCall::InForce).await? {
+        return orders.into_iter().filter_map(|order| signed(order, me, &roster).transpose()).collect();
+    }
+    let mut lines = sign::drafts(client).await?.drafts;
+    lines.retain(|line| line.kind == OrderKind::SshKey && !line.signers.is_empty());
+    let (mut all, mut progress) = (Vec::new(), Progress::new("Reading earlier orders", lines.len()));
+    for DraftLine { code, state, .. } in lines {
+        progress.step();
+        let order = client.call(PeopleCall::Draft, &code).await?;
+        all.extend(signed(StateOrder { code, state, order }, me, &roster)?);
+        if all.last().is_some_and(|last| Some(&last.account) == account && last.state.was_given()) {
+            break;
+        }
+    }
+    Ok(all)
 }
 
-impl Reader<'_> {
-    /// What was ordered about this account: the highest number of any order that somebody signed, and by the last of them
-    /// that was given the keys, and the nodes that it is for.
-    async fn last(&self, account: &AccountName) -> Result<(u64, Vec<LabelledKey>, Vec<NodeId>), Failure> {
-        let (mut last, mut keys, mut nodes) = (0, Vec::new(), Vec::new());
-        let each = |order: Ordered| {
-            let is_its = order.account == *account;
-            last = if is_its { last.max(order.revision) } else { last };
-            let is_last = is_its && was_given(order.state);
-            if is_last {
-                (keys, nodes) = (order.keys, order.nodes);
-            }
-            is_last
-        };
-        self.all(each).await?;
-        Ok((last, keys, nodes))
-    }
-
-    /// What was ordered last about each account, in their order.
-    async fn list(&self) -> Result<Vec<Ordered>, Failure> {
-        let mut all = BTreeMap::new();
-        let each = |order: Ordered| {
-            if was_given(order.state) {
-                all.entry(order.account.clone()).or_insert(order);
-            }
-            false
-        };
-        self.all(each).await?;
-        Ok(all.into_values().collect())
-    }
-
-    /// Every order that somebody signed, the newest first, until `each` has what it looks for. Each is read by a call of its
-    /// own, which takes its time.
-    async fn all(&self, mut each: impl FnMut(Ordered) -> bool) -> Result<(), Failure> {
-        let mut lines = sign::drafts(self.client).await?.drafts;
-        lines.retain(|line| line.kind == OrderKind::SshKey && !line.signers.is_empty());
-        let mut progress = Progress::new("Reading earlier orders", lines.len());
-        for line in lines {
-            progress.step();
-            if self.signed(&line).await?.is_some_and(&mut each) {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// One that no owner of the roster signed counts for nothing: neither its keys, which somebody may have slipped in, nor
-    /// its number.
-    async fn signed(&self, line: &DraftLine) -> Result<Option<Ordered>, Failure> {
-        let view: DraftView = self.client.call(PeopleCall::Draft, &line.code).await?;
-        let read = sign::read(&view.draft, &line.code, &self.me.fleet())?;
-        let (order, intent) = (read.signed(view.signatures), read.intent());
-        let is_signed =
-            order.signatures.iter().any(|one| order.check_signature(one, intent.kind, &self.roster).is_ok());
-        let (Body::SshKey(keys), Terms::State { revision, .. }, true) = (read.body(), &intent.terms, is_signed) else {
-            return Ok(None);
-        };
-        Ok(Some(Ordered {
-            account: keys.account.clone(),
-            revision: *revision,
-            order: line.code.clone(),
-            state: line.state,
-            at: intent.issued_at,
-            nodes: intent.nodes.clone(),
-            keys: keys.keys.clone(),
-        }))
-    }
-}
-
-/// Whether somebody signed it: then it holds, or will, at whoever did not refuse it.
-const fn was_given(state: DraftState) -> bool {
-    match state {
-        DraftState::Signed | DraftState::Done | DraftState::Refused | DraftState::Replaced | DraftState::NobodyLeft => {
-            true
-        }
-        DraftState::Drafted | DraftState::Expired => false,
-    }
+/// One that no owner of the roster signed counts for nothing: neither its keys, which somebody may have slipped in, nor
+/// its number.
+fn signed(sent: StateOrder, me: &Me, roster: &VerifiedRoster) -> Result<Option<Ordered>, Failure> {
+    let read = sign::read(&sent.order.draft, &sent.code, &me.fleet())?;
+    let (order, intent) = (read.signed(sent.order.signatures), read.intent());
+    let is_signed = order.signatures.iter().any(|one| order.check_signature(one, intent.kind, roster).is_ok());
+    let (Body::SshKey(body), &Terms::State { revision, .. }, true) = (read.body(), &intent.terms, is_signed) else {
+        return Ok(None);
+    };
+    let (SshKeys { account, keys }, nodes) = (body.clone(), intent.nodes.clone());
+    Ok(Some(Ordered { account, revision, order: sent.code, state: sent.state, at: intent.issued_at, nodes, keys }))
 }
 
 /// `keys list`.
 fn ordered(all: &[Ordered], screen: Screen) -> String {
-    if all.is_empty() {
-        return "No owner ordered SSH keys yet. luciactl keys add ACCOUNT FILE --label TEXT --all orders one.\n"
-            .to_owned();
-    }
     let mut rows = Vec::new();
-    for order in all {
-        let nodes = counted(u64::try_from(order.nodes.len()).unwrap_or(u64::MAX), "node");
-        let mut row = |fingerprint: String, label: String| {
-            rows.push(vec![
-                plain(&order.account),
-                plain(fingerprint),
-                plain(label),
-                plain(nodes.clone()),
-                plain(order.revision),
-                plain(&order.order),
-                plain(order.at),
-            ]);
+    for Ordered { account, revision, order, at, nodes, keys, .. } in all {
+        let nodes = counted(nodes.len() as u64, "node");
+        let row = |key: &str, label: &str| {
+            vec![plain(account), plain(key), plain(label), plain(&nodes), plain(revision), plain(order), plain(at)]
         };
-        if order.keys.is_empty() {
-            row("none".to_owned(), "-".to_owned());
-        }
-        for key in &order.keys {
-            row(key.key.key().fingerprint(), key.label.to_string());
-        }
+        rows.extend(keys.is_empty().then(|| row("none", "-")));
+        rows.extend(keys.iter().map(|key| row(&key.key.key().fingerprint(), key.label.as_str())));
     }
-    table(&["ACCOUNT", "FINGERPRINT", "LABEL", "FOR", "REVISION", "ORDER", "SINCE"], &rows, screen)
+    let empty = "No owner ordered SSH keys yet. luciactl keys add ACCOUNT FILE --label TEXT --all orders one.";
+    listing(&["ACCOUNT", "FINGERPRINT", "LABEL", "FOR", "REVISION", "ORDER", "SINCE"], rows, empty, screen)
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use std::time::Duration;
 use clap::Args;
 use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::RosterView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::APPLICATION_LIFETIME;
 use lucia_proto::base::time::UnixTime;
@@ -30,7 +29,7 @@ use crate::files;
 use crate::owner_key::{self, OwnerKeyError};
 use crate::passphrase::Source;
 use crate::problem::{FAILED, Failure, problems};
-use crate::roster::{self, RosterProblem};
+use crate::roster::{self};
 use crate::session::{self, At, SessionError};
 use crate::tell::note;
 use crate::text::{compared, line};
@@ -180,26 +179,16 @@ async fn wait(client: Client, asked: &OwnerName) -> Result<(), Failure> {
     note("Waiting for that. Ctrl-C ends the waiting and nothing else.");
     let most = APPLICATION_LIFETIME.as_secs() / PAUSE.as_secs();
     for _ in 0..most {
-        let looked: Result<RosterView, CallError> = client.call(PeopleCall::Roster, &"").await;
-        match looked {
-            Ok(view) => {
-                let roster = match roster::newest(&view, me) {
-                    Ok(roster) => Some(roster),
-                    Err(RosterProblem::None) => None,
-                    Err(problem) => return Err(problem.into()),
-                };
-                if let Some((owner, _)) =
-                    roster.as_ref().and_then(|roster| roster.caller(&me.key.public().fingerprint()))
-                {
-                    if owner.name != *asked {
-                        return Err(LoginError::OtherName(owner.name.clone(), asked.clone()).into());
-                    }
-                    note(&approved(owner));
-                    return Ok(());
-                }
+        let entry = match client.call(PeopleCall::Roster, &"").await {
+            Err(error) if waits(&error) => None,
+            view => roster::entry(&view?, me)?,
+        };
+        if let Some(owner) = entry {
+            if owner.name != *asked {
+                return Err(LoginError::OtherName(owner.name, asked.clone()).into());
             }
-            Err(error) if waits(&error) => (),
-            Err(error) => return Err(error.into()),
+            note(&approved(&owner));
+            return Ok(());
         }
         tokio::time::sleep(PAUSE).await;
     }

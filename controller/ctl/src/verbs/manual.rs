@@ -48,9 +48,6 @@ pub(super) async fn man(at: &At, asked: Man) -> Result<(), Failure> {
     match asked.into {
         Some(directory) => lucia_manual::lay(command, Section::Commands, &directory)
             .map_err(|err| ManualError::Pages(directory, err).into()),
-        None => {
-            let page = lucia_manual::whole(command, Section::Commands).map_err(AskError::Output)?;
-            Ok(write(&page)?)
-        }
+        None => Ok(write(&lucia_manual::whole(command, Section::Commands).map_err(AskError::Output)?)?),
     }
 }

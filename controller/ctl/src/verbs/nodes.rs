@@ -2,7 +2,6 @@
 
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_people::calls::PeopleCall;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -24,9 +23,9 @@ use crate::find::{FindError, Looked, about, find, find_node, find_to_look};
 use crate::nodes_named::Meant;
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Session;
-use crate::table::{Screen, Tone, paint, plain, table};
-use crate::tell::{Out, ask, in_json, note, write};
-use crate::text::{compared, left, line, wrapped};
+use crate::table::{Screen, Tone, listing, or, paint, plain, table};
+use crate::tell::{Out, ask, note, write};
+use crate::text::{compared, left, line, maybe};
 use crate::{order, roster, sign};
 
 problems! {
@@ -69,7 +68,13 @@ pub(super) async fn show(session: &Session, asked: Node) -> Result<(), Failure> 
     match find_to_look(client, &asked.node).await? {
         Looked::Device(device, now) => out.say(&device, || onboarding::no_node(&device, now, out.screen)),
         Looked::Node(id) if asked.watch => loop {
-            watch(out, &about(client, &id).await?)?;
+            // A terminal is cleared each time; anything else gets one view after the other.
+            let (clear, end) = if out.screen.terminal { ("\u{1b}[H\u{1b}[2J", "") } else { ("", "\n") };
+            let view = about(client, &id).await?;
+            if !out.json {
+                write(clear.as_bytes())?;
+            }
+            out.say(&view, || format!("{}  at {}\n{end}", head(&view, out.screen), view.server_time))?;
             tokio::time::sleep(Duration::from_secs(asked.every)).await;
         },
         Looked::Node(id) => say(out, &client.call(PeopleCall::Node, &id).await?),
@@ -197,64 +202,37 @@ fn lapsed(view: &NodeView) -> Result<orders::ReleaseLapse, Failure> {
     })
 }
 
-/// One as it lives: the terminal shows it anew each time, anything else one after the other.
-fn watch(out: Out, view: &NodeView) -> Result<(), Failure> {
-    let text = if out.json {
-        format!("{}\n", in_json(view)?)
-    } else {
-        let (clear, end) = if out.screen.terminal { ("\u{1b}[H\u{1b}[2J", "") } else { ("", "\n") };
-        format!("{clear}{}{end}", wrapped(&live(view, out.screen), out.screen.width))
-    };
-    Ok(write(text.as_bytes())?)
-}
-
 pub(super) fn say(out: Out, view: &NodeView) -> Result<(), Failure> {
     out.say(view, || node(view, out.screen))
 }
 
 fn nodes(view: &NodesView, screen: Screen) -> String {
-    if view.nodes.is_empty() {
-        return "No nodes yet. luciactl onboarding shows the devices that could become one.\n".to_owned();
-    }
-    let now = view.server_time;
-    let rows: Vec<_> = view
-        .nodes
-        .iter()
-        .map(|node| {
-            vec![
-                plain(node.names()),
-                state(node),
-                plain(
-                    node.last_seen_at.map_or_else(|| "never".to_owned(), |at| format!("{} ago", span(now.since(at)))),
-                ),
-                plain(node.address.map_or_else(|| "-".to_owned(), |address| address.to_string())),
-                certificate(node, now),
-                plain(node.verification_code.as_str()),
-                plain(&node.node_id),
-            ]
-        })
-        .collect();
-    table(&["HOSTNAME", "STATE", "LAST SEEN", "ADDRESS", "CERTIFICATE", "CODE", "NODE"], &rows, screen)
+    let rows = view.nodes.iter().map(|node| {
+        vec![
+            plain(node.names()),
+            state(node),
+            or(node.last_seen_at.map(|at| format!("{} ago", span(view.server_time.since(at)))), "never"),
+            or(node.address, "-"),
+            certificate(node, view.server_time),
+            plain(&node.verification_code),
+            plain(&node.node_id),
+        ]
+    });
+    let empty = "No nodes yet. luciactl onboarding shows the devices that could become one.";
+    listing(&["HOSTNAME", "STATE", "LAST SEEN", "ADDRESS", "CERTIFICATE", "CODE", "NODE"], rows, empty, screen)
 }
 
 /// A frozen node is first of all that; then whether its users can log in.
 pub(super) fn state(node: &NodeLine) -> (String, Tone) {
-    if node.frozen {
-        return (format!("{:?}, frozen", node.state), Tone::Bad);
-    }
-    match node.directory {
-        Some(DirectoryState::Failed) => (format!("{:?}, directory failed", node.state), Tone::Bad),
-        Some(DirectoryState::Waiting) => (format!("{:?}, directory waits", node.state), Tone::Attention),
-        Some(DirectoryState::Ready) | None => (format!("{:?}", node.state), state_tone(node.state)),
-    }
-}
-
-const fn state_tone(state: SnapshotState) -> Tone {
-    match state {
-        SnapshotState::AwaitingHeartbeat => Tone::Attention,
-        SnapshotState::Online => Tone::Good,
-        SnapshotState::Stale | SnapshotState::Barred => Tone::Bad,
-    }
+    let (more, tone) = match (node.directory, node.state) {
+        _ if node.frozen => (", frozen", Tone::Bad),
+        (Some(DirectoryState::Failed), _) => (", directory failed", Tone::Bad),
+        (Some(DirectoryState::Waiting), _) => (", directory waits", Tone::Attention),
+        (_, SnapshotState::AwaitingHeartbeat) => ("", Tone::Attention),
+        (_, SnapshotState::Online) => ("", Tone::Good),
+        (_, SnapshotState::Stale | SnapshotState::Barred) => ("", Tone::Bad),
+    };
+    (format!("{:?}{more}", node.state), tone)
 }
 
 pub(super) fn certificate(node: &NodeLine, now: UnixTime) -> (String, Tone) {
@@ -266,68 +244,43 @@ pub(super) fn certificate(node: &NodeLine, now: UnixTime) -> (String, Tone) {
 }
 
 fn node(view: &NodeView, screen: Screen) -> String {
-    let mut out = head(view, screen);
-    let samples = &view.samples;
+    let (head, samples) = (head(view, screen), &view.samples);
     if samples.is_empty() {
-        out.push_str("No samples of the last hour.\n");
-        return out;
+        return head;
     }
-    out.push_str(&hour(view, screen));
-    out.push('\n');
     // Most nodes have no GPU, and a line is only so wide.
     let gpu = samples.iter().any(|sample| sample.gpu_percent.is_some() || sample.gpu_temperature_celsius.is_some());
-    let mut heads = vec!["AT", "LOAD", "CPU", "TEMPERATURE"];
-    if gpu {
-        heads.extend(["GPU", "GPU TEMP"]);
-    }
-    heads.extend(["MEMORY FREE", "STORAGE FREE"]);
+    let of_gpu: &[&str] = if gpu { &["GPU", "GPU TEMP"] } else { &[] };
+    let heads = [&["AT", "LOAD", "CPU", "TEMPERATURE"], of_gpu, &["MEMORY FREE", "STORAGE FREE"]].concat();
     let rows: Vec<_> = samples.iter().map(|one| sample(one, gpu)).collect();
-    out.push_str(&table(&heads, &rows, screen));
-    out
+    format!("{head}\n{}", table(&heads, &rows, screen))
 }
 
-/// `node --watch`: who it is, how it stands, and its last hour.
-fn live(view: &NodeView, screen: Screen) -> String {
-    let mut out = head(view, screen);
-    if view.samples.is_empty() {
-        out.push_str("No samples of the last hour.\n");
-    }
-    out.push_str(&hour(view, screen));
-    let _ = writeln!(out, "{}", paint(&format!("  at {}", view.server_time), Tone::Plain, screen));
-    out
-}
-
-/// Who it is and how it stands, without its last hour.
+/// Who it is, how it stands, and its last hour.
 fn head(view: &NodeView, screen: Screen) -> String {
-    let now = view.server_time;
-    let mut out = String::new();
     let NodeView { node, fingerprint, task_id, os_version, uptime_seconds, directory, .. } = view;
     let (text, tone) = state(node);
-    let _ = writeln!(out, "{}  {}", node.hostname, paint(&text, tone, screen));
-    renaming(&mut out, node);
-    for host_api::Rename { at, actor, names } in &view.renames {
-        let NewName { from, to } = names;
+    let name = &node.hostname;
+    let mut out = format!("{name}  {}\n", paint(&text, tone, screen));
+    if let Some(renaming) = Renaming::of(node) {
+        line(&mut out, "old name", &format!("{}; {renaming}", renaming.from));
+    } else if let Some(new) = &node.new_hostname {
+        let text = format!("{new}, as the machine says; if that was meant: luciactl rename {name} {new}");
+        line(&mut out, "new name", &text);
+    }
+    for host_api::Rename { at, actor, names: NewName { from, to } } in &view.renames {
         line(&mut out, "renamed", &format!("{at}, from {from} to {to}, by {}", words::actor(actor.as_str())));
     }
     line(&mut out, "node", node.node_id.as_str());
     compared(&mut out, "fingerprint", fingerprint);
     line(&mut out, "task", &format!("{task_id}, its installation"));
-    if let Some(address) = node.address {
-        line(&mut out, "address", &address.to_string());
-    }
-    match node.last_seen_at {
-        Some(at) => line(&mut out, "last seen", &format!("{at}, {} ago", span(now.since(at)))),
-        None => line(&mut out, "last seen", "never: its first heartbeat is still to come"),
-    }
-    let (text, tone) = certificate(node, now);
+    maybe(&mut out, "address", node.address);
+    line(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never: its first heartbeat is still to come"));
+    let (text, tone) = certificate(node, view.server_time);
     let until = node.certificate_expires_at.map(|until| format!(", until {until}")).unwrap_or_default();
     line(&mut out, "certificate", &format!("{}{until}", paint(&text, tone, screen)));
-    if let Some(version) = os_version {
-        line(&mut out, "system", &shown(version.as_str()));
-    }
-    if let Some(seconds) = uptime_seconds {
-        line(&mut out, "up", &span(Duration::from_secs(*seconds)));
-    }
+    maybe(&mut out, "system", os_version.as_ref().map(|version| shown(version.as_str())));
+    maybe(&mut out, "up", uptime_seconds.map(Duration::from_secs).map(span));
     if let Some(report) = directory {
         let (text, tone) = match report.state {
             DirectoryState::Ready => ("ready", Tone::Good),
@@ -342,18 +295,12 @@ fn head(view: &NodeView, screen: Screen) -> String {
         line(&mut out, "gpu", &format!("{model}, {}, {uuid}", bytes(gpu.memory_bytes)));
     }
     clones(&mut out, view);
-    out.push('\n');
-    out
+    out.push_str(if view.samples.is_empty() { "\nNo samples of the last hour.\n" } else { "\n" });
+    out + &hour(view, screen)
 }
 
-/// What stands between a node and its other name.
-fn renaming(out: &mut String, node: &NodeLine) {
-    let now = &node.hostname;
-    if let Some(renaming) = Renaming::of(node) {
-        line(out, "old name", &format!("{}; {renaming}", renaming.from));
-    } else if let Some(new) = &node.new_hostname {
-        line(out, "new name", &format!("{new}, as the machine says; if that was meant: luciactl rename {now} {new}"));
-    }
+pub(super) fn last_seen(view: &NodeView) -> Option<String> {
+    view.node.last_seen_at.map(|at| format!("{at}, {} ago", span(view.server_time.since(at))))
 }
 
 /// One holder in one line.
@@ -372,32 +319,22 @@ pub(super) fn clones(out: &mut String, view: &NodeView) {
         for who in &frozen.holders {
             line(out, "held by", &holder(who));
         }
-        if let Some(likely) = restored(&frozen.holders) {
-            line(out, "likely", &likely);
-        }
+        maybe(out, "likely", restored(&frozen.holders));
         let name = &view.node.hostname;
         line(out, "next", "on the console of each machine run `lucia-node-agent status`, and compare its start; then");
-        let _ =
-            writeln!(out, "{:15}luciactl clone keep {name} --start ID   if you know the other one is no danger", "");
-        let _ = writeln!(out, "{:15}luciactl clone split {name}             if you do not", "");
+        line(out, "", &format!("luciactl clone keep {name} --start ID   if you know the other one is no danger"));
+        line(out, "", &format!("luciactl clone split {name}             if you do not"));
     } else if let Some(present) = &view.holder {
         line(out, "held by", &holder(present));
     }
-    if let Some(kept) = &view.kept {
-        line(out, "kept", &format!("at {}: {}", kept.at, holder(&kept.holder)));
-    }
-    if let Some(refused) = &view.last_refused {
-        line(out, "refused", &holder(refused));
-    }
+    maybe(out, "kept", view.kept.as_ref().map(|kept| format!("at {}: {}", kept.at, holder(&kept.holder))));
+    maybe(out, "refused", view.last_refused.as_ref().map(holder));
 }
 
 fn sample(sample: &Sample, gpu: bool) -> Vec<(String, Tone)> {
     let number = |value: Option<f64>, unit: &str| value.map_or_else(|| "-".to_owned(), |v| format!("{v:.1}{unit}"));
-    let free = |available: u64, total: u64| format!("{} of {}", bytes(available), bytes(total));
-    let storage = match (sample.storage_available_bytes, sample.storage_total_bytes) {
-        (Some(available), Some(total)) => free(available, total),
-        (_, _) => "-".to_owned(),
-    };
+    let free = |(available, total)| format!("{} of {}", bytes(available), bytes(total));
+    let storage = sample.storage_available_bytes.zip(sample.storage_total_bytes).map_or_else(|| "-".to_owned(), free);
     let mut cells = vec![
         sample.at.to_string(),
         number(sample.load_average, ""),
@@ -407,7 +344,7 @@ fn sample(sample: &Sample, gpu: bool) -> Vec<(String, Tone)> {
     if gpu {
         cells.extend([number(sample.gpu_percent, " %"), number(sample.gpu_temperature_celsius, " °C")]);
     }
-    cells.extend([free(sample.memory_available_bytes, sample.memory_total_bytes), storage]);
+    cells.extend([free((sample.memory_available_bytes, sample.memory_total_bytes)), storage]);
     cells.into_iter().map(plain).collect()
 }
 
@@ -416,15 +353,8 @@ fn released(view: &NodeView) -> String {
     let node = &view.node;
     let mut out = String::new();
     line(&mut out, "node", &format!("{} ({})", node.certified_name(), node.node_id));
-    if let Some(ended) = node.certificate_expires_at {
-        line(&mut out, "gone for", &span(view.server_time.since(ended)));
-    }
-    if let Some(address) = node.address {
-        line(&mut out, "last from", &address.to_string());
-    }
-    if let Some(version) = &view.os_version {
-        line(&mut out, "system", &shown(version.as_str()));
-    }
-    out.push_str("Sign it only if you know where that machine was: whoever has its disk has its key.");
-    out
+    maybe(&mut out, "gone for", node.certificate_expires_at.map(|ended| span(view.server_time.since(ended))));
+    maybe(&mut out, "last from", node.address);
+    maybe(&mut out, "system", view.os_version.as_ref().map(|version| shown(version.as_str())));
+    out + "Sign it only if you know where that machine was: whoever has its disk has its key."
 }

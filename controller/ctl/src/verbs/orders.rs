@@ -9,9 +9,8 @@ use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
 use lucia_people::words;
 use lucia_proto::base::text::{counted, span};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::orders::Terms;
 use lucia_proto::orders::owner::OwnerId;
-use lucia_proto::orders::{OrderCode, Terms};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use crate::client::Me;
@@ -135,25 +134,19 @@ pub(super) async fn discard(session: &Session, asked: Drop) -> Result<(), Failur
         roster::signer(client, me, &[]).await?;
     }
     let view = sign::drafts(client).await?;
-    let line = view
-        .drafts
-        .iter()
-        .find(|line| line.code == asked.code)
-        .ok_or_else(|| OrdersError::NoOrder(asked.code.clone()))?;
-    if let Some(why) = kept(line) {
-        return Err(OrdersError::Kept(asked.code.clone(), why).into());
-    }
-    ask(&dropping(line), "yes", asked.yes)?;
-    client.act(PeopleCall::DropDraft, &asked.code, None::<&()>).await?;
-    let view = sign::drafts(client).await?;
-    say(session, &view, drafts).await
+    let line = view.drafts.iter().find(|line| line.code == asked.code);
+    let line = line.ok_or_else(|| OrdersError::NoOrder(asked.code.clone()))?;
+    let sentence = dropping(line).map_err(|why| OrdersError::Kept(asked.code.clone(), why))?;
+    ask(&sentence, "yes", asked.yes)?;
+    client.discard(&asked.code).await?;
+    say(session, &sign::drafts(client).await?, drafts).await
 }
 
 /// A list of orders; for a person with the names of who signed, carried out and refused.
 async fn say(
     session: &Session,
     view: &DraftsView,
-    words: impl FnOnce(&DraftsView, &Called, Out) -> String,
+    words: fn(&DraftsView, &Called, Out) -> String,
 ) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let mut names = Called::default();
@@ -190,25 +183,14 @@ fn drafts(view: &DraftsView, names: &Called, out: Out) -> String {
             let _ = writeln!(text, "\n{}  {}", draft.code, draft.words());
         }
         for outcome in &draft.outcomes {
-            let Some(code) = refusal(outcome) else { continue };
-            let _ = write!(
-                text,
-                "\n{}  refused by or for {} at {}: {} ({})",
-                draft.code,
-                names.nodes.of(&outcome.node_id),
-                outcome.at,
-                words::order_refused(code),
-                code.as_str()
-            );
+            // That it came twice, or that a later one holds, is no refusal.
+            let Some(code) = outcome.refused.filter(|code| !code.is_repeat() && !code.is_overtaken()) else { continue };
+            let (node, at, why) = (names.nodes.of(&outcome.node_id), outcome.at, words::order_refused(code));
+            let _ = write!(text, "\n{}  refused by or for {node} at {at}: {why} ({})", draft.code, code.as_str());
             let _ = writeln!(text, "\n{:16}{}", "", code.cure());
         }
     }
     text
-}
-
-/// Why somebody did not do it; that it came twice, or that a later one holds, is no refusal.
-fn refusal(outcome: &Outcome) -> Option<OrderCode> {
-    outcome.refused.filter(|code| !code.is_repeat() && !code.is_overtaken())
 }
 
 /// `sign --list`.
@@ -216,23 +198,13 @@ fn waiting(view: &DraftsView, names: &Called, out: Out) -> String {
     if view.drafts.is_empty() {
         return "No order waits for a signature. luciactl drafts shows those that were given.\n".to_owned();
     }
-    let mut text = list(view, names, out);
-    text.push_str("\nRead one whole before you sign it: luciactl sign CODE\n");
-    text
+    list(view, names, out) + "\nRead one whole before you sign it: luciactl sign CODE\n"
 }
-
-/// The whole ids are for programs, and for whoever wants all of it.
-const IDS: [&str; 2] = ["OWNER", "ORDER"];
 
 fn list(view: &DraftsView, names: &Called, out: Out) -> String {
     let mut heading = vec!["CODE", "KIND", "ABOUT", "STATE", "CARRIED OUT BY", "SIGNED BY", "AGE", "DRAFTED BY"];
-    heading.extend(IDS.iter().filter(|_| out.wide));
-    let row = |draft| {
-        let mut cells = row(view, names, draft);
-        cells.truncate(heading.len());
-        cells
-    };
-    let rows: Vec<_> = view.drafts.iter().map(row).collect();
+    heading.extend(["OWNER", "ORDER"].iter().filter(|_| out.wide));
+    let rows: Vec<_> = view.drafts.iter().map(|draft| row(view, names, draft)).collect();
     table(&heading, &rows, out.screen)
 }
 
@@ -248,10 +220,7 @@ fn row(view: &DraftsView, names: &Called, draft: &DraftLine) -> Row {
         DraftState::Expired => ("expired", Tone::Attention),
     };
     // Of who is in the roster no more an id's beginning tells people apart in a list; the order itself has it whole.
-    let short = |id: &OwnerId| {
-        let name = names.owners.get(id).map(ToString::to_string);
-        name.unwrap_or_else(|| id.as_str().chars().take(8).collect())
-    };
+    let short = |id: &OwnerId| names.owners.get(id).map_or_else(|| format!("{:.8}", id.as_str()), ToString::to_string);
     let signers: Vec<String> = draft.signers.iter().map(short).collect();
     vec![
         plain(&draft.code),
@@ -267,35 +236,18 @@ fn row(view: &DraftsView, names: &Called, draft: &DraftLine) -> Row {
     ]
 }
 
-/// Why `drop` would be refused, as far as the list tells.
-fn kept(line: &DraftLine) -> Option<&'static str> {
-    match (line.state, line.handed_out) {
-        (DraftState::Done, _) => Some("was carried out already; another order undoes what it did"),
-        (DraftState::Signed, true) => {
-            Some("was handed out and cannot be called back: luciactl drafts shows what becomes of it")
+/// What `drop` is about to do, or why it would be refused as far as the list tells.
+fn dropping(line: &DraftLine) -> Result<String, &'static str> {
+    let what = match line.state {
+        DraftState::Done => return Err("was carried out already; another order undoes what it did"),
+        DraftState::Signed if line.handed_out => {
+            return Err("was handed out and cannot be called back: luciactl drafts shows what becomes of it");
         }
-        _ => None,
-    }
-}
-
-/// What `drop` is about to do.
-fn dropping(line: &DraftLine) -> String {
-    let signers = u64::try_from(line.signers.len()).unwrap_or(u64::MAX);
-    let signed = match signers {
-        0 => "signed by nobody".to_owned(),
-        signers => format!("signed by {}", counted(signers, "owner")),
-    };
-    let what = match (line.state, line.handed_out) {
-        (DraftState::Drafted, _) => "It waits for a signature, and can be signed no more.",
-        (DraftState::Signed, true) => "It was handed out, and is not called back by this.",
-        (DraftState::Signed, false) => "It is an order by now, and whoever was not handed it is not any more.",
+        DraftState::Drafted => "It waits for a signature, and can be signed no more.",
+        DraftState::Signed => "It is an order by now, and whoever was not handed it is not any more.",
         _ => "It is over; what became of it is in the audit alone from then on.",
     };
-    format!(
-        "This throws away the order {} ({}), drafted by {} at {}, {signed}. {what}",
-        line.code,
-        line.kind.as_str(),
-        words::actor(line.drafted_by.as_str()),
-        line.at
-    )
+    let signers = if line.signers.is_empty() { "nobody".into() } else { counted(line.signers.len() as u64, "owner") };
+    let (code, kind, by, at) = (&line.code, line.kind.as_str(), words::actor(line.drafted_by.as_str()), line.at);
+    Ok(format!("This throws away the order {code} ({kind}), drafted by {by} at {at}, signed by {signers}. {what}"))
 }

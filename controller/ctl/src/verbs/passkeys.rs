@@ -19,13 +19,14 @@ use lucia_proto::orders::owner::{self, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
+use super::owners::owner;
 use crate::apply::apply;
 use crate::client::Me;
 use crate::given::{self, GivenError};
 use crate::problem::Failure;
 use crate::roster::{self, RosterProblem};
 use crate::session::Session;
-use crate::table::{Screen, Tone, plain, table};
+use crate::table::{Screen, listing, plain};
 use crate::tell::{ask, note};
 
 /// Confirms, lists and removes the passkeys that sign in to the page.
@@ -129,13 +130,9 @@ async fn orders(session: &Session, me: &Me, file: &Path, yes: bool) -> Result<()
     let application =
         Application::confirm((me.id().clone(), name.clone()), (me.fleet(), now()), (&key, form.credential_id), &me.key);
     let applied = apply(me, &application, &code).await?;
-    let asked = Asked { name, verification_code: code, fingerprint, expires_at: applied.expires_at };
-    session.out.say(&asked, || {
-        format!(
-            "Asked until {}. On the worker's host:\n\n  lucia-enrollment-worker owner approve {} --fingerprint {fingerprint}\n",
-            asked.expires_at, asked.verification_code
-        )
-    })
+    let (expires_at, approve) = (applied.expires_at, format!("owner approve {code} --fingerprint {fingerprint}"));
+    let words = format!("Asked until {expires_at}. On the worker's host:\n\n  lucia-enrollment-worker {approve}\n");
+    session.out.say(&Asked { name, verification_code: code, fingerprint, expires_at }, || words)
 }
 
 /// What the page showed.
@@ -148,15 +145,9 @@ fn read(file: &Path) -> Result<PasskeyForm, GivenError> {
 }
 
 fn passkeys(view: &PasskeysView, screen: Screen) -> String {
-    if view.passkeys.is_empty() {
-        return "There is none. Make one on the page, under Passkeys, then: luciactl passkey approve CODE\n".to_owned();
-    }
-    let row = |passkey: &PasskeyView| {
-        let owner = passkey.owner.as_ref().map_or_else(|| "nobody of the roster".to_owned(), ToString::to_string);
-        let tone = if passkey.owner.is_some() { Tone::Plain } else { Tone::Bad };
-        let (code, label) = (passkey.code.to_string(), shown(passkey.label.as_str()));
-        vec![plain(code), (owner, tone), plain(label), plain(passkey.added_at)]
+    let row = |key: &PasskeyView| {
+        vec![plain(&key.code), owner(key.owner.as_ref()), plain(shown(key.label.as_str())), plain(key.added_at)]
     };
-    let rows: Vec<_> = view.passkeys.iter().map(row).collect();
-    table(&["CODE", "SIGNS IN", "NAME", "SINCE"], &rows, screen)
+    let empty = "There is none. Make one on the page, under Passkeys, then: luciactl passkey approve CODE";
+    listing(&["CODE", "SIGNS IN", "NAME", "SINCE"], view.passkeys.iter().map(row), empty, screen)
 }

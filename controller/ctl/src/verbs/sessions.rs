@@ -8,7 +8,7 @@ use lucia_proto::pki::key::VerificationCode;
 
 use crate::problem::Failure;
 use crate::session::Session;
-use crate::table::{Screen, plain, table};
+use crate::table::{Screen, listing, plain};
 use crate::tell::ask;
 
 /// Lists the sessions of the page, and ends them.
@@ -52,9 +52,6 @@ pub(super) async fn session(session: &Session, asked: Sessions) -> Result<(), Fa
 }
 
 fn sessions(view: &SessionsView, screen: Screen) -> String {
-    if view.sessions.is_empty() {
-        return "Nobody is signed in to the page.\n".to_owned();
-    }
     let now = view.server_time;
     let row = |session: &SessionView| {
         vec![
@@ -66,6 +63,6 @@ fn sessions(view: &SessionsView, screen: Screen) -> String {
             plain(&session.passkey),
         ]
     };
-    let rows: Vec<_> = view.sessions.iter().map(row).collect();
-    table(&["CODE", "OWNER", "FROM", "USED", "ENDS", "PASSKEY"], &rows, screen)
+    let empty = "Nobody is signed in to the page.";
+    listing(&["CODE", "OWNER", "FROM", "USED", "ENDS", "PASSKEY"], view.sessions.iter().map(row), empty, screen)
 }

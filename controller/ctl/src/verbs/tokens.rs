@@ -5,9 +5,10 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::token::{Days, TokenForm, TokenMade, TokenName, TokenScope, TokenScopes, TokenView, TokensView};
 use lucia_proto::base::text::shown;
 
+use super::owners::owner;
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::session::Session;
-use crate::table::{Screen, Tone, plain, table};
+use crate::table::{Screen, listing, or, plain};
 use crate::tell::note;
 
 problems! {
@@ -70,7 +71,10 @@ pub(super) async fn token(session: &Session, asked: Token) -> Result<(), Failure
             let made: TokenMade = client.post(PeopleCall::MakeToken, &"", &form).await?;
             // The token itself goes where the answer goes and nowhere else.
             out.say(&made, || format!("{}\n", made.secret.reveal()))?;
-            note(&token_made(&made.token));
+            let (name, scopes, until) = (&made.token.name, self::scopes(&made.token), made.token.expires_at);
+            note(&format!(
+                "This is {name}, shown this once: keep it where only its program reads it. It looks at {scopes} until {until}."
+            ));
             return Ok(());
         }
         Token::List => client.call(PeopleCall::Tokens, &"").await?,
@@ -93,33 +97,11 @@ fn scopes(token: &TokenView) -> String {
     token.scopes.all().iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// What is said beside a token that was made.
-fn token_made(token: &TokenView) -> String {
-    format!(
-        "This is {}, shown this once: keep it where only its program reads it. It looks at {} until {}.",
-        token.name,
-        scopes(token),
-        token.expires_at
-    )
-}
-
 fn tokens(view: &TokensView, screen: Screen) -> String {
-    if view.tokens.is_empty() {
-        return "There is none. Make one with: luciactl token add NAME --scope SCOPE --days N\n".to_owned();
-    }
     let row = |token: &TokenView| {
-        let owner = token.owner.as_ref().map_or_else(|| "nobody of the roster".to_owned(), ToString::to_string);
-        let tone = if token.owner.is_some() { Tone::Plain } else { Tone::Bad };
-        let used = token.used_at.map_or_else(|| "not since the start".to_owned(), |at| at.to_string());
-        vec![
-            plain(&token.name),
-            plain(&token.code),
-            (owner, tone),
-            plain(scopes(token)),
-            plain(token.expires_at),
-            plain(used),
-        ]
+        let (owner, used) = (owner(token.owner.as_ref()), or(token.used_at, "not since the start"));
+        vec![plain(&token.name), plain(&token.code), owner, plain(scopes(token)), plain(token.expires_at), used]
     };
-    let rows: Vec<_> = view.tokens.iter().map(row).collect();
-    table(&["NAME", "CODE", "OF", "LOOKS AT", "UNTIL", "LAST USED"], &rows, screen)
+    let empty = "There is none. Make one with: luciactl token add NAME --scope SCOPE --days N";
+    listing(&["NAME", "CODE", "OF", "LOOKS AT", "UNTIL", "LAST USED"], view.tokens.iter().map(row), empty, screen)
 }

@@ -8,21 +8,19 @@ use lucia_people::{why, words};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::span;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::state::SnapshotState;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
-use super::nodes::{certificate, clones, state};
+use super::nodes::{certificate, clones, last_seen, state};
 use super::onboarding::no_node;
-use crate::call::CallError;
 use crate::find::{Looked, about, find_to_look};
 use crate::problem::Failure;
 use crate::session::Session;
 use crate::table::{Screen, paint};
-use crate::text::line;
+use crate::text::{line, maybe};
 
 /// Says what the controller knows of a node, what is wrong, and what cures it; also of a removed one, and of a machine
 /// that is no node yet.
@@ -40,15 +38,13 @@ pub(super) async fn why(session: &Session, asked: Why) -> Result<(), Failure> {
         Looked::Device(device, now) => return out.say(&device, || no_node(&device, now, out.screen)),
     };
     let view = about(client, &id).await?;
-    let drafts: Result<DraftsView, CallError> = client.call(PeopleCall::Drafts, &"").await;
-    let drafts = match drafts {
-        Ok(view) => view.drafts,
+    let drafts = match client.call::<DraftsView>(PeopleCall::Drafts, &"").await {
         // One that knows no owners has no orders either.
         Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
-        Err(error) => return Err(error.into()),
+        view => view?.drafts,
     };
     let why = WhyView::new(&view, &drafts);
-    out.say(&why, || why.words(out.screen))
+    out.say(&why, || why.words(&view, out.screen))
 }
 
 /// An order of this node that was refused.
@@ -65,7 +61,7 @@ struct RefusedOrder {
 /// Everything that is not as it should be.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct WhyView<'a> {
+struct WhyView {
     node_id: NodeId,
     hostname: Hostname,
     state: SnapshotState,
@@ -78,13 +74,11 @@ struct WhyView<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pending: Option<String>,
     refused_orders: Vec<RefusedOrder>,
-    #[serde(skip)]
-    view: &'a NodeView,
 }
 
-impl<'a> WhyView<'a> {
+impl WhyView {
     /// Judges what the controller has of a node, and what became of orders for it.
-    fn new(view: &'a NodeView, drafts: &[DraftLine]) -> Self {
+    fn new(view: &NodeView, drafts: &[DraftLine]) -> Self {
         let node = &view.node;
         let why = why::Why::of(view, drafts);
         let pending = why.pending();
@@ -101,38 +95,26 @@ impl<'a> WhyView<'a> {
             freshness: why.orders.to_string(),
             pending,
             refused_orders: refused_orders.collect(),
-            view,
         }
     }
 
     /// For a person.
-    fn words(&self, screen: Screen) -> String {
-        let (view, now) = (self.view, self.view.server_time);
+    fn words(&self, view: &NodeView, screen: Screen) -> String {
         let (text, tone) = state(&view.node);
         let mut out = format!("{}  {}\n", view.node.names(), paint(&text, tone, screen));
         line(&mut out, "node", view.node.node_id.as_str());
-        match view.node.last_seen_at {
-            Some(at) => line(&mut out, "last seen", &format!("{at}, {} ago", span(now.since(at)))),
-            None => line(&mut out, "last seen", "never"),
-        }
-        let (text, tone) = certificate(&view.node, now);
+        line(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never"));
+        let (text, tone) = certificate(&view.node, view.server_time);
         line(&mut out, "certificate", &paint(&text, tone, screen));
         line(&mut out, "orders", &self.freshness);
-        if let Some(pending) = &self.pending {
-            line(&mut out, "waiting", pending);
-        }
+        maybe(&mut out, "waiting", self.pending.as_ref());
         clones(&mut out, view);
         for finding in &self.findings {
             line(&mut out, "finding", finding);
         }
-        for order in &self.refused_orders {
-            let RefusedOrder { code, kind, at, refused, cure } = order;
-            let why = words::order_refused(*refused);
-            line(
-                &mut out,
-                "order",
-                &format!("{code} ({}) refused at {at}: {why} ({})", kind.as_str(), refused.as_str()),
-            );
+        for RefusedOrder { code, kind, at, refused, cure } in &self.refused_orders {
+            let (kind, why) = (kind.as_str(), words::order_refused(*refused));
+            line(&mut out, "order", &format!("{code} ({kind}) refused at {at}: {why} ({})", refused.as_str()));
             line(&mut out, "", cure);
         }
         if self.findings.is_empty() && self.refused_orders.is_empty() && !self.frozen {

@@ -1,14 +1,14 @@
 //! SSH keys: what an owner orders about an account, and on what that is built.
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::owner_api::{DraftState, DraftView};
+use lucia_people::owner_api::{DraftState, DraftView, InForceView, StateOrder};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Rule, Terms};
 use lucia_proto::test_support::OrderWorld;
 
 use crate::orders::{add, drafts, nodes, order, signed, taken};
-use crate::server::{AGENTS, Server, Step, get};
+use crate::server::{AGENTS, IN_FORCE, Server, Step, get};
 use crate::site::{Site, arg, ended, roster, said, world};
 
 const NEW_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
@@ -130,6 +130,31 @@ fn keys_are_ordered_account_by_account_with_a_rising_revision() {
     let file = site.path("new.pub");
     ended(&site.run(&["keys", "add", "bob", arg(&file), "--label", "desk", "--yes"]), 1, "--nodes NODE,...");
     server.done();
+}
+
+// spec: LC-560
+#[test]
+fn orders_in_force_come_in_one_call_and_count_by_their_signatures() {
+    let world = world();
+    let sent = [
+        (9, DraftState::Done, &world.mallory),
+        (6, DraftState::Drafted, &world.bob),
+        (4, DraftState::Done, &world.alice),
+    ];
+    let orders = sent.map(|(revision, state, signer)| {
+        let terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+        let draft = world.draft(OrderKind::SshKey, |intent| intent.terms = terms);
+        let (code, signatures) = (draft.read().unwrap().code(), vec![signer.sign(&draft)]);
+        StateOrder { code, state, order: DraftView { draft, signatures } }
+    });
+    let in_force = get(IN_FORCE, &InForceView { orders: orders.into() });
+    let server = Server::new(world.clone(), vec![roster_step(&world), in_force, nodes(&world), add(), signed()]);
+    let site = Site::alice(&world, server.port);
+    site.write("new.pub", NEW_KEY, 0o644);
+    ended(&site.run(&["keys", "add", "alice", arg(&site.path("new.pub")), "--label", "desk", "--yes"]), 0, "(ssh-key)");
+    let (body, _, terms) = taken(&world, &order(&server.done()), OrderKind::SshKey);
+    assert!(matches!(body, Body::SshKey(keys) if keys.keys.len() == 2));
+    assert_eq!(terms, Terms::State { subject: "alice".parse().unwrap(), revision: 7 });
 }
 
 // spec: CL-400

@@ -23,6 +23,9 @@ use serde::Serialize;
 /// Asked before every signature under an order for nodes.
 pub(crate) const AGENTS: &str = "GET /api/host/agents";
 
+/// Asked before anything is said or ordered about keys.
+pub(crate) const IN_FORCE: &str = "GET /api/host/in-force";
+
 /// The call for what the worker's nodes are called.
 pub(crate) const NAMES: &str = "GET /api/host/names";
 /// The name in the endpoint's certificate.
@@ -192,7 +195,7 @@ fn serve(
         answer(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
     }
-    if line == AGENTS && script.peek().is_none_or(|step| step.line != AGENTS) {
+    if (line == AGENTS || line == IN_FORCE) && script.peek().is_none_or(|step| step.line != line) {
         // One of 0.1 does not tell, and nothing is missing without it.
         answer(&mut stream, 404, &refusal("not_found"), None);
         return;
