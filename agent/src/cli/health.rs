@@ -167,11 +167,9 @@ impl<'a> Facts<'a> {
 
     /// Age of the last heartbeat that was accepted: by the time since boot, else by the controller's clock.
     fn heartbeat_age(&self) -> Option<Duration> {
-        match self.run() {
-            Some(run) if run.heartbeat.is_some() => {
-                run.heartbeat.map(|at| self.since_boot.saturating_sub(Duration::from_secs(at)))
-            }
-            _ => self.status?.last_heartbeat.map(|at| self.controllers_now().since(at)),
+        match self.run().and_then(|run| run.heartbeat) {
+            Some(at) => Some(self.since_boot.saturating_sub(Duration::from_secs(at))),
+            None => self.status?.last_heartbeat.map(|at| self.controllers_now().since(at)),
         }
     }
 
@@ -276,13 +274,10 @@ impl<'a> Facts<'a> {
             ),
             Cause::Frozen => (upper(status.frozen_words()), None),
             Cause::OtherName => (upper(&status.other_name.as_ref().map(OtherName::sentence).unwrap_or_default()), None),
-            Cause::WorkerTime => (
-                format!(
-                    "Heartbeats are accepted; the worker's time for orders: {}",
-                    self.untimely().unwrap_or_default()
-                ),
-                None,
-            ),
+            Cause::WorkerTime => {
+                let why = self.untimely().unwrap_or_default();
+                (format!("Heartbeats are accepted; the worker's time for orders: {why}"), None)
+            }
             Cause::ClockSkew => (format!("Clock skew: {}", self.skew().unwrap_or_default()), cure(SET_CLOCK)),
             Cause::Directory => {
                 let what = status.directory.as_ref().and_then(|report| report.message.as_ref());
@@ -346,18 +341,14 @@ impl<'a> Facts<'a> {
     pub(super) fn skew(&self) -> Option<String> {
         let secs = self.status?.clock_offset_seconds.filter(|secs| secs.unsigned_abs() > SKEW)?;
         let side = if secs > 0 { "behind" } else { "ahead of" };
-        Some(format!(
-            "this machine's clock is {} {side} the controller's",
-            span(Duration::from_secs(secs.unsigned_abs()))
-        ))
+        let skew = span(Duration::from_secs(secs.unsigned_abs()));
+        Some(format!("this machine's clock is {skew} {side} the controller's"))
     }
 
     fn clock(&self, last: Option<&Refusal>) -> String {
         let what = last.map(|last| self.held_up(last)).unwrap_or_default();
-        match self.skew() {
-            Some(skew) => format!("Clock skew: {skew}; {what}"),
-            None => format!("Clock skew: this machine's clock says {}; {what}", self.now),
-        }
+        let skew = self.skew().unwrap_or_else(|| format!("this machine's clock says {}", self.now));
+        format!("Clock skew: {skew}; {what}")
     }
 
     fn certificate(&self, status: &Status, refused: Option<&Refusal>) -> (String, Option<String>) {

@@ -25,7 +25,7 @@ use crate::identity::{Identity, key};
 use crate::managed::shared::Shared;
 use crate::managed::start::{self, Facts, NotInstalled};
 use crate::managed::usage::Sampler;
-use crate::managed::{self, Daemon, Ended};
+use crate::managed::{self, Daemon, Ending};
 use crate::orders::clone_decision::stopped_by;
 use crate::orders::record::{Loaded, Record};
 use crate::orders::remove_identity;
@@ -41,8 +41,7 @@ const WANTED: [u8; 3] = [12, STOPPED, REMOVED];
 /// Ends a removal that a former start began.
 fn go_on_removing(root: &Root) -> Result<Exit, Exit> {
     let state = State::hold(root, "managed-run")?;
-    let runtime = runtime()?;
-    runtime.block_on(remove_identity::remove(root, &state, &Pid1))?;
+    runtime()?.block_on(remove_identity::remove(root, &state, &Pid1))?;
     let status = Status { doing: Doing::Removed, ..Status::default() };
     StatusFile::new(root).write(&state, &status);
     Ok(Exit::said(REMOVED, remove_identity::REMOVED))
@@ -138,26 +137,22 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
         )));
     }
     let tls = tls::settings(&trust.root).map_err(Failed::config)?;
-    let identity = Identity::open(&state, &key, &orders.hostname, &orders.task_id, trust.root.clone());
-    let identity = identity?;
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let config = &trust.config;
+    let identity = Identity::open(&state, &key, &orders.hostname, &orders.task_id, trust.root.clone())?;
     let status = Status {
         node_id: Some(orders.node_id.clone()),
         verification_code: Some(fingerprint.verification_code()),
         hostname: Some(orders.hostname.clone()),
-        controller: Some(config.controller()),
+        controller: Some(trust.config.controller()),
         ..begin(status::read(root).ok().flatten(), facts.boot_id.clone(), began, &orders.node_id)
     };
     let seed = u64::from_be_bytes(*random::bytes()?);
-    let shared =
-        Arc::new(Shared::new(state, StatusFile::new(root), status, Arc::clone(&clock), Notify::from_environment()));
-    let transport = TlsTransport::maker(config, &tls).map_err(Failed::config)?;
+    let notify = Notify::from_environment();
+    let shared = Arc::new(Shared::new(state, StatusFile::new(root), status, Arc::new(SystemClock), notify));
     let daemon = Daemon {
         shared: Arc::clone(&shared),
         key,
         identity,
-        transport,
+        transport: TlsTransport::maker(&trust.config, &tls).map_err(Failed::config)?,
         runner: Pid1,
         directory: Ldaps::new(&tls),
         root: root.clone(),
@@ -174,14 +169,14 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
         };
         tokio::select! {
             ended = managed::run(&installed, daemon) => return Err(match ended {
-                Ended::Broke(why) => Exit::refused(format!("{why}; the service starts again")),
-                ended @ Ended::Stopped(_) => Exit::said(STOPPED, ended.to_string()),
-                ended @ Ended::Removed => Exit::said(REMOVED, ended.to_string()),
+                Ending::Broke(why) => Exit::refused(format!("{why}; the service starts again")),
+                ended @ Ending::Stopped(_) => Exit::said(STOPPED, ended.to_string()),
+                ended @ Ending::Removed => Exit::said(REMOVED, ended.to_string()),
             }),
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        shared.notify().stopping();
+        shared.notify.stopping();
         Ok(())
     })
 }

@@ -12,7 +12,7 @@ use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::orders::Rule;
 
 use super::health::{self, Cause, Facts, Health};
-use crate::host::boot::{self, BootId};
+use crate::host::boot::{self};
 use crate::host::root::Root;
 use crate::host::state::State;
 use crate::host::status::{self, OrderSeen, OtherName, OwnersStatus, Status};
@@ -29,33 +29,6 @@ pub(super) fn print_json<T: serde::Serialize>(value: &T) -> Result<(), Exit> {
     Ok(())
 }
 
-/// What there is to be seen of the agent.
-struct Overview {
-    status: Option<(Status, bool)>,
-    holder: Option<String>,
-    boot: Option<BootId>,
-}
-
-impl Overview {
-    fn read(root: &Root) -> Result<Self, Exit> {
-        // The lock first: a daemon that ends in between has written how.
-        let holder = State::holder(root)?;
-        let status = status::find(root).map_err(|message| Exit::said(1, message))?;
-        Ok(Self { status, holder, boot: boot::boot_id(root).ok() })
-    }
-
-    fn facts(&self) -> Facts<'_> {
-        Facts {
-            status: self.status.as_ref().map(|(status, _)| status),
-            hot: self.status.as_ref().is_some_and(|(_, hot)| *hot),
-            holder: self.holder.as_deref(),
-            boot: self.boot.as_ref(),
-            since_boot: SystemClock.since_boot(),
-            now: SystemClock.now(),
-        }
-    }
-}
-
 /// The status as `--json` shows it.
 #[derive(serde::Serialize)]
 struct Shown<'a> {
@@ -66,8 +39,18 @@ struct Shown<'a> {
 
 /// Prints, and ends with 1 unless all is well.
 fn show(root: &Root, json: bool, text: impl FnOnce(&Facts<'_>, &Health) -> String) -> Result<(), Exit> {
-    let seen = Overview::read(root)?;
-    let facts = seen.facts();
+    // The lock first: a daemon that ends in between has written how.
+    let holder = State::holder(root)?;
+    let (status, hot) = status::find(root).map_err(Exit::refused)?.unzip();
+    let boot = boot::boot_id(root).ok();
+    let facts = Facts {
+        status: status.as_ref(),
+        hot: hot == Some(true),
+        holder: holder.as_deref(),
+        boot: boot.as_ref(),
+        since_boot: SystemClock.since_boot(),
+        now: SystemClock.now(),
+    };
     let health = facts.health();
     if json {
         print_json(&Shown { status: facts.status, health: &health })?;
@@ -108,8 +91,8 @@ fn text<T: ToString>(value: Option<&T>) -> Option<String> {
 }
 
 fn table(facts: &Facts<'_>, health: &Health) -> String {
-    let Some(status) = facts.status else { return rows(&health_rows(health)) };
-    let mut all = health_rows(health);
+    let mut all = vec![("health", Some(health.message.clone())), ("to cure it", health.cure.clone())];
+    let Some(status) = facts.status else { return rows(&all) };
     all.extend([
         ("state", Some(status.line())),
         ("node", text(status.node_id.as_ref())),
@@ -137,10 +120,6 @@ fn table(facts: &Facts<'_>, health: &Health) -> String {
         all.extend([("held up", Some(refused)), ("to cure it", Some(last.cure.clone()))]);
     }
     rows(&all)
-}
-
-fn health_rows(health: &Health) -> Vec<(&'static str, Option<String>)> {
-    vec![("health", Some(health.message.clone())), ("to cure it", health.cure.clone())]
 }
 
 fn last_heartbeat(status: &Status, health: &Health) -> Option<String> {

@@ -25,8 +25,7 @@ pub const STAGED_PROXY_CA: &str = "/etc/lucia/proxy-ca.pem";
 struct Raw {
     controller_url: String,
     controller_name: String,
-    #[serde(default = "default_root_file")]
-    root_file: PathBuf,
+    root_file: Option<PathBuf>,
     proxy: Option<RawProxy>,
 }
 
@@ -62,10 +61,6 @@ impl RawProxy {
             (None, None, _) => Err(form),
         }
     }
-}
-
-fn default_root_file() -> PathBuf {
-    PathBuf::from(DEFAULT_ROOT_FILE)
 }
 
 /// The settings, checked.
@@ -104,12 +99,13 @@ impl Config {
             .ok_or_else(|| refused(path, "controller-url", "https://HOST:PORT without a path"))?;
         let name = raw.controller_name.parse::<DnsName>();
         let name = name.map_err(|rule| refused(path, "controller-name", rule))?;
-        if !raw.root_file.is_absolute() {
+        let root_file = raw.root_file.unwrap_or_else(|| DEFAULT_ROOT_FILE.into());
+        if !root_file.is_absolute() {
             return Err(refused(path, "root-file", "an absolute path"));
         }
         let proxy = raw.proxy.map(RawProxy::checked).transpose();
         let proxy = proxy.map_err(|(setting, rule)| refused(path, setting, rule))?;
-        Ok(Self { host, port, name, root_file: raw.root_file, proxy })
+        Ok(Self { host, port, name, root_file, proxy })
     }
 
     /// The settings as text, as `stage-managed` writes them.
@@ -164,11 +160,8 @@ impl Trust {
 }
 
 fn read(path: &Path) -> Result<String, Failed> {
-    let text = host::read_text(path, MAX);
-    text.or_failed(format!(
-        "cannot read {}; it comes with the installer medium or from `stage-managed`",
-        path.display()
-    ))
+    let what = format!("cannot read {}; it comes with the installer medium or from `stage-managed`", path.display());
+    host::read_text(path, MAX).or_failed(what)
 }
 
 /// A value that cannot be used: where it stands, and what it must be.

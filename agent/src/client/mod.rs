@@ -186,15 +186,13 @@ impl<T: Transport> Client<T> {
         report: &R,
         certificate: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
-        let held = self.take_or_fetch(call).await?;
-        let first = self.sign_and_send(call, report, certificate, &held.challenge).await;
-        match first {
-            Err(CallError::Refused { code: Code::ChallengeRefused, .. }) => {}
-            other => return other,
+        match self.sign_and_send(call, report, certificate).await {
+            // The refusal brought the next challenge; it is used on the same connection, once.
+            Err(CallError::Refused { code: Code::ChallengeRefused, .. }) => {
+                self.sign_and_send(call, report, certificate).await
+            }
+            other => other,
         }
-        // The refusal brought the next challenge; it is used on the same connection, once.
-        let held = self.take_or_fetch(call).await?;
-        self.sign_and_send(call, report, certificate, &held.challenge).await
     }
 
     async fn sign_and_send<R: Report>(
@@ -202,12 +200,11 @@ impl<T: Transport> Client<T> {
         call: Endpoint,
         report: &R,
         certificate: Option<&str>,
-        challenge: &Challenge,
     ) -> Result<ControllerAnswer, CallError> {
-        let proof = Proof::sign(report, challenge, &self.key).map_err(CallError::Unsigned)?;
+        let held = self.take_or_fetch(call).await?;
+        let proof = Proof::sign(report, &held.challenge, &self.key).map_err(CallError::Unsigned)?;
         let request = self.request(call, proof, certificate)?;
-        let response = self.send(call, &request).await?;
-        self.understand(call, response)
+        self.send(call, &request).await
     }
 
     fn request(&self, call: Endpoint, proof: Proof, certificate: Option<&str>) -> Result<Request, CallError> {
@@ -251,20 +248,18 @@ impl<T: Transport> Client<T> {
             _ => Endpoint::DeviceChallenge,
         };
         let request = Request { method: ask.method(), path: ask.path_for(&self.node_id), proof: None, body: None };
-        let response = self.send(ask, &request).await?;
-        let answer = self.understand(ask, response)?;
-        let challenge: Challenge = answer.json()?;
+        let challenge: Challenge = self.send(ask, &request).await?.json()?;
         // It was made a moment ago, so its end says the controller's time.
         self.server.measure(challenge.expires_at.minus(CHALLENGE_LIFETIME), self.clock.as_ref());
         Ok(UnusedChallenge { challenge, boot, since: self.clock.since_boot() })
     }
 
-    async fn send(&mut self, call: Endpoint, request: &Request) -> Result<Response, CallError> {
+    async fn send(&mut self, call: Endpoint, request: &Request) -> Result<ControllerAnswer, CallError> {
         let mut tried = 0;
         loop {
             tried += 1;
             match self.transport.send(request).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => return self.understand(call, response),
                 Err(error) if call.method() == "GET" && tried < GET_TRIES => {
                     tracing::debug!("{call:?}: {}", crate::host::chain(&error));
                     tokio::time::sleep(GET_STEP * tried).await;
@@ -277,15 +272,11 @@ impl<T: Transport> Client<T> {
     /// Tells the controller's answers from everybody else's.
     fn understand(&mut self, call: Endpoint, response: Response) -> Result<ControllerAnswer, CallError> {
         let Response { status, json, next_challenge, retry_after, body } = response;
-        let stranger = CallError::Stranger { status, retry_after };
-        if !json {
-            return Err(stranger);
-        }
         let ours = matches!(status, 200 | 202);
         let refusal = (!ours).then(|| json::from_slice::<ErrorBody>(&body, ANSWER_MAX, JSON_DEPTH_MAX).ok()).flatten();
         let refusal = refusal.filter(|body| body.error.code.status() == status);
-        if !ours && refusal.is_none() {
-            return Err(stranger);
+        if !json || (!ours && refusal.is_none()) {
+            return Err(CallError::Stranger { status, retry_after });
         }
         if let Some(next) = next_challenge.and_then(|value| NextChallenge::from_header(&value).ok()) {
             self.server.measure(next.server_time, self.clock.as_ref());

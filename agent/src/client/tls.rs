@@ -77,7 +77,8 @@ impl TlsTransport {
     }
 
     fn to(server: Server) -> Self {
-        let (host, port) = server.proxy.as_ref().map_or((&server.host, server.port), |way| way.proxy.at());
+        let (host, port) =
+            server.proxy.as_ref().map_or((&server.host, server.port), |way| (&way.proxy.host, way.proxy.port));
         Self { reach: Reach::new(host, port), server, kept: None }
     }
 
@@ -207,10 +208,7 @@ impl TlsTransport {
 
 impl Transport for TlsTransport {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
-        match tokio::time::timeout(TRY, self.exchange(request)).await {
-            Ok(result) => result,
-            Err(_) => Err(TransportError::Timeout(TRY)),
-        }
+        tokio::time::timeout(TRY, self.exchange(request)).await.unwrap_or(Err(TransportError::Timeout(TRY)))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The seam between the protocol and the network: one request, one answer. One real implementation (`tls`), and
 //! those of tests.
 
-use std::future::Future;
 use std::time::Duration;
 
 use thiserror::Error;

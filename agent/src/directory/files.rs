@@ -94,11 +94,7 @@ impl Found {
     /// Whether it is exactly this.
     #[must_use]
     pub fn is(&self, text: Option<&str>) -> bool {
-        match self {
-            Self::Missing => text.is_none(),
-            Self::Ours(found) => text == Some(found.as_str()),
-            Self::Foreign => false,
-        }
+        *self != Self::Foreign && self.ours() == text
     }
 
     /// The agent's own text.
@@ -152,22 +148,19 @@ impl FilesError {
     }
 }
 
-fn open(root: &Root, file: SetUpFile) -> Result<(PrivateDir, FileName), DirError> {
-    let (dir, name, _) = file.row();
-    let dir = dir.open(root)?;
+/// The file's directory, its name, and what is there.
+fn look(root: &Root, file: SetUpFile) -> Result<(PrivateDir, FileName, Found), FilesError> {
+    let ((dir, name, mark), (_, widest)) = (file.row(), file.modes());
+    let dir = dir.open(root).map_err(|source| FilesError::Dir(file, source))?;
     // Constants of this crate, both of them names.
-    let name = FileName::new(name).map_err(|_| DirError::Missing { path: file.path().into() })?;
-    Ok((dir, name))
-}
-
-fn look(dir: &PrivateDir, name: &FileName, file: SetUpFile) -> Result<Found, FilesError> {
-    let (_, widest) = file.modes();
-    let bytes = etc::read(dir, name, MAX, widest).map_err(|source| FilesError::Read(file, source))?;
-    let Some(bytes) = bytes.map(Zeroizing::new) else { return Ok(Found::Missing) };
-    Ok(match std::str::from_utf8(&bytes) {
-        Ok(text) if text.lines().next() == Some(file.row().2) => Found::Ours(Zeroizing::new(text.to_owned())),
+    let name =
+        FileName::new(name).map_err(|_| FilesError::Dir(file, DirError::Missing { path: file.path().into() }))?;
+    let bytes = etc::read(&dir, &name, MAX, widest).map_err(|source| FilesError::Read(file, source))?;
+    let found = bytes.map(Zeroizing::new).map_or(Found::Missing, |bytes| match std::str::from_utf8(&bytes) {
+        Ok(text) if text.lines().next() == Some(mark) => Found::Ours(Zeroizing::new(text.to_owned())),
         _ => Found::Foreign,
-    })
+    });
+    Ok((dir, name, found))
 }
 
 /// What is there.
@@ -175,8 +168,7 @@ fn look(dir: &PrivateDir, name: &FileName, file: SetUpFile) -> Result<Found, Fil
 /// # Errors
 /// [`FilesError::Dir`], [`FilesError::Read`].
 pub fn find(root: &Root, file: SetUpFile) -> Result<Found, FilesError> {
-    let (dir, name) = open(root, file).map_err(|source| FilesError::Dir(file, source))?;
-    look(&dir, &name, file)
+    look(root, file).map(|(_, _, found)| found)
 }
 
 /// Puts this text there, or takes the file away; only ever in the place of nothing or of the agent's own.
@@ -184,8 +176,8 @@ pub fn find(root: &Root, file: SetUpFile) -> Result<Found, FilesError> {
 /// # Errors
 /// Any [`FilesError`]; the former file stands then, unless the disk is in doubt.
 pub fn put(root: &Root, file: SetUpFile, text: Option<&str>) -> Result<(), FilesError> {
-    let (dir, name) = open(root, file).map_err(|source| FilesError::Dir(file, source))?;
-    if look(&dir, &name, file)? == Found::Foreign {
+    let (dir, name, found) = look(root, file)?;
+    if found == Found::Foreign {
         return Err(FilesError::Foreign(file));
     }
     let done = match text {

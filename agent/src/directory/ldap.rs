@@ -4,7 +4,6 @@
 //! directory good that is not. This is asked before anything is changed, and at every look after that. Two requests are
 //! written and three kinds of answer read: a library for all of LDAP would be larger than the agent's own code for it.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,14 +118,9 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), reader: &Reader
     if reader.password.is_empty() {
         return Err(LdapError::Bind(53));
     }
-    let bind = [
-        value(INTEGER, &[3]),
-        value(OCTETS, access.bind_dn.as_str().as_bytes()),
-        Zeroizing::new(value(0x80, &reader.password).to_vec()),
-    ];
+    let bind = [value(INTEGER, &[3]), value(OCTETS, access.bind_dn.as_str().as_bytes()), value(0x80, &reader.password)];
     send(stream, 1, BIND_REQUEST, &bind.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
-    let answer = receive(stream, 1).await?;
-    match (answer.tag, answer.code()) {
+    match receive(stream, 1).await? {
         (BIND_RESPONSE, Some(0)) => {}
         (BIND_RESPONSE, Some(code)) => return Err(LdapError::Bind(code)),
         _ => return Err(LdapError::Form),
@@ -145,11 +139,9 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), reader: &Reader
     send(stream, 2, SEARCH_REQUEST, &search.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
     let mut shown = false;
     for _ in 0..ANSWERS_MAX {
-        let answer = receive(stream, 2).await?;
-        match answer.tag {
-            SEARCH_ENTRY => shown = true,
-            SEARCH_DONE => {
-                let code = answer.code().ok_or(LdapError::Form)?;
+        match receive(stream, 2).await? {
+            (SEARCH_ENTRY, _) => shown = true,
+            (SEARCH_DONE, Some(code)) => {
                 // Leave is taken for politeness; the answer is there.
                 let _ = send(stream, 3, UNBIND_REQUEST, &[]).await;
                 let _ = stream.shutdown().await;
@@ -179,30 +171,13 @@ fn value(tag: u8, content: &[u8]) -> Zeroizing<Vec<u8>> {
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), id: u8, tag: u8, content: &[u8]) -> Result<(), LdapError> {
-    let operation = if tag == UNBIND_REQUEST { Zeroizing::new(vec![tag, 0]) } else { value(tag, content) };
-    let both = Zeroizing::new([value(INTEGER, &[id]).as_slice(), operation.as_slice()].concat());
+    let both = Zeroizing::new([value(INTEGER, &[id]).as_slice(), value(tag, content).as_slice()].concat());
     stream.write_all(&value(SEQUENCE, &both)).await.map_err(LdapError::Reach)?;
     stream.flush().await.map_err(LdapError::Reach)
 }
 
-/// An answer: its operation.
-struct LdapAnswer {
-    tag: u8,
-    content: Vec<u8>,
-}
-
-impl LdapAnswer {
-    /// The result code that such an answer begins with.
-    fn code(&self) -> Option<u8> {
-        match self.content.as_slice() {
-            [ENUMERATED, 1, code, ..] => Some(*code),
-            _ => None,
-        }
-    }
-}
-
-/// The next answer, which must be to request `id`.
-async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<LdapAnswer, LdapError> {
+/// The next answer, which must be to request `id`: its tag, and the result code if it begins with one.
+async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<(u8, Option<u8>), LdapError> {
     let mut head = [0; 2];
     stream.read_exact(&mut head).await.map_err(LdapError::Reach)?;
     let [SEQUENCE, first] = head else { return Err(LdapError::Form) };
@@ -228,7 +203,7 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<LdapAn
         return Err(LdapError::Form);
     }
     let (tag, content, _controls) = element(rest).ok_or(LdapError::Form)?;
-    Ok(LdapAnswer { tag, content: content.to_vec() })
+    Ok((tag, if let [ENUMERATED, 1, code, ..] = content { Some(*code) } else { None }))
 }
 
 /// The first element of `bytes`: its tag, its content, and what follows.

@@ -106,9 +106,7 @@ fn written(sections: &[(&'static str, &[(&'static str, &str)])]) -> Result<Zeroi
         }
     }
     let read = parse(&text).map_err(RenderError::Differs)?;
-    let mut left = read.iter();
-    for (section, settings) in sections {
-        let Some((name, found)) = left.next() else { return Err(RenderError::Differs("the sections")) };
+    for ((section, settings), (name, found)) in sections.iter().zip(&read) {
         if name != section || found.len() != settings.len() {
             return Err(RenderError::Differs("the sections"));
         }
@@ -118,7 +116,7 @@ fn written(sections: &[(&'static str, &[(&'static str, &str)])]) -> Result<Zeroi
             }
         }
     }
-    if left.next().is_some() { Err(RenderError::Differs("the sections")) } else { Ok(text) }
+    if read.len() != sections.len() { Err(RenderError::Differs("the sections")) } else { Ok(text) }
 }
 
 /// Reads the form that sssd's own reader takes, and refuses everything in it that the agent never writes: a value that

@@ -23,18 +23,14 @@ impl EtcDir {
     /// Every directory.
     pub const ALL: [Self; 3] = [Self::Sssd, Self::SshdConfig, Self::AuthorizedKeys];
 
-    const fn parts(self) -> &'static [&'static str] {
-        match self {
-            Self::Sssd => &["etc", "sssd"],
-            Self::SshdConfig => &["etc", "ssh", "sshd_config.d"],
-            Self::AuthorizedKeys => &["etc", "ssh", "lucia-authorized-keys"],
-        }
-    }
-
     /// Its path on a node.
     #[must_use]
-    pub fn path(self) -> String {
-        format!("/{}", self.parts().join("/"))
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Sssd => "/etc/sssd",
+            Self::SshdConfig => "/etc/ssh/sshd_config.d",
+            Self::AuthorizedKeys => "/etc/ssh/lucia-authorized-keys",
+        }
     }
 
     /// What makes it where it is missing, for a person.
@@ -55,13 +51,13 @@ impl EtcDir {
     /// # Errors
     /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
     pub fn open(self, root: &Root) -> Result<PrivateDir, DirError> {
-        walk(root, self.parts())
+        walk(root, self.path())
     }
 }
 
-fn walk(root: &Root, parts: &[&str]) -> Result<PrivateDir, DirError> {
+fn walk(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
     let mut at = PrivateDir::open(root.path(), RULES)?;
-    for part in parts {
+    for part in path.split('/').skip(1) {
         // Constants of this file, all of them names.
         let name = FileName::new(part).map_err(|_| DirError::Missing { path: part.into() })?;
         at = at.subdir(&name, RULES)?;
@@ -74,7 +70,7 @@ fn walk(root: &Root, parts: &[&str]) -> Result<PrivateDir, DirError> {
 /// # Errors
 /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
 pub fn settings(root: &Root) -> Result<PrivateDir, DirError> {
-    walk(root, &["etc", "lucia"])
+    walk(root, "/etc/lucia")
 }
 
 /// Reads a file that the agent wrote, or finds none; refuses whatever else has its name.
@@ -96,7 +92,7 @@ mod tests {
     fn made() -> Scratch {
         let scratch = Scratch::new();
         for dir in EtcDir::ALL {
-            fs::create_dir_all(scratch.root().join(&dir.path())).unwrap();
+            fs::create_dir_all(scratch.root().join(dir.path())).unwrap();
         }
         scratch
     }
@@ -106,7 +102,7 @@ mod tests {
     fn a_directory_that_others_can_write_to_is_refused_at_every_part_of_the_way() {
         for dir in EtcDir::ALL {
             let path = dir.path();
-            let parts: Vec<_> = path.match_indices('/').skip(1).map(|(at, _)| &path[..at]).chain([&*path]).collect();
+            let parts: Vec<_> = path.match_indices('/').skip(1).map(|(at, _)| &path[..at]).chain([path]).collect();
             for part in parts {
                 let scratch = made();
                 assert!(dir.open(&scratch.root()).is_ok());

@@ -42,14 +42,8 @@ impl Failed {
     /// Whether nobody knows what the private directory holds now.
     #[must_use]
     pub fn is_doubtful(&self) -> bool {
-        let mut next: Option<&(dyn Error + 'static)> = Some(&**self);
-        while let Some(error) = next {
-            if error.is::<Crashed>() || error.downcast_ref().is_some_and(StateError::is_doubtful) {
-                return true;
-            }
-            next = error.source();
-        }
-        false
+        let mut causes = std::iter::successors(Some(&**self), |&error| error.source());
+        causes.any(|error| error.is::<Crashed>() || error.downcast_ref().is_some_and(StateError::is_doubtful))
     }
 }
 
@@ -83,6 +77,16 @@ impl From<Failed> for Exit {
     fn from(failed: Failed) -> Self {
         Self::with(exit::FAILED, &*failed)
     }
+}
+
+/// Logs a write that failed and goes on: a full disk must not stop heartbeats.
+///
+/// # Errors
+/// The same failure, where nobody knows what the disk holds now.
+pub fn tolerate(error: impl Into<Failed>) -> Result<(), Failed> {
+    let error = error.into();
+    tracing::warn!("{}", super::chain(&*error));
+    if error.is_doubtful() { Err(error) } else { Ok(()) }
 }
 
 /// Says what was to be done.

@@ -22,7 +22,8 @@ pub use lucia_proto::base::text::chain;
 /// # Errors
 /// When it cannot be read.
 pub fn read_bytes(path: &Path, max: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+    // Files of the kernel tell no length, and without room for a page each would take many small reads.
+    let mut bytes = Vec::with_capacity(4096);
     File::open(path)?.take(max).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

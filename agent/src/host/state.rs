@@ -43,7 +43,7 @@ macro_rules! state_files {
             }
 
             /// Most bytes it can have.
-            const fn max(self) -> u64 {
+            pub(super) const fn max(self) -> u64 {
                 match self { $(Self::$file => $max,)* }
             }
         }
@@ -101,7 +101,7 @@ impl StateFile {
         json::to_string(value).map(Zeroizing::new).map_err(|source| StateError::Form(self, source))
     }
 
-    fn name(self) -> Result<FileName, StateError> {
+    pub(super) fn name(self) -> Result<FileName, StateError> {
         FileName::new(self.as_str()).map_err(|_| StateError::Name)
     }
 }
@@ -281,8 +281,7 @@ impl State {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace(&self, file: StateFile, bytes: &[u8]) -> Result<(), StateError> {
-        self.writable()?;
-        self.dir.replace(&file.name()?, bytes, MODE).map_err(StateError::Write)
+        self.writable()?.replace(&file.name()?, bytes, MODE).map_err(StateError::Write)
     }
 
     /// Replaces several files in this order with one wait for the disk.
@@ -290,10 +289,9 @@ impl State {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace_all(&self, files: &[(StateFile, &[u8])]) -> Result<(), StateError> {
-        self.writable()?;
         let named = files.iter().map(|(file, bytes)| Ok((file.name()?, *bytes)));
         let named = named.collect::<Result<Vec<_>, StateError>>()?;
-        self.dir.replace_all(&named, MODE).map_err(StateError::Write)
+        self.writable()?.replace_all(&named, MODE).map_err(StateError::Write)
     }
 
     /// Writes a file that must not be there yet.
@@ -301,8 +299,7 @@ impl State {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn create_new(&self, file: StateFile, bytes: &[u8]) -> Result<(), StateError> {
-        self.writable()?;
-        self.dir.create_new(&file.name()?, bytes, MODE).map_err(StateError::Write)
+        self.writable()?.create_new(&file.name()?, bytes, MODE).map_err(StateError::Write)
     }
 
     /// Removes a file, if it is there.
@@ -310,8 +307,7 @@ impl State {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn remove(&self, file: StateFile) -> Result<(), StateError> {
-        self.writable()?;
-        self.dir.remove(&file.name()?).map(drop).map_err(StateError::Write)
+        self.writable()?.remove(&file.name()?).map(drop).map_err(StateError::Write)
     }
 
     /// Puts a former key aside under `name`, in its directory and as private as it was; one that lies there already
@@ -320,9 +316,8 @@ impl State {
     /// # Errors
     /// [`StateError::Read`], [`StateError::Write`], [`StateError::ReadOnly`], [`StateError::Name`].
     pub fn put_aside(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
-        self.writable()?;
         let name = FileName::new(name).map_err(|_| StateError::Name)?;
-        match self.dir.read(&name, StateFile::Key.max(), FileRules::private()).map_err(StateError::Read)? {
+        match self.writable()?.read(&name, StateFile::Key.max(), FileRules::private()).map_err(StateError::Read)? {
             Loaded::Found(there) if there == bytes => Ok(()),
             _ => self.dir.create_new(&name, bytes, MODE).map_err(StateError::Write),
         }
@@ -333,8 +328,7 @@ impl State {
     /// # Errors
     /// [`StateError::Dir`], [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn remove_all_but(&self, kept: &[StateFile]) -> Result<(), StateError> {
-        self.writable()?;
-        for name in self.dir.list(LEFTOVERS).map_err(StateError::Dir)? {
+        for name in self.writable()?.list(LEFTOVERS).map_err(StateError::Dir)? {
             if !kept.iter().any(|file| file.as_str() == name.as_str()) {
                 self.dir.remove(&name).map_err(StateError::Write)?;
             }
@@ -347,13 +341,12 @@ impl State {
     /// # Errors
     /// [`StateError::Name`], [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn forget_key(&self) -> Result<(), StateError> {
-        self.writable()?;
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        self.dir.remove(&name).map(drop).map_err(StateError::Write)
+        self.writable()?.remove(&name).map(drop).map_err(StateError::Write)
     }
 
-    fn writable(&self) -> Result<(), StateError> {
-        if self.lease.is_some() { Ok(()) } else { Err(StateError::ReadOnly) }
+    fn writable(&self) -> Result<&PrivateDir, StateError> {
+        if self.lease.is_some() { Ok(&self.dir) } else { Err(StateError::ReadOnly) }
     }
 }
 

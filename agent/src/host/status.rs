@@ -4,9 +4,8 @@
 //! reboot and is written only when something but a counter changed, so that a heartbeat never waits for a disk.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir};
+use lucia_durable::{DirRules, FileRules, PrivateDir};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::names::Hostname;
@@ -21,9 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::root::Root;
 use super::run::{End, Run};
 use super::state::{State, StateFile};
-
-/// Longest status file.
-const MAX: usize = 16 * 1024;
 
 /// What the agent is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,10 +287,8 @@ impl Status {
     /// Whether `other` differs in more than what changes at each heartbeat or try.
     fn differs_for_long(&self, other: &Self) -> bool {
         let lasting = |status: &Self| {
-            let mut status = status.lasting();
-            status.last_heartbeat = None;
-            status.heartbeats = 0;
-            status.clock_offset_seconds = None;
+            let mut status =
+                Self { last_heartbeat: None, heartbeats: 0, clock_offset_seconds: None, ..status.lasting() };
             // Whoever sends orders that are refused writes nothing to the disk.
             if let Some(owners) = &mut status.owners {
                 owners.orders.retain(|order| order.refused.is_none());
@@ -321,7 +315,18 @@ impl Status {
     /// One line about what the agent waits for.
     #[must_use]
     pub fn line(&self) -> String {
-        let line = match self.doing {
+        let count = counted(self.heartbeats, "heartbeat");
+        match self.doing {
+            Doing::Heartbeating if self.frozen => format!("{count} accepted; the identity is frozen"),
+            Doing::Heartbeating => format!("{count} accepted"),
+            _ => self.headline().to_owned(),
+        }
+    }
+
+    /// The same without the count of heartbeats, so that systemd need not be told after each.
+    #[must_use]
+    pub const fn headline(&self) -> &'static str {
+        match self.doing {
             Doing::Starting => "starting",
             Doing::AwaitingApproval => "waiting for an operator to approve this machine",
             Doing::Granted => "may install; the installer goes on",
@@ -330,10 +335,8 @@ impl Status {
             Doing::AwaitingCertificate => "waiting for certificate",
             Doing::Certified => "has its certificate; the first heartbeat is on its way",
             Doing::AwaitingDirectory => "certified; waiting for the directory before the first heartbeat",
-            Doing::Heartbeating if self.frozen => {
-                return format!("{} accepted; the identity is frozen", counted(self.heartbeats, "heartbeat"));
-            }
-            Doing::Heartbeating => return format!("{} accepted", counted(self.heartbeats, "heartbeat")),
+            Doing::Heartbeating if self.frozen => "heartbeats are accepted; the identity is frozen",
+            Doing::Heartbeating => "heartbeats are accepted",
             Doing::Stopped => {
                 "stopped for good: an owner decided that another machine goes on as this node, or none; to make this one a node \
                  of its own: `lucia-node-agent rekey`, or install it anew"
@@ -344,8 +347,7 @@ impl Status {
                 "has a new key; run `lucia-node-agent discover`, have this machine approved, then `lucia-node-agent \
                  wait-install` and `lucia-node-agent rekey --finish`"
             }
-        };
-        line.to_owned()
+        }
     }
 }
 
@@ -386,9 +388,7 @@ impl StatusFile {
         }
         self.written = status.clone();
     }
-}
 
-impl StatusFile {
     /// Notes in the hot copy alone how a run ended: its lease is gone by then.
     pub fn note_end(&self, status: Option<Status>, end: End) {
         self.write_hot(&Status { ended: Some(end), ..status.unwrap_or_default() });
@@ -397,7 +397,7 @@ impl StatusFile {
     fn write_hot(&self, status: &Status) {
         let Ok(text) = json::to_string(status) else { return };
         if let Some(dir) = &self.runtime
-            && let Ok(name) = FileName::new(StateFile::Status.as_str())
+            && let Ok(name) = StateFile::Status.name()
             && let Err(error) = dir.replace(&name, text.as_bytes(), 0o600)
         {
             tracing::warn!("{}", super::chain(&error));
@@ -418,24 +418,15 @@ pub fn read(root: &Root) -> Result<Option<Status>, String> {
 /// # Errors
 /// As [`read`].
 pub fn find(root: &Root) -> Result<Option<(Status, bool)>, String> {
-    let hot = |path: &Path| -> Option<Vec<u8>> {
-        let dir = PrivateDir::open(path, DirRules::private()).ok()?;
-        let name = FileName::new(StateFile::Status.as_str()).ok()?;
-        match dir.read(&name, MAX.try_into().unwrap_or(u64::MAX), FileRules::private()) {
-            Ok(Loaded::Found(bytes)) => Some(bytes),
-            _ => None,
-        }
-    };
-    let (bytes, is_hot) = match hot(&root.runtime()) {
-        Some(bytes) => (Some(bytes), true),
-        None if !root.state().exists() => (None, false),
-        None => {
-            let lasting = State::open(root).and_then(|state| state.read(StateFile::Status));
-            (lasting.map_err(|e| super::chain(&e))?, false)
-        }
-    };
+    let (file, runtime) = (StateFile::Status, PrivateDir::open(&root.runtime(), DirRules::private()).ok());
+    let mut bytes =
+        runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max(), FileRules::private()).ok()?.found());
+    let is_hot = bytes.is_some();
+    if !is_hot && root.state().exists() {
+        bytes = State::open(root).and_then(|state| state.read(file)).map_err(|error| super::chain(&error))?;
+    }
     let Some(bytes) = bytes else { return Ok(None) };
-    let status = json::from_slice(&bytes, MAX, lucia_proto::base::limits::JSON_DEPTH_MAX);
+    let status = json::from_slice(&bytes, bytes.len(), lucia_proto::base::limits::JSON_DEPTH_MAX);
     let status = status.map(|status| Some((status, is_hot)));
     status.map_err(|error| format!("the agent's status file cannot be read: {error}; the agent rewrites it"))
 }

@@ -50,7 +50,7 @@ pub async fn turn<T: Transport>(
     let report = EnrollRequest {
         node_id: identity.node_id().clone(),
         purpose,
-        task_id: identity.task_id().clone(),
+        task_id: identity.task_id.clone(),
         csr_pem: identity.csr_pem().to_owned(),
     };
     let chain = certificate.as_ref().map(|certificate| certificate.pem.as_str());

@@ -30,6 +30,7 @@ use lucia_proto::pki::key::{Fingerprint, NodeKey};
 use self::disk::{payload, read};
 use self::rename::RenameRequest;
 use crate::directory::Orders;
+use crate::host::chain;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::state::{State, StateError, StateFile};
 
@@ -121,12 +122,6 @@ impl Identity {
         &self.own.hostname
     }
 
-    /// Its installation.
-    #[must_use]
-    pub const fn task_id(&self) -> &TaskId {
-        &self.task_id
-    }
-
     /// The CSR of what it asks for now: one for each name.
     #[must_use]
     pub fn csr_pem(&self) -> &str {
@@ -189,11 +184,8 @@ impl Identity {
     }
 
     /// What it asks for now.
-    const fn asked(&self) -> &RenameRequest {
-        match &self.other {
-            Some(other) => other,
-            None => &self.own,
-        }
+    fn asked(&self) -> &RenameRequest {
+        self.other.as_ref().unwrap_or(&self.own)
     }
 
     fn load(&mut self, state: &State) -> Result<(), StateError> {
@@ -202,16 +194,9 @@ impl Identity {
         self.directory = answer.as_ref().map_or(Orders::Unknown, disk::orders);
         let held = state.find_json::<SignedBundle>(StateFile::Bundle);
         let bundles = [held, answer.as_ref().map(|answer| answer.bundle.clone())];
-        self.bundle = bundles
-            .into_iter()
-            .flatten()
-            .filter_map(|signed| {
-                let told = |error: &BundleError| {
-                    tracing::warn!("a bundle on disk is passed over: {}", crate::host::chain(error));
-                };
-                signed.verify(&self.root).inspect_err(told).ok()
-            })
-            .max_by_key(|bundle| bundle.bundle().version);
+        let told = |error: &BundleError| tracing::warn!("a bundle on disk is passed over: {}", chain(error));
+        let bundles = bundles.iter().flatten().filter_map(|signed| signed.verify(&self.root).inspect_err(told).ok());
+        self.bundle = bundles.max_by_key(|bundle| bundle.bundle().version);
         // The answer was kept, and a crash may have come before its roster was. A newer bundle may know its worker no more.
         let roster = answer.as_ref().and_then(|answer| answer.roster.as_ref());
         let roster = roster.zip(self.bundle.as_ref());
@@ -234,9 +219,8 @@ impl Identity {
     /// A chain from the disk, if it is this node's and chained to the root when it was issued. Whether it is over
     /// is not asked here: the machine's clock may be wrong.
     fn check(&self, pem: &str) -> Option<CheckedLeaf> {
-        let told = |error: &dyn std::error::Error| {
-            tracing::warn!("a certificate on disk is passed over: {}", crate::host::chain(error));
-        };
+        let told =
+            |error: &dyn std::error::Error| tracing::warn!("a certificate on disk is passed over: {}", chain(error));
         let rules = LeafRules { node_id: &self.node_id, hostname: self.hostname(), fingerprint: &self.fingerprint };
         let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(&rules)).inspect_err(|error| told(error)).ok()?;
         let issued = leaf.not_before().plus(LAPSED_CHAIN_OFFSET);

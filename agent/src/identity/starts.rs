@@ -51,16 +51,14 @@ impl Starts {
     /// # Errors
     /// [`Failed`]; nothing may be said then.
     pub fn begin(state: &State, since_boot: Duration) -> Result<Self, Failed> {
-        let kept = match read(state) {
+        // A file that cannot be read counts as absent, and the controller judges the start that follows.
+        let kept = match state.find_json::<StoredStarts>(StateFile::Starts) {
             Some(kept) if !kept.answered => kept,
             former => {
                 let noted = || status::last_start(state).into_iter().collect();
                 let former = former.map_or_else(noted, StoredStarts::into_former);
-                let kept = StoredStarts {
-                    start_id: StartId::from_random(*random::bytes()?),
-                    former_starts: former,
-                    answered: false,
-                };
+                let start_id = StartId::from_random(*random::bytes()?);
+                let kept = StoredStarts { start_id, former_starts: former, answered: false };
                 kept.write(state)?;
                 kept
             }
@@ -96,9 +94,7 @@ impl Starts {
             kept.write(state)?;
             self.kept = kept;
         }
-        if chain.is_some() {
-            self.chain = chain;
-        }
+        self.chain = chain.or(self.chain);
         Ok(())
     }
 
@@ -116,22 +112,13 @@ impl Starts {
 
 impl StoredStarts {
     fn into_former(self) -> Vec<StartId> {
-        let mut former = self.former_starts;
-        former.insert(0, self.start_id);
-        former.truncate(FORMER_STARTS_MAX);
-        former
+        std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
     }
 
     fn write(&self, state: &State) -> Result<(), Failed> {
         let written = state.replace_json(StateFile::Starts, self);
         written.or_failed("what is not on the disk is not said")
     }
-}
-
-/// What is on the disk. A file that cannot be read counts as absent: the start that follows names no predecessor then, or the
-/// one of `status.json`, and the controller judges it.
-fn read(state: &State) -> Option<StoredStarts> {
-    state.find_json(StateFile::Starts)
 }
 
 #[cfg(test)]
@@ -154,7 +141,7 @@ mod tests {
         let mut begun = Vec::new();
         for _ in 0..12 {
             let mut starts = Starts::begin(&state, NOW).unwrap();
-            assert_eq!(read(&state).unwrap(), starts.kept);
+            assert_eq!(state.find_json::<StoredStarts>(StateFile::Starts).unwrap(), starts.kept);
             let want: Vec<_> = begun.iter().rev().take(8).cloned().collect();
             assert_eq!(starts.former_starts(), want);
             assert_eq!(starts.chain(), None);

@@ -37,7 +37,7 @@ struct Opened {
 
 /// From nothing, or from what a crash left, to an open identity.
 fn open(root: &HostRoot, ca: &TestCa) -> Result<Opened, String> {
-    let text = |error: &dyn std::error::Error| crate::host::chain(error);
+    let text = |error: &dyn std::error::Error| chain(error);
     let mut state = State::hold(root, "test").map_err(|e| text(&e))?;
     let key = key::load_or_make(&mut state).map_err(|e| text(&e))?;
     let node = node_of(&key);
@@ -122,7 +122,7 @@ fn f_1_a_crash_at_any_step_heals_by_a_restart_with_the_same_key() {
         let mut opened = open(root, &ca)?;
         let signed = ca.sign_answer(&ca.answer(&opened.node, now()));
         let taken = opened.identity.accept(&opened.state, &signed, now());
-        taken.map_err(|error| crate::host::chain(&error))?;
+        taken.map_err(|error| chain(&error))?;
         Ok(opened.node)
     };
     let mut steps = 0;

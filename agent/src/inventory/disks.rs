@@ -37,7 +37,7 @@ const LINKS: &[&str] = &["wwn-", "nvme-", "ata-", "scsi-", "mmc-", "virtio-", "u
 /// The disks of a machine: those that stay first, then by path.
 pub(super) fn gather(root: &Root) -> Vec<Disk> {
     let names = read::names(&root.join("sys/block"), |name| !NOT_DISKS.iter().any(|not| starts_as(name, not)));
-    let links = Links::read(root);
+    let links = links(root);
     let drives = names.iter().filter_map(|name| Drive::read(root, name)).collect::<Vec<_>>();
     let claims = drives.iter().map(|drive| claims(drive, &links)).collect::<Vec<_>>();
     let mut claimed = BTreeMap::<&str, u32>::new();
@@ -113,7 +113,7 @@ impl Drive {
 
 /// Every name that a disk has, the best first.
 fn claims(drive: &Drive, links: &Links) -> Vec<DiskId> {
-    let mut by_device = links.of(&drive.name);
+    let mut by_device = links.get(&drive.name).cloned().unwrap_or_default();
     let serial = drive.serial.as_deref().and_then(word);
     let model = drive.model.as_deref().and_then(word);
     if let Some(wwid) = drive.wwid.as_deref().and_then(word) {
@@ -155,25 +155,19 @@ fn word(text: &str) -> Option<String> {
 }
 
 /// Where the links of `/dev/disk/by-id` lead, by the kernel's name.
-struct Links(BTreeMap<String, Vec<String>>);
+type Links = BTreeMap<String, Vec<String>>;
 
-impl Links {
-    fn read(root: &Root) -> Self {
-        let dir = root.join("dev/disk/by-id");
-        let mut links = BTreeMap::<String, Vec<String>>::new();
-        for link in read::names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
-            let target = std::fs::read_link(dir.join(&link)).ok();
-            let target = target.as_deref().and_then(Path::to_str).and_then(|target| target.strip_prefix("../../"));
-            if let Some(name) = target {
-                links.entry(name.replace('/', "!")).or_default().push(link);
-            }
+fn links(root: &Root) -> Links {
+    let dir = root.join("dev/disk/by-id");
+    let mut links = Links::new();
+    for link in read::names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
+        let target = std::fs::read_link(dir.join(&link)).ok();
+        let target = target.as_deref().and_then(Path::to_str).and_then(|target| target.strip_prefix("../../"));
+        if let Some(name) = target {
+            links.entry(name.replace('/', "!")).or_default().push(link);
         }
-        Self(links)
     }
-
-    fn of(&self, name: &str) -> Vec<String> {
-        self.0.get(name).cloned().unwrap_or_default()
-    }
+    links
 }
 
 /// The serial number of a SCSI disk: page 80h of its vital product data, a length in bytes 2 and 3 before the text.
@@ -209,7 +203,7 @@ fn place(root: &Root, name: &str, way: &[String]) -> Option<String> {
             pci = Some(format!("pci-{part}"));
         } else if let Some(port) = usb_port(part) {
             usb = Some(format!("usb-{port}"));
-        } else if counted(part, "ata") {
+        } else if part.strip_prefix("ata").is_some_and(read::is_number) {
             rest.extend(ata_port(root, part));
         } else if let Some(address) = scsi_address(part) {
             rest.push(format!("scsi-{address}"));
@@ -240,22 +234,13 @@ fn is_pci(part: &str) -> bool {
 /// `1-4.2` is port 4.2 of a bus whose number is counted.
 fn usb_port(part: &str) -> Option<&str> {
     let (bus, port) = part.split_once('-')?;
-    let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    (digits(bus) && port.split('.').all(digits)).then_some(port)
+    (read::is_number(bus) && port.split('.').all(read::is_number)).then_some(port)
 }
 
 /// `2:0:1:0` is channel 0, target 1, unit 0 of a host whose number is counted.
 fn scsi_address(part: &str) -> Option<&str> {
     let (_, address) = part.split_once(':')?;
-    let numbers = part.split(':').collect::<Vec<_>>();
-    let digits = |text: &&str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    (numbers.len() == 4 && numbers.iter().all(digits)).then_some(address)
-}
-
-/// `ata7`
-fn counted(part: &str, kind: &str) -> bool {
-    let number = part.strip_prefix(kind);
-    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
+    (part.split(':').count() == 4 && part.split(':').all(read::is_number)).then_some(address)
 }
 
 /// The port of its controller: `ata7` counts over all controllers, its `port_no` does not.

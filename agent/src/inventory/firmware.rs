@@ -40,35 +40,21 @@ const PLACEHOLDERS: &[&str] = &[
     "unknown",
 ];
 
-/// What the firmware says.
-#[derive(Debug, PartialEq)]
-pub(super) struct Firmware {
-    pub(super) boot_mode: BootMode,
-    pub(super) secure_boot: Option<bool>,
-    pub(super) manufacturer: Option<HardwareText>,
-    pub(super) model: Option<HardwareText>,
-    pub(super) serial_number: Option<HardwareText>,
-    pub(super) hardware_uuid: Option<Text<1, 64>>,
+pub(super) fn boot_mode(root: &Root) -> BootMode {
+    if root.join("sys/firmware/efi").is_dir() { BootMode::Uefi } else { BootMode::Bios }
 }
 
-pub(super) fn gather(root: &Root) -> Firmware {
-    let uefi = root.join("sys/firmware/efi").is_dir();
-    let dmi = root.join("sys/class/dmi/id");
-    let attribute = |name: &str| read::attribute(&dmi.join(name)).as_deref().and_then(told);
-    // A machine that somebody put together is named by its board.
-    let either = |machine: &str, board: &str| attribute(machine).or_else(|| attribute(board));
-    Firmware {
-        boot_mode: if uefi { BootMode::Uefi } else { BootMode::Bios },
-        secure_boot: if uefi { secure_boot(root) } else { None },
-        manufacturer: either("sys_vendor", "board_vendor"),
-        model: either("product_name", "board_name"),
-        serial_number: either("product_serial", "board_serial"),
-        hardware_uuid: read::attribute(&dmi.join("product_uuid")).as_deref().and_then(uuid),
-    }
+/// What DMI says of the machine; one that somebody put together is named by its board.
+pub(super) fn dmi(root: &Root, machine: &str, board: &str) -> Option<HardwareText> {
+    [machine, board].iter().find_map(|name| told(&read::attribute(&root.join("sys/class/dmi/id").join(name))?))
+}
+
+pub(super) fn hardware_uuid(root: &Root) -> Option<Text<1, 64>> {
+    uuid(&read::attribute(&root.join("sys/class/dmi/id/product_uuid"))?)
 }
 
 /// Four bytes of attributes, then 0 or 1.
-fn secure_boot(root: &Root) -> Option<bool> {
+pub(super) fn secure_boot(root: &Root) -> Option<bool> {
     match read::bytes(&root.join(SECURE_BOOT), 64)?.as_slice() {
         [_, _, _, _, 0] => Some(false),
         [_, _, _, _, 1] => Some(true),
@@ -146,10 +132,12 @@ mod tests {
                 scratch.put(SECURE_BOOT, "");
                 std::fs::write(scratch.root().join(SECURE_BOOT), bytes).unwrap();
             }
-            let firmware = gather(&scratch.root());
-            assert_eq!((firmware.boot_mode, firmware.secure_boot), (BootMode::Uefi, want), "{bytes:?}");
+            assert_eq!((boot_mode(&scratch.root()), secure_boot(&scratch.root())), (BootMode::Uefi, want), "{bytes:?}");
         }
-        let bios = gather(&Scratch::new().root());
-        assert_eq!((bios.boot_mode, bios.secure_boot, bios.manufacturer), (BootMode::Bios, None, None));
+        let bios = Scratch::new().root();
+        assert_eq!(
+            (boot_mode(&bios), secure_boot(&bios), dmi(&bios, "sys_vendor", "board_vendor")),
+            (BootMode::Bios, None, None)
+        );
     }
 }

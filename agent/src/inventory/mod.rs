@@ -77,15 +77,14 @@ pub fn gather_with(root: &Root, addresses: &[Address]) -> Result<HardwareInvento
     if interfaces.is_empty() {
         return Err(InventoryError::Interfaces);
     }
-    let firmware = firmware::gather(root);
     let fields = InventoryFields {
         architecture: architecture(root)?,
-        boot_mode: firmware.boot_mode,
-        secure_boot: firmware.secure_boot,
-        manufacturer: firmware.manufacturer,
-        model: firmware.model,
-        serial_number: firmware.serial_number,
-        hardware_uuid: firmware.hardware_uuid,
+        boot_mode: firmware::boot_mode(root),
+        secure_boot: firmware::secure_boot(root),
+        manufacturer: firmware::dmi(root, "sys_vendor", "board_vendor"),
+        model: firmware::dmi(root, "product_name", "board_name"),
+        serial_number: firmware::dmi(root, "product_serial", "board_serial"),
+        hardware_uuid: firmware::hardware_uuid(root),
         cpu_model: cpu.model,
         logical_cpu_count: cpu.count,
         memory_bytes: memory.total,

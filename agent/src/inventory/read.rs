@@ -36,6 +36,11 @@ pub(crate) fn number<T: std::str::FromStr>(path: &Path) -> Option<T> {
     attribute(path)?.parse().ok()
 }
 
+/// Whether a part of a name is digits and nothing else.
+pub(crate) fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
+}
+
 /// One attribute that is `1` or something else.
 pub(crate) fn flag(path: &Path) -> bool {
     attribute(path).is_some_and(|text| text == "1")

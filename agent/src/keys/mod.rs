@@ -14,7 +14,7 @@ pub mod passwd;
 use std::collections::BTreeMap;
 
 use lucia_proto::base::names::AccountName;
-use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::text::shown;
 use lucia_proto::orders::ssh_key::SshKey;
 use thiserror::Error;
 
@@ -100,12 +100,8 @@ pub fn told(dropped: &[Dropped]) -> Option<String> {
     let named: Vec<_> = dropped.iter().take(NAMED).map(|one| format!("{}: {}", one.account, one.why)).collect();
     let rest = dropped.len().saturating_sub(NAMED);
     let rest = if rest == 0 { String::new() } else { format!("; and {rest} more") };
-    let count = u64::try_from(dropped.len()).unwrap_or(u64::MAX);
-    Some(format!(
-        "{} left out: {}{rest}",
-        counted(count, "SSH key entry").replace("entrys", "entries"),
-        named.join("; ")
-    ))
+    let entries = if dropped.len() == 1 { "entry" } else { "entries" };
+    Some(format!("{} SSH key {entries} left out: {}{rest}", dropped.len(), named.join("; ")))
 }
 
 #[cfg(test)]

@@ -2,20 +2,19 @@
 //! certificates").
 
 use std::cell::RefCell;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::shared::Shared;
 use crate::client::Client;
 use crate::client::retry::{Backoff, Pace};
 use crate::client::transport::Transport;
-use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::failed::{Failed, OrFailed as _, tolerate};
 use crate::host::state::StateError;
 use crate::host::status::Doing;
 use crate::identity::accept::AcceptError;
@@ -30,12 +29,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const PENDING: Pace = Pace { base: Duration::from_secs(5), cap: Duration::from_secs(20), jitter: false };
 
 /// Keeps the certificate in force.
-pub struct CertificateLoop<T> {
+pub struct CertificateLoop<'a, T> {
     client: Client<T>,
     identity: Identity,
     backoff: Backoff,
-    shared: Arc<Shared>,
-    owners: Rc<RefCell<Owners>>,
+    shared: &'a Shared,
+    owners: &'a RefCell<Owners>,
     /// Tries so far while both names are asked for by turns; the last of a turn is the one that is refused.
     tries: u32,
 }
@@ -49,15 +48,15 @@ const RENAMING: Pace = Pace { base: Duration::from_secs(5), cap: Duration::from_
 const DOUBTFUL: &str =
     "the private directory cannot be trusted after a failed write; the daemon restarts to read what is on the disk";
 
-impl<T: Transport> CertificateLoop<T> {
+impl<'a, T: Transport> CertificateLoop<'a, T> {
     /// The loop of this identity; its certificate is known to the other loops from here on.
     #[must_use]
     pub fn new(
         client: Client<T>,
         identity: Identity,
         backoff: Backoff,
-        shared: Arc<Shared>,
-        owners: Rc<RefCell<Owners>>,
+        shared: &'a Shared,
+        owners: &'a RefCell<Owners>,
     ) -> Self {
         let this = Self { client, identity, backoff, shared, owners, tries: 0 };
         this.publish();
@@ -90,7 +89,7 @@ impl<T: Transport> CertificateLoop<T> {
     /// When the disk is in doubt, which ends the daemon.
     pub async fn turn(&mut self) -> Result<Duration, Failed> {
         let Some(certificate) = self.identity.certificate().cloned() else {
-            return self.ask("enroll", None).await;
+            return self.ask("enroll").await;
         };
         let now = match self.client.server_now() {
             Some(now) => now,
@@ -108,43 +107,33 @@ impl<T: Transport> CertificateLoop<T> {
         if other.is_none() {
             self.tries = 0;
         }
-        let asked = match (&other, due) {
-            (None, _) => &certificate.hostname,
-            (Some(other), Renewal::Keep) => other,
-            // Long enough with each that the worker can answer, and the one it has first.
-            (Some(other), _) => {
-                if (self.tries / BY_TURNS).is_multiple_of(2) {
-                    &certificate.hostname
-                } else {
-                    other
-                }
-            }
-        };
+        // Where a renewal is due: long enough with each name that the worker can answer, and the one it has first.
+        let is_others_turn = due == Renewal::Keep || !(self.tries / BY_TURNS).is_multiple_of(2);
+        let asked = other.as_ref().filter(|_| is_others_turn).unwrap_or(&certificate.hostname);
         if let Err(error) = self.identity.ask_as(asked, &self.client.key()) {
             tracing::error!("{}", crate::host::chain(&*error));
         }
-        let doing = match due {
-            Renewal::Keep if other.is_some() => None,
-            Renewal::Keep => {
+        match due {
+            Renewal::Keep if other.is_none() => {
                 self.backoff.reset();
                 self.shared.succeeded("renew", |_| {});
                 return Ok(self.backoff.around(LOOK_EVERY));
             }
-            Renewal::Renew => None,
-            Renewal::Lapsed => Some(Doing::Lapsed),
-        };
-        self.ask("renew", doing).await
+            Renewal::Keep | Renewal::Renew => {}
+            Renewal::Lapsed => self.shared.update(|status| {
+                status.doing = Doing::Lapsed;
+                // No heartbeat is sent any more, so what the last one was refused for is past.
+                status.refusals.retain(|last| last.call != "heartbeat");
+            }),
+        }
+        self.ask("renew").await
     }
 
     /// The name that the machine calls itself by, where its certificate is to be for that one: it is approved, or the
     /// controller cannot say whether it is since a lapsed node sends no heartbeats.
     fn other_name(&self, certificate: &Certificate, due: Renewal) -> Option<Hostname> {
         let approved = self.shared.approved.borrow().clone();
-        let machine = || {
-            let readings = self.shared.readings.borrow();
-            let name = readings.as_ref()?.machine_name.as_deref()?;
-            name.parse::<Hostname>().ok().filter(|_| due == Renewal::Lapsed)
-        };
+        let machine = || super::names::machine(self.shared)?.parse().ok().filter(|_| due == Renewal::Lapsed);
         approved.or_else(machine).filter(|name| *name != certificate.hostname)
     }
 
@@ -152,25 +141,11 @@ impl<T: Transport> CertificateLoop<T> {
     fn tell_owners(&mut self) -> Result<(), Failed> {
         let roster = self.identity.take_roster();
         let mut owners = self.owners.borrow_mut();
-        match owners.answered(&self.shared.state, self.identity.bundle(), roster) {
-            Err(error) if error.is_doubtful() => Err(error).or_failed(DOUBTFUL),
-            Err(error) => {
-                // The controller has it as well, and offers it with its replies.
-                tracing::warn!("{}", crate::host::chain(&error));
-                Ok(())
-            }
-            Ok(()) => Ok(()),
-        }
+        // The controller has it as well, and offers it with its replies.
+        owners.answered(&self.shared.state, self.identity.bundle(), roster).or_else(tolerate).or_failed(DOUBTFUL)
     }
 
-    async fn ask(&mut self, call: &'static str, doing: Option<Doing>) -> Result<Duration, Failed> {
-        if let Some(doing) = doing {
-            self.shared.update(|status| {
-                status.doing = doing;
-                // No heartbeat is sent any more, so what the last one was refused for is past.
-                status.refusals.retain(|last| last.call != "heartbeat");
-            });
-        }
+    async fn ask(&mut self, call: &'static str) -> Result<Duration, Failed> {
         let renames = self.identity.csr_is_for_another_name();
         let pace = match call {
             "renew" if renames => RENAMING,
@@ -192,13 +167,9 @@ impl<T: Transport> CertificateLoop<T> {
                 self.shared.succeeded(call, |status| status.refusals.retain(|last| last.call != "enroll"));
                 self.publish();
                 self.tell_owners()?;
-                let until = self.identity.certificate().map(|certificate| certificate.not_after.to_string());
-                tracing::info!("certificate of {} until {}", self.identity.hostname(), until.unwrap_or_default());
-                let server = self.client.server_now();
-                let short = |certificate: &Arc<Certificate>| {
-                    server.is_some_and(|now| renewal(certificate.not_after, now) != Renewal::Keep)
-                };
-                if self.identity.certificate().is_some_and(short) {
+                let until = self.identity.certificate().map_or(UnixTime::EPOCH, |certificate| certificate.not_after);
+                tracing::info!("certificate of {} until {until}", self.identity.hostname());
+                if self.client.server_now().is_some_and(|now| renewal(until, now) != Renewal::Keep) {
                     // The issuing CA itself ends soon, and there is no longer one to be had yet.
                     return Ok(self.backoff.next(Pace::RENEWAL, None));
                 }
@@ -237,10 +208,7 @@ impl<T: Transport> CertificateLoop<T> {
                 Ok(pause) => {
                     self.shared.expect_within("certificate", pause);
                     // A name that is approved is asked for at once.
-                    tokio::select! {
-                        () = sleep(pause) => {}
-                        _ = approved.changed() => {}
-                    }
+                    let _ = timeout(pause, approved.changed()).await;
                 }
                 Err(error) => return crate::host::chain(&*error),
             }

@@ -1,10 +1,9 @@
 //! The directory loop: sets sssd and sshd up as the worker's answer says, looks at them now and then, and opens the way
 //! for the first heartbeat ever (design.md N4).
 
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Message};
 use lucia_proto::pki::key::NodeKey;
 use tokio::sync::watch;
@@ -16,7 +15,6 @@ use crate::directory::change::{ChangeError, Ground};
 use crate::directory::files::{self, Wanted};
 use crate::directory::ldap::Directory;
 use crate::directory::{Access, Orders};
-use crate::host::root::Root;
 use crate::keys::passwd;
 use crate::units::Runner;
 
@@ -33,39 +31,33 @@ const ORDERS_CURE: &str =
     "see that the worker runs the same version as this node's agent; the next renewal brings another answer";
 
 /// Keeps the directory's files.
-pub struct DirectoryLoop<R, D> {
-    parts: Parts<R, D>,
+pub struct DirectoryLoop<'a, R, D> {
+    ground: Ground<'a, R, D>,
+    /// Where the fleet's root lies on the node.
+    root_file: &'a Path,
+    /// Opens the reader's password.
+    key: &'a NodeKey,
     backoff: Backoff,
     orders: watch::Receiver<Orders>,
     /// Questions until the next whole look; none after a failure.
     questions: u32,
-    shared: Arc<Shared>,
+    shared: &'a Shared,
 }
 
-/// What the loop is made of beside what all share.
-pub struct Parts<R, D> {
-    /// Runs programs.
-    pub runner: R,
-    /// Asks the directory.
-    pub directory: D,
-    /// Stands for `/`.
-    pub root: Root,
-    /// Where the fleet's root lies on the node.
-    pub root_file: String,
-    /// Opens the reader's password.
-    pub key: Arc<NodeKey>,
-    /// What it is bound to.
-    pub node_id: NodeId,
-}
-
-impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
+impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
     /// The loop; whether heartbeats may go out is known from here on.
     #[must_use]
-    pub fn new(parts: Parts<R, D>, backoff: Backoff, shared: Arc<Shared>) -> Self {
+    pub fn new(
+        ground: Ground<'a, R, D>,
+        root_file: &'a Path,
+        key: &'a NodeKey,
+        backoff: Backoff,
+        shared: &'a Shared,
+    ) -> Self {
         let mut orders = shared.orders.subscribe();
         orders.mark_changed();
         let worked = files::kept(&shared.state).is_some_and(|kept| kept.sssd.is_some());
-        let this = Self { parts, backoff, orders, questions: 0, shared };
+        let this = Self { ground, root_file, key, backoff, orders, questions: 0, shared };
         this.stand(worked, None);
         this
     }
@@ -90,18 +82,9 @@ impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
         }
     }
 
-    fn ground(&self) -> Ground<'_, R, D> {
-        Ground {
-            root: &self.parts.root,
-            state: &self.shared.state,
-            runner: &self.parts.runner,
-            directory: &self.parts.directory,
-        }
-    }
-
     async fn without(&mut self) -> Result<Duration, ChangeError> {
         self.stand(true, None);
-        match self.ground().apply(&Wanted::default(), None).await {
+        match self.ground.apply(&Wanted::default(), None).await {
             Ok(changed) => {
                 if changed {
                     tracing::info!("directory: the fleet has none any more; its files were removed from this node");
@@ -119,9 +102,9 @@ impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
         if report.is_none() {
             self.stand(open, Some((DirectoryState::Waiting, "sssd and sshd are being set up")));
         }
-        let opened = access.open(&self.parts.key, &self.parts.node_id);
-        let opened = opened.and_then(|reader| reader.wanted(&self.parts.root_file).map(|wanted| (reader, wanted)));
-        let (reader, wanted) = match opened {
+        let opened = access.open(self.key, &self.key.public().fingerprint().node_id());
+        let opened = opened.and_then(|reader| Ok((reader.wanted(&self.root_file.to_string_lossy())?, reader)));
+        let (wanted, reader) = match opened {
             Ok(opened) => opened,
             Err(error) => {
                 self.refused(crate::host::chain(&*error), ORDERS_CURE, true);
@@ -130,17 +113,17 @@ impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
         };
         if let Some(left) = self.questions.checked_sub(1) {
             self.questions = left;
-            return match self.ground().ask(&reader).await {
+            return match self.ground.ask(&reader).await {
                 Ok(()) => Ok(self.backoff.around(ASK_EVERY)),
                 Err(error) => self.failed(error, true),
             };
         }
-        match self.ground().apply(&wanted, Some(&reader)).await {
+        match self.ground.apply(&wanted, Some(&reader)).await {
             Ok(changed) => {
                 self.questions = QUESTIONS;
                 self.backoff.reset();
                 let group = access.access.owner_group.group_name();
-                if passwd::has_group(&self.parts.root, group) {
+                if passwd::has_group(self.ground.root, group) {
                     let what = format!(
                         "this machine has a local group {group}, which hides the directory's group of the same name: its \
                          members count as owners, and the directory's may not"
@@ -163,10 +146,7 @@ impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
     fn failed(&mut self, error: ChangeError, reports: bool) -> Result<Duration, ChangeError> {
         self.questions = 0;
         self.refused(crate::host::chain(&error), &error.cure(), reports);
-        if error.is_doubtful() {
-            return Err(error);
-        }
-        Ok(self.backoff.next(Pace::RENEWAL, None))
+        if error.is_doubtful() { Err(error) } else { Ok(self.backoff.next(Pace::RENEWAL, None)) }
     }
 
     fn refused(&self, what: String, cure: &str, reports: bool) {
@@ -182,9 +162,8 @@ impl<R: Runner, D: Directory> DirectoryLoop<R, D> {
             state,
             message: Some(message).filter(|message| !message.is_empty()).and_then(Message::fitted),
         });
-        let standing = DirectoryStanding { open, report };
-        self.shared.update(|status| status.directory = standing.report.clone());
-        self.shared.standing.send_replace(standing);
+        self.shared.update(|status| status.directory.clone_from(&report));
+        self.shared.standing.send_replace(DirectoryStanding { open, report });
     }
 
     /// Turns for ever; new orders end a pause.

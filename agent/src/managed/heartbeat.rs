@@ -1,8 +1,6 @@
 //! The heartbeat loop: every 30 seconds, over one kept connection, from readings that were taken beside its path.
 
 use std::cell::RefCell;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_proto::base::bounded::OutOfBounds;
@@ -18,7 +16,6 @@ use lucia_proto::orders::exchange::OrdersReport;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use super::ended::Ended;
 use super::names;
 use super::reply::Reply;
 use super::shared::Shared;
@@ -26,13 +23,14 @@ use super::usage::Readings;
 use crate::client::retry::{Backoff, Pace};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
-use crate::host::failed::Failed;
+use crate::host::failed::{Failed, tolerate};
 use crate::host::random;
 use crate::host::status::Doing;
 use crate::identity::Certificate;
 use crate::identity::starts::Starts;
 use crate::orders::carry::Facts;
 use crate::owners::offer::Offer;
+use crate::owners::policy::Policy;
 use crate::owners::{Ending, Owners};
 
 /// Longest wait for something that another loop brings, so that this loop is seen to be alive.
@@ -46,13 +44,6 @@ const FAREWELL_EVERY: Duration = Duration::from_secs(10);
 
 /// What cures a start that cannot be written.
 const STARTS_CURE: &str = "free space on the disk of /var/lib/lucia; it is tried again";
-
-/// How a turn ended.
-enum Beat {
-    Accepted,
-    Lapsed,
-    NoReadings,
-}
 
 /// The report of one reading.
 ///
@@ -97,11 +88,11 @@ pub fn heartbeat(
 }
 
 /// Says that the node is alive.
-pub struct HeartbeatLoop<T> {
+pub struct HeartbeatLoop<'a, T> {
     client: Client<T>,
     backoff: Backoff,
-    shared: Arc<Shared>,
-    owners: Rc<RefCell<Owners>>,
+    shared: &'a Shared,
+    owners: &'a RefCell<Owners>,
     /// This start, once the first heartbeat is about to be sent.
     starts: Option<Starts>,
 }
@@ -115,10 +106,10 @@ enum Unheard {
     Disk(#[from] Failed),
 }
 
-impl<T: Transport> HeartbeatLoop<T> {
+impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// The loop of the node that `client` speaks for.
     #[must_use]
-    pub const fn new(client: Client<T>, backoff: Backoff, shared: Arc<Shared>, owners: Rc<RefCell<Owners>>) -> Self {
+    pub const fn new(client: Client<T>, backoff: Backoff, shared: &'a Shared, owners: &'a RefCell<Owners>) -> Self {
         Self { client, backoff, shared, owners, starts: None }
     }
 
@@ -143,16 +134,12 @@ impl<T: Transport> HeartbeatLoop<T> {
             return Ok(Duration::ZERO);
         }
         match self.beat(&certificate).await {
-            Ok(Beat::Accepted) => {
-                self.backoff.reset();
-                Ok(self.backoff.around(HEARTBEAT_INTERVAL))
-            }
-            Ok(Beat::Lapsed) => {
+            Ok(Some(pause)) => Ok(pause),
+            Ok(None) => {
                 // The certificate loop recovers it; until then nothing but its renewal is sent.
                 let _ = timeout(LISTEN, certificates.changed()).await;
                 Ok(Duration::ZERO)
             }
-            Ok(Beat::NoReadings) => Ok(NO_READINGS),
             Err(Unheard::Call(error)) => {
                 self.shared.failed("heartbeat", &error);
                 Ok(self.backoff.next(Pace::after(&error), error.retry_after()))
@@ -164,20 +151,22 @@ impl<T: Transport> HeartbeatLoop<T> {
         }
     }
 
-    /// Sends one heartbeat, if there is something to send and a certificate in force to send it with.
-    async fn beat(&mut self, certificate: &Certificate) -> Result<Beat, Unheard> {
-        names::note(&self.shared, &certificate.hostname);
+    /// Sends one heartbeat if there are readings, and says how long to wait; nothing where the certificate has expired.
+    async fn beat(&mut self, certificate: &Certificate) -> Result<Option<Duration>, Unheard> {
+        names::note(self.shared, &certificate.hostname);
         // The challenge held or fetched here tells the controller's time, and that alone decides whether it is over.
         let now = self.client.prepare(Endpoint::Heartbeat).await?;
         if now > certificate.not_after {
-            return Ok(Beat::Lapsed);
+            return Ok(None);
         }
-        let Some(report) = self.report(&certificate.hostname)? else { return Ok(Beat::NoReadings) };
+        let policy = self.owners.borrow().policy();
+        let Some(report) = self.report(&certificate.hostname, &policy)? else { return Ok(Some(NO_READINGS)) };
         let answer = self.client.call(Endpoint::Heartbeat, &report, Some(&certificate.pem)).await?;
         let Reply { chain, frozen, hostname, orders, .. } = answer.json()?;
-        names::told(&self.shared, &certificate.hostname, hostname);
+        names::told(self.shared, &certificate.hostname, hostname);
         let offer = orders.as_ref().map(Offer::of).unwrap_or_default();
         self.owners(&certificate.hostname, report.orders.as_ref(), offer)?;
+        let owners = self.owners.borrow().status(&policy);
         // Written beside this path: a disk or a directory that is slow delays no heartbeat.
         self.shared.keys.send_replace(self.owners.borrow().keys());
         let at = self.client.server_now();
@@ -188,6 +177,7 @@ impl<T: Transport> HeartbeatLoop<T> {
                 run.heartbeat = Some(since_boot.as_secs());
             }
             status.ended = None;
+            status.owners = Some(owners);
             status.doing = Doing::Heartbeating;
             status.heartbeats = status.heartbeats.saturating_add(1);
             status.last_heartbeat = at;
@@ -198,24 +188,19 @@ impl<T: Transport> HeartbeatLoop<T> {
             status.frozen = frozen;
         });
         if let Some(starts) = &mut self.starts {
-            let since_boot = self.shared.clock.since_boot();
             let noted = starts.answered(&self.shared.state, chain);
             // While it is frozen this start is the one that a person decides about.
             let grown =
                 noted.and_then(|()| if frozen { Ok(()) } else { starts.grow_old(&self.shared.state, since_boot) });
             // A full disk costs nothing here: this start goes on as one that was not answered, or as it is.
-            if let Err(error) = grown {
-                tracing::warn!("{}", crate::host::chain(&*error));
-                if error.is_doubtful() {
-                    return Err(error.into());
-                }
-            }
+            grown.or_else(tolerate)?;
         }
-        Ok(Beat::Accepted)
+        self.backoff.reset();
+        Ok(Some(self.backoff.around(HEARTBEAT_INTERVAL)))
     }
 
     /// What is to be said, with a start that is on the disk.
-    fn report(&mut self, hostname: &Hostname) -> Result<Option<Heartbeat>, Failed> {
+    fn report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failed> {
         let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
         let directory = self.shared.standing.borrow().report.clone();
         let starts = match &mut self.starts {
@@ -228,7 +213,7 @@ impl<T: Transport> HeartbeatLoop<T> {
         let drawn = owners.asks(since_boot).then(random::bytes).transpose();
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::chain(error))).ok().flatten();
         let orders = owners.report(drawn.as_deref(), since_boot);
-        let told = (Some(orders), agent::extensions(env!("CARGO_PKG_VERSION"), &owners.rules()));
+        let told = (Some(orders), agent::extensions(env!("CARGO_PKG_VERSION"), &policy.rules));
         let report = heartbeat(self.client.node_id(), hostname, &readings, Some(starts), directory, told);
         let unsent = |error: &OutOfBounds| tracing::warn!("this machine's readings cannot be sent: {error}");
         Ok(report.inspect_err(unsent).ok())
@@ -240,22 +225,14 @@ impl<T: Transport> HeartbeatLoop<T> {
         let start_id = self.starts.as_ref().map(Starts::start_id);
         let former_starts = self.starts.as_ref().map_or(&[][..], Starts::former_starts);
         let mut owners = self.owners.borrow_mut();
-        if let Some(said) = said
-            && let Err(error) = owners.told(state, said)
-        {
-            tracing::warn!("{}", crate::host::chain(&error));
-            if error.is_doubtful() {
-                return Err(error.into());
-            }
+        if let Some(said) = said {
+            owners.told(state, said).or_else(tolerate)?;
         }
-        let machine = names::machine(&self.shared).and_then(|name| name.parse::<Hostname>().ok());
+        let machine = names::machine(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();
         let me = Facts { hostname, machine, start_id, former_starts, since_boot: clock.since_boot(), now: clock.now() };
-        let notes = owners.take(state, offer, me)?;
-        let told = owners.status();
-        drop(owners);
         let before = self.shared.status();
-        for note in notes {
+        for note in owners.take(state, offer, me)? {
             match note.refused {
                 Some(error) => self.shared.refused(note.call, crate::host::chain(&error), error.cure()),
                 None if before.refusals.iter().any(|last| last.call == note.call) => {
@@ -264,40 +241,28 @@ impl<T: Transport> HeartbeatLoop<T> {
                 None => {}
             }
         }
-        if before.owners.as_ref() != Some(&told) {
-            self.shared.update(|status| status.owners = Some(told));
-        }
         Ok(())
     }
 
     /// Turns for ever, or until an owner's word ends the daemon.
-    pub async fn run(mut self) -> Ended {
+    ///
+    /// # Errors
+    /// As [`HeartbeatLoop::turn`], in one line.
+    pub async fn run(mut self) -> Result<Ending, String> {
         loop {
             self.shared.expect_within("heartbeat", LISTEN);
-            let is_leaving = self.owners.borrow().is_leaving();
-            if is_leaving {
+            if self.owners.borrow().is_leaving() {
                 self.owners.borrow_mut().count_farewell();
             }
-            let done = self.turn().await;
-            match self.owners.borrow().ending() {
-                Some(Ending::Stopped(why)) => return Ended::Stopped(why),
-                Some(Ending::Remove) => return Ended::Removed,
-                None => {}
+            let done = self.turn().await.map_err(|error| crate::host::chain(&*error));
+            if let Some(ending) = self.owners.borrow().ending() {
+                return Ok(ending);
             }
-            match done {
-                Ok(pause) => {
-                    // The last word is said soon, or not at all.
-                    let pause = if self.owners.borrow().is_leaving() { pause.min(FAREWELL_EVERY) } else { pause };
-                    self.shared.expect_within("heartbeat", pause);
-                    sleep(pause).await;
-                }
-                Err(error) => {
-                    return Ended::Broke(format!(
-                        "{}; the daemon restarts to read what is on the disk",
-                        crate::host::chain(&*error)
-                    ));
-                }
-            }
+            let pause = done.map_err(|why| format!("{why}; the daemon restarts to read what is on the disk"))?;
+            // The last word is said soon, or not at all.
+            let pause = if self.owners.borrow().is_leaving() { pause.min(FAREWELL_EVERY) } else { pause };
+            self.shared.expect_within("heartbeat", pause);
+            sleep(pause).await;
         }
     }
 }

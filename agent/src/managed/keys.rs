@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lucia_durable::DirError;
 use lucia_proto::base::names::AccountName;
+use lucia_proto::base::text::counted;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -44,10 +45,10 @@ pub const UNORDERED_CURE: &str = "to give them again, on an owner's machine: luc
 const REMOVED_SHOWN: usize = 16;
 
 /// Keeps the files of keys.
-pub struct KeysLoop<R> {
-    runner: R,
-    root: Root,
-    shared: Arc<Shared>,
+pub struct KeysLoop<'a, R> {
+    runner: &'a R,
+    root: &'a Root,
+    shared: &'a Shared,
     ordered: watch::Receiver<Arc<OrderedKeys>>,
     /// When a reply last came, or the daemon began.
     since: Instant,
@@ -55,10 +56,10 @@ pub struct KeysLoop<R> {
     strangers: Option<(BTreeMap<AccountName, Why>, Instant)>,
 }
 
-impl<R: Runner> KeysLoop<R> {
+impl<'a, R: Runner> KeysLoop<'a, R> {
     /// The loop.
     #[must_use]
-    pub fn new(runner: R, root: Root, shared: Arc<Shared>) -> Self {
+    pub fn new(runner: &'a R, root: &'a Root, shared: &'a Shared) -> Self {
         let ordered = shared.keys.subscribe();
         Self { runner, root, shared, ordered, since: Instant::now(), strangers: None }
     }
@@ -74,7 +75,7 @@ impl<R: Runner> KeysLoop<R> {
     }
 
     async fn bring(&mut self, ordered: &OrderedKeys) -> Result<Brought, KeysError> {
-        let files = match Files::open(&self.root) {
+        let files = match Files::open(self.root) {
             // A machine without the directory has no file to remove, and nobody ordered one.
             Err(KeysError::Dir(DirError::Missing { .. })) if ordered.accounts.values().all(Vec::is_empty) => {
                 return Ok(Brought::default());
@@ -87,24 +88,18 @@ impl<R: Runner> KeysLoop<R> {
             // An answer that cannot be read locks nobody out: what it last came to is still set up.
             Orders::Unknown => kept(&self.shared.state).is_some_and(|files| files.sssd.is_some()),
         };
-        let local = passwd::local(&self.root);
+        let local = if ordered.accounts.is_empty() { None } else { passwd::local(self.root) };
         let mut brought = files.bring(ordered, local.as_ref(), has_directory)?;
         if brought.new.is_empty() {
             self.strangers = None;
             return Ok(brought);
         }
-        let strangers = match self.strangers.take() {
+        let (strangers, at) = match self.strangers.take() {
             // What the directory said holds a while: a program is not run with every heartbeat.
-            Some((strangers, at)) if at.elapsed() < ASK_AGAIN && strangers.keys().eq(&brought.new) => {
-                self.strangers = Some((strangers.clone(), at));
-                strangers
-            }
-            _ => {
-                let strangers = self.ask(&files, ordered, &local.unwrap_or_default(), &mut brought).await;
-                self.strangers = Some((strangers.clone(), Instant::now()));
-                strangers
-            }
+            Some((strangers, at)) if at.elapsed() < ASK_AGAIN && strangers.keys().eq(&brought.new) => (strangers, at),
+            _ => (self.ask(&files, ordered, &local.unwrap_or_default(), &mut brought).await, Instant::now()),
         };
+        self.strangers = Some((strangers.clone(), at));
         brought.new.clear();
         brought.dropped.extend(strangers.into_iter().map(|(account, why)| Dropped::new(account.as_str(), why)));
         Ok(brought)
@@ -142,8 +137,7 @@ impl<R: Runner> KeysLoop<R> {
 
     fn say(&self, ordered: &OrderedKeys, brought: Brought) {
         if brought.changed > 0 {
-            let count = u64::from(brought.changed);
-            tracing::info!("keys: {} written or removed", lucia_proto::base::text::counted(count, "file"));
+            tracing::info!("keys: {} written or removed", counted(brought.changed.into(), "file"));
         }
         if !brought.unordered.is_empty() {
             let names = brought.unordered.join(", ");
@@ -171,10 +165,10 @@ impl<R: Runner> KeysLoop<R> {
     /// Takes keys away from accounts that became this machine's own, and tells of keys that no reply could withdraw for
     /// long. A frozen identity gets no orders, and says that itself.
     fn look_at_age(&self) {
-        if let Some(local) = passwd::local(&self.root) {
-            let gone = Files::open(&self.root).and_then(|files| files.without(&local)).unwrap_or(0);
+        if let Some(local) = passwd::local(self.root) {
+            let gone = Files::open(self.root).and_then(|files| files.without(&local)).unwrap_or(0);
             if gone > 0 {
-                let count = lucia_proto::base::text::counted(u64::from(gone), "file");
+                let count = counted(u64::from(gone), "file");
                 tracing::warn!("keys: {count} removed, of accounts that are this machine's own now");
             }
         }
@@ -182,10 +176,10 @@ impl<R: Runner> KeysLoop<R> {
         if age < AGE_ALARM || self.shared.status().frozen {
             return;
         }
-        let held = Files::open(&self.root).and_then(|files| files.count()).unwrap_or(0);
+        let held = Files::open(self.root).and_then(|files| files.count()).unwrap_or(0);
         if held > 0 {
             let hours = age.as_secs() / 3600;
-            let accounts = lucia_proto::base::text::counted(u64::try_from(held).unwrap_or(u64::MAX), "account");
+            let accounts = counted(u64::try_from(held).unwrap_or(u64::MAX), "account");
             let what =
                 format!("no heartbeat was answered for {hours} h, so the SSH keys of {accounts} stay as they are");
             self.shared.refused("keys", what, AGE_CURE);

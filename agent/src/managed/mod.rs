@@ -14,7 +14,6 @@
 
 pub mod certificate;
 pub mod directory;
-mod ended;
 pub mod heartbeat;
 pub mod keys;
 mod names;
@@ -24,34 +23,31 @@ pub mod start;
 pub mod usage;
 
 use std::cell::RefCell;
-use std::future::Future;
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_proto::base::time::Clock;
 use lucia_proto::pki::key::NodeKey;
-use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
 use self::certificate::CertificateLoop;
-use self::directory::{DirectoryLoop, Parts};
-pub use self::ended::Ended;
+use self::directory::DirectoryLoop;
 use self::heartbeat::HeartbeatLoop;
 use self::keys::KeysLoop;
 use self::shared::Shared;
 use self::start::Installed;
 use self::usage::Sampler;
 use crate::client::Client;
-use crate::client::clock::ServerClock;
 use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
+use crate::directory::change::Ground;
 use crate::directory::ldap::Directory;
+use crate::host::failed::tolerate;
 use crate::host::root::Root;
 use crate::host::status::{Doing, Status};
 use crate::identity::Identity;
 use crate::orders::remove_identity;
+pub use crate::owners::Ending;
 use crate::owners::Owners;
 use crate::units::Runner;
 
@@ -85,103 +81,55 @@ pub struct Daemon<F, R, D> {
 }
 
 /// Runs until a loop ends, which is why the daemon must: says which and why. The proof is what lets it start.
-pub async fn run<T, F, R, D>(_installed: &Installed, daemon: Daemon<F, R, D>) -> Ended
-where
-    T: Transport + 'static,
-    F: Fn() -> T,
-    R: Runner + 'static,
-    D: Directory + 'static,
-{
-    let Daemon { shared, key, identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
-    let runner = Rc::new(runner);
-    let client = || {
-        let clock: Arc<dyn Clock> = Arc::clone(&shared.clock);
-        let server: Arc<ServerClock> = Arc::clone(&shared.server);
-        Client::new(transport(), Arc::clone(&key), clock, server)
-    };
-    let parts = Parts {
-        runner: Rc::clone(&runner),
-        directory,
-        root: root.clone(),
-        root_file: root_file.to_string_lossy().into_owned(),
-        key: Arc::clone(&key),
-        node_id: identity.node_id().clone(),
-    };
-    let mut identity = identity;
+pub async fn run<T: Transport>(
+    _installed: &Installed,
+    daemon: Daemon<impl Fn() -> T, impl Runner, impl Directory>,
+) -> Ending {
+    let Daemon { shared, key, mut identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
+    let client = || Client::new(transport(), Arc::clone(&key), Arc::clone(&shared.clock), Arc::clone(&shared.server));
+    let backoff = |factor, offset| Backoff::new(seed.wrapping_mul(factor).wrapping_add(offset));
     let (trust, node_id) = (identity.root().clone(), identity.node_id().clone());
     let mut owners = Owners::open(&shared.state, &root, trust, node_id, identity.bundle().cloned());
-    match owners.answered(&shared.state, None, identity.take_roster()) {
-        Err(error) if error.is_doubtful() => return Ended::Broke(crate::host::chain(&error)),
-        // A full disk: the controller has the roster as well, and heartbeats go on.
-        Err(error) => tracing::warn!("{}", crate::host::chain(&error)),
-        Ok(()) => {}
+    // The controller has the roster as well.
+    if let Err(error) = owners.answered(&shared.state, None, identity.take_roster()).or_else(tolerate) {
+        return Ending::Broke(crate::host::chain(&*error));
     }
-    shared.update(|status| status.owners = Some(owners.status()));
-    let ordered = owners.keys();
-    let owners = Rc::new(RefCell::new(owners));
-    let backoff = Backoff::new(seed.wrapping_mul(3));
-    let certificate = CertificateLoop::new(client(), identity, backoff, Arc::clone(&shared), Rc::clone(&owners));
-    let backoff = Backoff::new(seed.wrapping_mul(7).wrapping_add(2));
-    let directory = DirectoryLoop::new(parts, backoff, Arc::clone(&shared));
-    let keys = KeysLoop::new(Rc::clone(&runner), root.clone(), Arc::clone(&shared));
-    // What owners signed holds whether or not the controller answers, and so does that they signed nothing.
-    shared.keys.send_replace(ordered);
-    let backoff = Backoff::new(seed.wrapping_mul(5).wrapping_add(1));
-    let heartbeat = HeartbeatLoop::new(client(), backoff, Arc::clone(&shared), owners);
+    shared.update(|status| status.owners = Some(owners.status(&owners.policy())));
+    let owners = RefCell::new(owners);
 
-    let mut loops = JoinSet::new();
-    let local = LocalSet::new();
-    start(&mut loops, &local, "usage", usage_loop(sampler, Arc::clone(&shared)));
-    start(&mut loops, &local, "certificate", certificate.run());
-    start(&mut loops, &local, "directory", directory.run());
-    start(&mut loops, &local, "heartbeat", heartbeat.run());
-    start(&mut loops, &local, "keys", keys.run());
-    start(&mut loops, &local, "watchdog", watchdog(Arc::clone(&shared)));
-    shared.notify().ready();
-    shared.notify().status(&shared.status().line());
-    let ended = local
-        .run_until(async move {
-            match loops.join_next().await {
-                Some(Ok(ended)) => ended,
-                Some(Err(error)) => Ended::Broke(format!("a loop broke: {error}")),
-                None => Ended::Broke("there is no loop".to_owned()),
-            }
-        })
-        .await;
-    // No loop writes any more.
-    drop(local);
-    match ended {
-        Ended::Broke(why) => Ended::Broke(why),
-        Ended::Stopped(why) => {
-            shared.update(|status| status.doing = Doing::Stopped);
-            Ended::Stopped(why)
-        }
-        Ended::Removed => match remove_identity::remove(&root, &shared.state, &runner).await {
-            Ok(()) => {
-                shared.update(|status| *status = Status { doing: Doing::Removed, ..Status::default() });
-                Ended::Removed
-            }
-            Err(error) => Ended::Broke(format!("{}; the next start goes on", crate::host::chain(&*error))),
+    let certificate = CertificateLoop::new(client(), identity, backoff(3, 0), &shared, &owners);
+    let ground = Ground { root: &root, state: &shared.state, runner: &runner, directory: &directory };
+    let directory = DirectoryLoop::new(ground, &root_file, &key, backoff(7, 2), &shared);
+    let keys = KeysLoop::new(&runner, &root, &shared);
+    // What owners signed holds whether or not the controller answers, and so does that they signed nothing.
+    shared.keys.send_replace(owners.borrow().keys());
+    let heartbeat = HeartbeatLoop::new(client(), backoff(5, 1), &shared, &owners);
+
+    shared.notify.ready();
+    shared.notify.status(shared.status().headline());
+    let broke = |name: &str, why: String| Ending::Broke(format!("the {name} loop ended: {why}"));
+    // In this order, so that the first heartbeat has its readings. Once one loop ends, no other writes any more.
+    let ending = tokio::select! {
+        biased;
+        why = usage_loop(sampler, &shared) => broke("usage", why),
+        why = Box::pin(certificate.run()) => broke("certificate", why),
+        why = Box::pin(directory.run()) => broke("directory", why),
+        ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
+        why = Box::pin(keys.run()) => broke("keys", why),
+        why = watchdog(&shared) => broke("watchdog", why),
+    };
+    match ending {
+        Ending::Broke(_) => {}
+        Ending::Stopped(_) => shared.update(|status| status.doing = Doing::Stopped),
+        Ending::Removed => match remove_identity::remove(&root, &shared.state, &runner).await {
+            Ok(()) => shared.update(|status| *status = Status { doing: Doing::Removed, ..Status::default() }),
+            Err(error) => return Ending::Broke(format!("{}; the next start goes on", crate::host::chain(&*error))),
         },
     }
+    ending
 }
 
-fn start(
-    loops: &mut JoinSet<Ended>,
-    local: &LocalSet,
-    name: &'static str,
-    run: impl Future<Output: Into<Ended>> + 'static,
-) {
-    let named = async move {
-        match run.await.into() {
-            Ended::Broke(why) => Ended::Broke(format!("the {name} loop ended: {why}")),
-            ended @ (Ended::Stopped(_) | Ended::Removed) => ended,
-        }
-    };
-    loops.spawn_local_on(named, local);
-}
-
-async fn usage_loop(mut sampler: Sampler, shared: Arc<Shared>) -> String {
+async fn usage_loop(mut sampler: Sampler, shared: &Shared) -> String {
     loop {
         if let Some(readings) = sampler.sample() {
             shared.readings.send_replace(Some(readings));
@@ -191,11 +139,11 @@ async fn usage_loop(mut sampler: Sampler, shared: Arc<Shared>) -> String {
     }
 }
 
-async fn watchdog(shared: Arc<Shared>) -> String {
-    let every = shared.notify().watchdog().unwrap_or(WATCH_EVERY);
+async fn watchdog(shared: &Shared) -> String {
+    let every = shared.notify.watchdog().unwrap_or(WATCH_EVERY);
     loop {
         match shared.overdue() {
-            None => shared.notify().alive(),
+            None => shared.notify.alive(),
             Some(name) => tracing::error!("the {name} loop makes no progress; systemd is not told that all is well"),
         }
         sleep(every).await;

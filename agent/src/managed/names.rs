@@ -23,11 +23,7 @@ pub(super) fn note(shared: &Shared, own: &Hostname) {
 pub(super) fn told(shared: &Shared, own: &Hostname, approved: Option<Hostname>) {
     let machine = machine(shared);
     let ours = approved.clone().filter(|name| machine.as_deref() == Some(name.as_str()));
-    shared.approved.send_if_modified(|known| {
-        let is_new = *known != ours;
-        *known = ours;
-        is_new
-    });
+    shared.approved.send_if_modified(|known| std::mem::replace(known, ours) != *known);
     set(shared, own, approved.as_ref());
 }
 
@@ -47,12 +43,8 @@ fn set(shared: &Shared, own: &Hostname, approved: Option<&Hostname>) {
             Ok(_) => OwnersStanding::Reported,
         };
         // Whatever it holds, it is shown to people: a name has 63 characters.
-        OtherName {
-            machine: name.chars().take(64).collect(),
-            fleet: own.clone(),
-            approved: approved.cloned(),
-            standing,
-        }
+        let machine = name.chars().take(64).collect();
+        OtherName { machine, fleet: own.clone(), approved: approved.cloned(), standing }
     });
     shared.update(|status| {
         status.hostname = Some(own.clone());

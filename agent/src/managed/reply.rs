@@ -18,16 +18,13 @@ pub(super) struct Reply {
     #[serde(default, rename = "sshKeys")]
     _unsigned: IgnoredAny,
     /// What the next heartbeat says.
-    #[serde(default)]
     pub(super) chain: Option<Digest>,
     /// Whether the identity is frozen.
     #[serde(default)]
     pub(super) frozen: bool,
     /// The approved name, while it is another than the certificate's.
-    #[serde(default)]
     pub(super) hostname: Option<Hostname>,
     /// What the node lacks of who may order, and the next order: each is looked at by itself.
-    #[serde(default)]
     pub(super) orders: Option<Value>,
     /// Of a later controller: nothing here is known.
     #[serde(default, rename = "extensions")]

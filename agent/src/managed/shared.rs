@@ -52,7 +52,8 @@ pub struct Shared {
     pub keys: watch::Sender<Arc<OrderedKeys>>,
     /// What `/etc/hostname` says, once the controller said that it is the approved name and no certificate is for it yet.
     pub approved: watch::Sender<Option<Hostname>>,
-    notify: Notify,
+    /// Tells systemd.
+    pub notify: Notify,
     status: Mutex<(StatusFile, Status)>,
     due: Mutex<BTreeMap<&'static str, Instant>>,
 }
@@ -77,12 +78,6 @@ impl Shared {
         }
     }
 
-    /// systemd's ear.
-    #[must_use]
-    pub const fn notify(&self) -> &Notify {
-        &self.notify
-    }
-
     /// The status as it is.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -93,12 +88,15 @@ impl Shared {
     pub fn update(&self, change: impl FnOnce(&mut Status)) {
         let mut status = lock(&self.status);
         let (file, status) = &mut *status;
-        let before = status.line();
+        let before = status.headline();
         change(status);
-        status.clock_offset_seconds = self.server.offset_seconds(self.clock.as_ref());
-        let line = status.line();
-        if line != before {
-            self.notify.status(&line);
+        // Both clocks tell whole seconds, so a step of one is rounding and not worth a write.
+        let offset = self.server.offset_seconds(self.clock.as_ref());
+        if offset.zip(status.clock_offset_seconds).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
+            status.clock_offset_seconds = offset;
+        }
+        if status.headline() != before {
+            self.notify.status(status.headline());
         }
         file.write(&self.state, status);
     }
@@ -110,8 +108,7 @@ impl Shared {
 
     fn held_up(&self, call: &'static str, what: String, cure: &str, reason: Option<Reason>) {
         self.update(|status| {
-            let before = status.refusals.iter().position(|last| last.call == call);
-            let before = before.map(|at| status.refusals.remove(at));
+            let before = status.refusals.extract_if(.., |last| last.call == call).next();
             if before.as_ref().is_none_or(|last| gist(&last.what) != gist(&what)) {
                 tracing::warn!("{call}: {what}; {cure}");
             }
@@ -132,9 +129,7 @@ impl Shared {
     /// Notes that a call succeeded: what was refused of it is over.
     pub fn succeeded(&self, call: &'static str, change: impl FnOnce(&mut Status)) {
         self.update(|status| {
-            let before = status.refusals.len();
-            status.refusals.retain(|last| last.call != call);
-            if status.refusals.len() < before {
+            if status.refusals.extract_if(.., |last| last.call == call).count() > 0 {
                 tracing::info!("{call}: works again");
             }
             change(status);

@@ -41,7 +41,7 @@ struct Ran {
     fake: Fake,
     status: Status,
     /// What ended the daemon, if it ended.
-    ended: Option<Ended>,
+    ended: Option<Ending>,
 }
 
 fn start_time() -> UnixTime {
@@ -176,6 +176,22 @@ fn accepted() -> Reply {
 fn times(ran: &Ran, call: Endpoint) -> Vec<u64> {
     let seen = ran.fake.seen().into_iter().filter(|seen| seen.call == call);
     seen.map(|seen| seen.now.secs() - START).collect()
+}
+
+// spec: HB-560
+#[tokio::test(start_paused = true)]
+async fn a_count_and_a_second_of_rounding_are_no_news() {
+    let after = |heartbeats| Status { doing: Doing::Heartbeating, heartbeats, ..Status::default() };
+    assert_eq!(after(1).headline(), after(2).headline());
+    assert_ne!(after(1).headline(), Status { frozen: true, ..after(1) }.headline());
+    let world = World::new();
+    let (state, file) = (world.open().unwrap().0, StatusFile::new(&world.root()));
+    let shared = Shared::new(state, file, after(1), TestClock::at(world.wall), Notify::silent());
+    for (ahead, shown) in [(5, 5), (6, 5), (4, 5), (7, 7)] {
+        shared.server.measure(world.wall.plus(Duration::from_secs(ahead)), shared.clock.as_ref());
+        shared.update(|_| {});
+        assert_eq!(shared.status().clock_offset_seconds, Some(shown));
+    }
 }
 
 // spec: EN-12

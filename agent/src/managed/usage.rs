@@ -53,6 +53,8 @@ pub struct Readings {
 pub struct Sampler {
     root: Root,
     former: Option<Ticks>,
+    /// Read once: a process lives in one boot.
+    boot_id: Option<BootId>,
     /// Whether it was logged already that nothing can be read.
     told: bool,
 }
@@ -64,7 +66,7 @@ impl Sampler {
         if gpu::is_silent(root) {
             tracing::info!("this machine's NVIDIA GPUs are not measured: their driver tells its own program alone");
         }
-        Self { root: root.clone(), former: None, told: false }
+        Self { root: root.clone(), former: None, boot_id: boot::boot_id(root).ok(), told: false }
     }
 
     /// Reads once. Nothing, with one line in the log, where the kernel does not tell memory and uptime: a heartbeat must
@@ -97,7 +99,7 @@ impl Sampler {
             cpu_temperature_celsius: system::cpu_temperature(&self.root),
             gpu_percent: gpus.percent,
             gpu_temperature_celsius: gpus.celsius,
-            boot_id: boot::boot_id(&self.root).ok(),
+            boot_id: self.boot_id.clone(),
             machine_name: boot::hostname(&self.root).ok(),
         })
     }

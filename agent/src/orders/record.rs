@@ -89,12 +89,9 @@ struct RecordV1 {
     #[serde(rename = "schemaVersion")]
     _schema_version: Version<1>,
     memory: OrderMemory,
-    #[serde(default)]
     lost_at: Option<UnixTime>,
     keys: Vec<SignedOrder>,
-    #[serde(default)]
     leaving: Option<LeavingV1>,
-    #[serde(default)]
     stopped: Option<StoppedV1>,
     untold: Vec<NodeOutcome>,
     done: Vec<Done>,
@@ -124,13 +121,8 @@ impl From<RecordV1> for Record {
         let leaving = old
             .leaving
             .map(|old| OpenOrder { intent: old.order.id(), act: if old.wiping { Act::Wipe } else { Act::Remove } });
-        Self {
-            states: old.keys,
-            once: stopped.into_iter().chain(leaving).collect(),
-            untold: old.untold,
-            done: old.done,
-            ..Self::new(old.memory, old.lost_at)
-        }
+        let once = stopped.into_iter().chain(leaving).collect();
+        Self { states: old.keys, once, untold: old.untold, done: old.done, ..Self::new(old.memory, old.lost_at) }
     }
 }
 

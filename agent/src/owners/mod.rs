@@ -25,13 +25,13 @@ use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::freshness::{Freshness, FreshnessError, SignedFreshness};
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
-use lucia_proto::orders::{Actor, Checker, OrderHead, OrderId, OrderPolicy, OrderRefusal, SignedOrder};
+use lucia_proto::orders::{Actor, Checker, OrderHead, OrderId, OrderRefusal, SignedOrder};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root as FleetRoot;
 
 use self::held::HeldRoster;
 use self::offer::{Note, Offer, OfferError};
-use self::policy::RuleInForce;
+use self::policy::{Policy, RuleInForce};
 use crate::host::root::Root;
 use crate::host::state::{State, StateError, StateFile};
 use crate::host::status::{ORDERS_SHOWN, OrderSeen, OwnersStatus};
@@ -44,13 +44,18 @@ use crate::orders::record::{Loaded, Record, Refused, keep_last};
 /// Tries to say a last word before the identity is removed.
 const FAREWELLS: u32 = 5;
 
-/// Why the daemon ends by an owner's word.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why the daemon ends.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ending {
-    /// This holder of the identity stopped for good.
+    /// A loop ended, which and why: another start goes on.
+    #[error("{0}")]
+    Broke(String),
+    /// By an owner's word this holder of the identity stops for good.
+    #[error("{0}")]
     Stopped(String),
-    /// The identity is to be removed now.
-    Remove,
+    /// By an owner's word the identity is removed.
+    #[error("{}", orders::remove_identity::REMOVED)]
+    Removed,
 }
 
 /// What is held of owners, and the door for what comes.
@@ -176,8 +181,7 @@ impl Owners {
         match (&self.bundle, bundle) {
             (Some(held), Some(new)) if held.bundle().version > new.bundle().version => {
                 // A reply brought a newer one while the answer was on its way.
-                let held = held.clone();
-                write_bundle(state, &held)?;
+                state.replace_json(StateFile::Bundle, held.signed())?;
             }
             (_, Some(new)) => self.hold(new.clone()),
             (_, None) => {}
@@ -221,7 +225,7 @@ impl Owners {
         let new = signed.verify(&self.fleet_root).and_then(|new| bundle::accept(self.bundle.as_ref(), new));
         let new = new.map_err(|error| OfferError::Refused("bundle", error.into()))?;
         if self.bundle.as_ref() != Some(&new) {
-            write_bundle(state, &new)?;
+            state.replace_json(StateFile::Bundle, new.signed())?;
             tracing::info!("bundle {} is held", new.bundle().version);
             self.hold(new);
         }
@@ -310,11 +314,7 @@ impl Owners {
     /// Notes a refusal to be told, in memory alone.
     fn refuse(&mut self, signed: &SignedOrder, refusal: &NotDone, at: UnixTime) {
         let (intent, code) = (signed.id(), refusal.code());
-        let told = if code.is_repeat() {
-            self.record.as_ref().map_or(Some(code), |record| record.repeated(intent, code))
-        } else {
-            Some(code)
-        };
+        let told = self.record.as_ref().map_or(Some(code), |record| record.repeated(intent, code));
         self.untold.retain(|outcome| outcome.intent != intent);
         self.untold.push(NodeOutcome { intent, refused: told });
         keep_last(&mut self.untold, OUTCOMES_MAX);
@@ -340,9 +340,7 @@ impl Owners {
 
     fn gather_keys(&mut self) {
         let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::in_force(record).keys);
-        if *self.keys != keys {
-            self.keys = Arc::new(keys);
-        }
+        self.keys = Arc::new(keys);
     }
 
     fn hold(&mut self, bundle: VerifiedBundle) {
@@ -388,21 +386,20 @@ impl Owners {
             self.farewells >= FAREWELLS || record.untold().iter().all(|outcome| outcome.intent != order.intent);
         // Whoever was not kept speaks for nobody; after a split the controller waits to hear that it is over.
         let is_over = is_said || order.act == Act::OtherGoesOn;
-        is_over.then(|| stopped_by(order).map_or(Ending::Remove, Ending::Stopped))
+        is_over.then(|| stopped_by(order).map_or(Ending::Removed, Ending::Stopped))
     }
 
     /// What this machine's policy file lets owners order.
     #[must_use]
-    pub fn rules(&self) -> OrderPolicy {
-        policy::read(&self.root).rules
+    pub fn policy(&self) -> Policy {
+        policy::read(&self.root)
     }
 
     /// What `status` and `why` say.
     #[must_use]
-    pub fn status(&self) -> OwnersStatus {
+    pub fn status(&self, policy: &Policy) -> OwnersStatus {
         let roster = self.roster.roster();
         let owners = roster.iter().flat_map(|roster| &roster.roster().owners);
-        let policy = policy::read(&self.root);
         let rules = policy.in_force().map(|RuleInForce { kind, rule, .. }| {
             (kind, roster.map_or(rule, |roster| policy.rules.stricter(roster.policy(), kind)))
         });
@@ -424,14 +421,10 @@ impl Owners {
             answered_at: self.answered_at,
             taken_until: self.freshness.until(),
             rules: rules.collect(),
-            policy_refused: policy.refused.map(|error| crate::host::chain(&error)),
+            policy_refused: policy.refused.as_ref().map(|error| crate::host::chain(error)),
             orders,
         }
     }
-}
-
-fn write_bundle(state: &State, bundle: &VerifiedBundle) -> Result<(), StateError> {
-    state.replace_json(StateFile::Bundle, bundle.signed())
 }
 
 #[cfg(test)]

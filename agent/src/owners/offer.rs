@@ -19,14 +19,8 @@ use crate::orders::record;
 #[derive(Debug, Error)]
 pub enum OfferError {
     /// It is not of its shape.
-    #[error("a reply's {what} is refused: nothing of it is used")]
-    Form {
-        /// Which part.
-        what: &'static str,
-        /// What is wrong with it.
-        #[source]
-        source: JsonError,
-    },
+    #[error("a reply's {0} is refused: nothing of it is used")]
+    Form(&'static str, #[source] JsonError),
     /// It is not the root's or a worker's, or goes back.
     #[error("a reply's {0} is refused: nothing of it is used")]
     Refused(&'static str, #[source] Failed),
@@ -76,13 +70,9 @@ pub struct Offer {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Parts {
-    #[serde(default)]
     bundle: Option<Value>,
-    #[serde(default)]
     roster: Option<Value>,
-    #[serde(default)]
     freshness: Option<Value>,
-    #[serde(default)]
     intent: Option<Value>,
 }
 
@@ -105,6 +95,6 @@ impl Offer {
 
 /// By way of its text, so that it is read as strictly as a whole answer is.
 fn read<T: DeserializeOwned>(what: &'static str, part: &Value, max: usize) -> Result<T, OfferError> {
-    let text = json::to_string(part).map_err(|source| OfferError::Form { what, source })?;
-    json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|source| OfferError::Form { what, source })
+    let text = json::to_string(part).map_err(|source| OfferError::Form(what, source))?;
+    json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|source| OfferError::Form(what, source))
 }

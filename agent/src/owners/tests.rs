@@ -39,6 +39,10 @@ fn start() -> StartId {
 }
 
 impl Door {
+    fn status(&self) -> OwnersStatus {
+        self.owners.status(&self.owners.policy())
+    }
+
     fn new() -> Self {
         Self::of(OrderWorld::new(NOW))
     }

@@ -51,7 +51,7 @@ impl FakeRunner {
     fn ask(&self, asked: &FakeQuestion) -> Said {
         let word = match asked {
             FakeQuestion::Run(program) => program.invocation().word,
-            FakeQuestion::ServiceAct(act) => act.words(),
+            FakeQuestion::ServiceAct(act) => act.job().2,
         };
         let mut inner = self.0.borrow_mut();
         inner.1.push(word.to_owned());
@@ -75,8 +75,8 @@ impl Runner for FakeRunner {
     async fn act(&self, act: ServiceAct) -> Result<(), UnitError> {
         match self.ask(&FakeQuestion::ServiceAct(act)) {
             Said::Ends(0, _) | Said::Says(_) => Ok(()),
-            Said::Ends(..) => Err(UnitError::Job { doing: act.words(), result: "failed".to_owned() }),
-            Said::Away => Err(away(act.words())),
+            Said::Ends(..) => Err(UnitError::Job { doing: act.job().2, result: "failed".to_owned() }),
+            Said::Away => Err(away(act.job().2)),
         }
     }
 }

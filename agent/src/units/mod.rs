@@ -14,9 +14,6 @@ pub(crate) mod fake;
 pub mod pid1;
 pub mod program;
 
-use std::future::Future;
-use std::rc::Rc;
-
 use thiserror::Error;
 
 use crate::host::failed::Failed;
@@ -75,14 +72,4 @@ pub trait Runner {
     /// # Errors
     /// When it is not done.
     fn act(&self, act: ServiceAct) -> impl Future<Output = Result<(), UnitError>>;
-}
-
-impl<R: Runner> Runner for Rc<R> {
-    fn run(&self, program: &Program) -> impl Future<Output = Result<Ended, UnitError>> {
-        self.as_ref().run(program)
-    }
-
-    fn act(&self, act: ServiceAct) -> impl Future<Output = Result<(), UnitError>> {
-        self.as_ref().act(act)
-    }
 }

@@ -5,7 +5,7 @@
 //! is no matter. The unit is held by reference (`AddRef`) until its exit status was read, then systemd forgets it,
 //! failed or not, so that no number of failures fills its memory (threats.md B-32).
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -83,30 +83,21 @@ impl Runner for Pid1 {
     async fn run(&self, program: &Program) -> Result<Ended, UnitError> {
         let run = program.invocation();
         let limit = run.limit.saturating_add(GRACE);
-        Ok(within(limit, run.word, run_unit(&run)).await?)
+        Ok(timeout(limit, run_unit(&run)).await.map_err(|_| silent(run.word, limit))??)
     }
 
     async fn act(&self, act: ServiceAct) -> Result<(), UnitError> {
-        let doing = act.words();
+        let (unit, method, doing) = act.job();
         let done = async {
             let mut manager = Manager::connect(doing).await?;
-            let (unit, method) = act.job();
             let job: OwnedObjectPath = manager.proxy.call(method, &(unit, "replace")).await.map_err(bus(doing))?;
             manager.over(&job, doing).await
         };
-        match within(JOB_LIMIT, doing, done).await?.as_str() {
+        match timeout(JOB_LIMIT, done).await.map_err(|_| silent(doing, JOB_LIMIT))??.as_str() {
             "done" | "skipped" => Ok(()),
             result => Err(UnitError::Job { doing, result: result.to_owned() }),
         }
     }
-}
-
-async fn within<T>(
-    limit: Duration,
-    what: &'static str,
-    work: impl Future<Output = Result<T, Failed>>,
-) -> Result<T, Failed> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(silent(what, limit)))
 }
 
 fn silent(what: &'static str, limit: Duration) -> Failed {

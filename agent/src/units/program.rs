@@ -92,24 +92,12 @@ pub enum ServiceAct {
 
 impl ServiceAct {
     /// The unit, the method of PID 1's manager, and what it is, for messages.
-    const fn row(self) -> (&'static str, &'static str, &'static str) {
+    #[must_use]
+    pub const fn job(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::RestartSssd => ("sssd.service", "RestartUnit", "restart sssd.service"),
             Self::ReloadSshd => ("ssh.service", "ReloadOrTryRestartUnit", "reload ssh.service"),
         }
-    }
-
-    /// The unit, and the method of PID 1's manager.
-    #[must_use]
-    pub const fn job(self) -> (&'static str, &'static str) {
-        let (unit, method, _) = self.row();
-        (unit, method)
-    }
-
-    /// What it is, for messages.
-    #[must_use]
-    pub const fn words(self) -> &'static str {
-        self.row().2
     }
 }
 
@@ -138,7 +126,7 @@ mod tests {
             (ServiceAct::RestartSssd, ("sssd.service", "RestartUnit")),
             (ServiceAct::ReloadSshd, ("ssh.service", "ReloadOrTryRestartUnit")),
         ] {
-            assert_eq!(act.job(), line);
+            assert_eq!((act.job().0, act.job().1), line);
         }
     }
 

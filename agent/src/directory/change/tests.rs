@@ -44,7 +44,7 @@ impl Node {
     fn new() -> Self {
         let scratch = Scratch::new();
         for dir in EtcDir::ALL {
-            fs::create_dir_all(scratch.root().join(&dir.path())).unwrap();
+            fs::create_dir_all(scratch.root().join(dir.path())).unwrap();
         }
         let state = State::hold(&scratch.root(), "test").unwrap();
         Self { scratch, state }
@@ -181,7 +181,7 @@ async fn a_failure_of_each_step_brings_back_what_was_there() {
             let runner = FakeRunner::new(move |asked| {
                 let word = match asked {
                     FakeQuestion::Run(program) => program.invocation().word,
-                    FakeQuestion::ServiceAct(act) => act.words(),
+                    FakeQuestion::ServiceAct(act) => act.job().2,
                 };
                 // A question is asked again, anything else is tried once.
                 if word == step && (step == "getent-group" || !seen.replace(true)) { answer() } else { well(asked) }

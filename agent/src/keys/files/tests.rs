@@ -23,7 +23,7 @@ fn local() -> Local {
 impl Node {
     fn new() -> Self {
         let scratch = Scratch::new();
-        fs::create_dir_all(scratch.root().join(&EtcDir::AuthorizedKeys.path())).unwrap();
+        fs::create_dir_all(scratch.root().join(EtcDir::AuthorizedKeys.path())).unwrap();
         Self(scratch)
     }
 
@@ -35,7 +35,7 @@ impl Node {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.root().join(&EtcDir::AuthorizedKeys.path()).join(name)
+        self.0.root().join(EtcDir::AuthorizedKeys.path()).join(name)
     }
 
     /// Brings the disk to this; the directory has every account.

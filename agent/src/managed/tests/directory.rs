@@ -46,7 +46,7 @@ impl World {
         let mut world = Self::new();
         world.runner = runner;
         for dir in EtcDir::ALL {
-            fs::create_dir_all(world.root().join(&dir.path())).unwrap();
+            fs::create_dir_all(world.root().join(dir.path())).unwrap();
         }
         world.scratch.put("etc/passwd", "root:x:0:0::/root:/bin/sh\nadmin:x:1000:1000::/home/admin:/bin/sh\n");
         world

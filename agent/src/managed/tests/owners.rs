@@ -364,7 +364,7 @@ fn left(world: &World) -> Vec<String> {
     let state = fs::read_dir(world.root().state()).unwrap().map(Result::unwrap);
     out.extend(state.map(|entry| entry.file_name().into_string().unwrap()));
     for dir in EtcDir::ALL {
-        let entries = fs::read_dir(world.root().join(&dir.path())).unwrap().map(Result::unwrap);
+        let entries = fs::read_dir(world.root().join(dir.path())).unwrap().map(Result::unwrap);
         out.extend(entries.map(|entry| format!("{}/{}", dir.path(), entry.file_name().into_string().unwrap())));
     }
     out.sort();
@@ -401,7 +401,7 @@ async fn a_removed_identity_says_so_once_more_and_is_gone() {
                 }),
             )
             .await;
-        assert_eq!(ran.ended, Some(Ended::Removed), "{hears}");
+        assert_eq!(ran.ended, Some(Ending::Removed), "{hears}");
         let last: Vec<_> = beats(&ran).into_iter().filter(|beat| !beat["orders"]["outcomes"].is_null()).collect();
         assert!(if hears { last.len() == 1 } else { (2..=6).contains(&last.len()) }, "{hears}: {}", last.len());
         assert_eq!(left(&world), ["/etc/ssh/sshd_config.d/50-mine.conf", "status.json", "system.json"], "{hears}");

@@ -42,9 +42,7 @@ pub(super) fn is_silent(root: &Root) -> bool {
 /// to sleep is left asleep: asking it would wake it, twice a minute.
 fn cards(root: &Root) -> Vec<PathBuf> {
     let drm = root.join("sys/class/drm");
-    let is_card = |name: &str| {
-        name.strip_prefix("card").is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
-    };
+    let is_card = |name: &str| name.strip_prefix("card").is_some_and(read::is_number);
     let devices = read::names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
     let awake = |device: &PathBuf| {
         let status = read::attribute(&device.join("power/runtime_status"));

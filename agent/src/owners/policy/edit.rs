@@ -99,25 +99,15 @@ fn rewrite(root: &Root, to: impl FnOnce(Option<String>) -> Result<Option<String>
 
 /// The text with the line of `kind` changed, or one more at its end.
 fn edit(text: &str, kind: OrderKind, rule: Rule) -> String {
-    let mut found = false;
-    let mut out = String::new();
-    for old in text.lines() {
+    let (mut found, new) = (false, line(kind, rule));
+    let edited = |old: &str| {
         let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == kind.as_str());
-        match value {
-            Some((_, value)) => {
-                found = true;
-                let comment = value.find('#').and_then(|at| value.get(at..)).map(|comment| format!(" {comment}"));
-                out.push_str(&line(kind, rule));
-                out.push_str(&comment.unwrap_or_default());
-            }
-            None => out.push_str(old),
-        }
-        out.push('\n');
-    }
-    if !found {
-        out.push_str(&format!("{}\n", line(kind, rule)));
-    }
-    out
+        let Some((_, value)) = value else { return format!("{old}\n") };
+        found = true;
+        value.split_once('#').map_or_else(|| format!("{new}\n"), |(_, comment)| format!("{new} #{comment}\n"))
+    };
+    let out: String = text.lines().map(edited).collect();
+    if found { out } else { format!("{out}{new}\n") }
 }
 
 fn line(kind: OrderKind, rule: Rule) -> String {

@@ -44,7 +44,7 @@ fn a_bundle_or_roster_that_is_refused_changes_nothing_and_costs_no_other_part() 
         let bad = Box::new(SignedOrder { body: "{}".to_owned(), ..order });
         let reply = OrdersReply { roster: Some(roster), intent: Some(bad), ..OrdersReply::default() };
         assert_eq!(door.refused(&reply), ["roster"], "{name}");
-        assert_eq!(door.owners.status().orders.len(), 1, "{name}: the order beside it was looked at");
+        assert_eq!(door.status().orders.len(), 1, "{name}: the order beside it was looked at");
         assert_eq!((door.files() == before, door.said().roster_version), (true, 5), "{name}");
     }
     for (name, bundle) in bundles {
@@ -78,7 +78,7 @@ fn a_newer_bundle_and_roster_are_kept_in_this_order_and_a_mark_outlives_its_work
     bundle.workers = vec![next.public().to_pem()];
     let bundle = SignedBundle::sign(&bundle, &door.world.ca.root_key).unwrap();
     door.offered(OrdersReply { bundle: Some(bundle.clone()), ..OrdersReply::default() });
-    let status = door.owners.status();
+    let status = door.status();
     assert_eq!((status.roster_version, status.believed, status.owners.len()), (5, false, 0));
     assert_eq!(door.said().roster_version, 0, "what is not believed is asked for again");
     assert_eq!(door.order(&door.keys_order(4, 1)), Some(Some(OrderCode::NoFreshness)));
@@ -94,11 +94,11 @@ fn a_newer_bundle_and_roster_are_kept_in_this_order_and_a_mark_outlives_its_work
     let anew = SignedRoster::sign(door.world.roster.roster(), &next).unwrap();
     door.offered(OrdersReply { roster: Some(anew), ..OrdersReply::default() });
     assert_eq!(door.refused(&OrdersReply { roster: Some(older.clone()), ..OrdersReply::default() }), ["roster"]);
-    assert_eq!(door.owners.status().owners.len(), 2, "viewers are none");
+    assert_eq!(door.status().owners.len(), 2, "viewers are none");
     assert_eq!((door.said().roster_version, door.order(&door.keys_order(4, 1))), (5, Some(None)));
     door.world.bundle = bundle.clone().verify(&door.world.ca.root()).unwrap();
     door.restart();
-    assert_eq!((door.said().roster_version, door.owners.status().believed), (5, true), "the new signature is kept");
+    assert_eq!((door.said().roster_version, door.status().believed), (5, true), "the new signature is kept");
 
     // All of it in one reply, to a node that has neither.
     let mut door = Door::new();
@@ -108,7 +108,7 @@ fn a_newer_bundle_and_roster_are_kept_in_this_order_and_a_mark_outlives_its_work
     // The next start opens what is on the disk.
     door.world.bundle = bundle.verify(&door.world.ca.root()).unwrap();
     door.restart();
-    assert_eq!((door.said().roster_version, door.owners.status().believed), (5, true));
+    assert_eq!((door.said().roster_version, door.status().believed), (5, true));
     assert_eq!(door.refused(&OrdersReply { roster: Some(older), ..OrdersReply::default() }), ["roster"]);
 }
 
@@ -141,7 +141,7 @@ fn a_version_that_a_retired_worker_signed_binds_no_more_also_after_a_restart() {
         assert_eq!(door.refused(&reply(None, by_thief)), ["roster"]);
         assert_eq!(door.refused(&reply(None, far)), ["roster"]);
         door.offered(reply(None, SignedRoster::sign(&sixth, &next).unwrap()));
-        assert_eq!((door.said().roster_version, door.owners.status().believed), (6, true));
+        assert_eq!((door.said().roster_version, door.status().believed), (6, true));
         let fifth = SignedRoster::sign(&lucia_proto::orders::roster::Roster { version: 5, ..sixth }, &next).unwrap();
         assert_eq!(door.refused(&reply(None, fifth)), ["roster"], "and from there on it only rises");
         let freshness = Some(door.answer(&next, |answer| (answer.bundle_version, answer.roster_version) = (4, 6)));
@@ -211,7 +211,7 @@ fn the_roster_of_an_enrolment_answer_is_held_against_the_newest_bundle() {
     door.world.change_roster(|roster| roster.owners.truncate(1));
     let formers = door.world.roster.clone();
     door.owners.answered(&door.state, Some(&door.world.bundle), Some(formers)).unwrap();
-    assert_eq!((door.said().roster_version, door.owners.status().owners.len()), (5, 2));
+    assert_eq!((door.said().roster_version, door.status().owners.len()), (5, 2));
     assert_eq!(door.files(), before);
 }
 
@@ -237,9 +237,9 @@ fn only_the_worker_says_how_late_it_is_and_for_a_day() {
         assert_eq!(door.refused(&reply), ["freshness"], "{name}");
         assert_eq!(door.order(&order), Some(Some(OrderCode::NoFreshness)), "{name}");
     }
-    assert_eq!(door.owners.status().taken_until, None);
+    assert_eq!(door.status().taken_until, None);
     door.refresh();
-    assert_eq!(door.owners.status().taken_until, Some(NOW.plus(HOUR * 24)), "as the worker's clock has it");
+    assert_eq!(door.status().taken_until, Some(NOW.plus(HOUR * 24)), "as the worker's clock has it");
     assert!(!door.owners.asks(door.up), "it is asked every six hours");
     door.up += HOUR * 6;
     assert!(door.owners.asks(door.up));

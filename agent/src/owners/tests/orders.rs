@@ -26,7 +26,7 @@ fn no_hostile_order_is_carried_out_or_written() {
         assert_eq!((door.files() != before, door.owners.ending()), (is_owners, None), "{}", hostile.name);
         before = door.files();
         assert!(door.accounts().is_empty(), "{}", hostile.name);
-        let status = door.owners.status();
+        let status = door.status();
         let seen = status.orders.last().unwrap();
         assert_eq!((&seen.code, seen.refused), (&signed.id().code(), Some(want)), "{}", hostile.name);
         assert!(status.orders.len() <= ORDERS_SHOWN && door.said().outcomes.len() <= OUTCOMES_MAX);
@@ -236,11 +236,11 @@ fn each_kind_that_is_a_nodes_is_carried_out_once() {
     assert_eq!((door.outcome(&removal), door.owners.ending()), (Some(None), None));
     assert_eq!(door.order(&door.keys_order(4, 1)), None, "nothing more is taken");
     door.hear();
-    assert_eq!(door.owners.ending(), Some(Ending::Remove));
+    assert_eq!(door.owners.ending(), Some(Ending::Removed));
     let mut door = Door::settled();
     assert_eq!(door.order(&removal), Some(None));
     (0..FAREWELLS).for_each(|_| door.owners.count_farewell());
-    assert_eq!(door.owners.ending(), Some(Ending::Remove), "nobody hears it");
+    assert_eq!(door.owners.ending(), Some(Ending::Removed), "nobody hears it");
 
     for kind in [OrderKind::Admit, OrderKind::ReleaseLapse] {
         assert_eq!(Door::settled().order(&door.world.order(kind)), Some(Some(OrderCode::KindElsewhere)));
@@ -378,7 +378,7 @@ fn an_outcome_is_told_until_a_reply_came_also_after_a_restart() {
     door.refresh();
     orders.iter().skip(1).for_each(|order| assert_eq!(door.order(order), Some(None)));
     assert_eq!(door.said().outcomes.len(), OUTCOMES_MAX);
-    assert_eq!(door.owners.status().orders.len(), 10);
+    assert_eq!(door.status().orders.len(), 10);
 }
 
 /// threats.md B-25 and a disk that lost a file: what was ordered before may be older than what held.

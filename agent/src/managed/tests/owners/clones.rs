@@ -55,7 +55,7 @@ async fn a_holder_that_is_not_kept_stops_for_good_and_the_kept_one_goes_on() {
                 }),
             )
             .await;
-        let stopped = matches!(&ran.ended, Some(Ended::Stopped(why)) if why.contains("rekey"));
+        let stopped = matches!(&ran.ended, Some(Ending::Stopped(why)) if why.contains("rekey"));
         assert_eq!((stopped, ran.ended.is_some()), (last.is_some(), last.is_some()), "{name}");
         let said: Vec<_> = fleet.borrow().said.iter().flat_map(|said| said.outcomes.clone()).collect();
         assert_eq!(said.first().map(|outcome| outcome.refused), told, "{name}");
