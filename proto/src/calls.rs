@@ -95,11 +95,12 @@ pub trait Call {
     const BODY_MAX: usize;
 }
 
-/// A table of calls: an enum with a row each, and in `on` a type each, which is a [`Call`].
+/// A table of calls: an enum with a row each, and in `on` a type each, which is a [`Call`]. Under the `cfg` after
+/// `schemas if`, each row also gives the JSON schemas of its types.
 #[macro_export]
 macro_rules! calls {
     (
-        $(#[$about:meta])* $table:ident by $by:ty;
+        $(#[$about:meta])* $table:ident by $by:ty, schemas if $schemas:meta;
         $($(#[doc = $doc:literal])* $name:ident: $method:literal $path:literal $(? $query:expr)?, $who:expr, $max:expr, $request:ty => $answer:ty $(as $ends:expr)? $(, $refuses:expr)?;)*
     ) => {
         $(#[$about])*
@@ -159,10 +160,10 @@ macro_rules! calls {
                 self.row().who
             }
 
-            /// The types of body and answer as the row names them, `()` where there is none.
-            #[must_use]
-            pub const fn types(self) -> (&'static str, &'static str) {
-                match self { $(Self::$name => (stringify!($request), stringify!($answer)),)* }
+            /// The schemas of its body and of its answer.
+            #[$schemas]
+            pub fn schemas(self, all: &mut schemars::SchemaGenerator) -> [schemars::Schema; 2] {
+                match self { $(Self::$name => [all.subschema_for::<$request>(), all.subschema_for::<$answer>()],)* }
             }
         }
 
@@ -202,7 +203,7 @@ use Caller::{Anyone, Device, Node, WindowOpen};
 
 calls! {
     /// Every call of machines and nodes.
-    Endpoint by Caller;
+    Endpoint by Caller, schemas if cfg(false);
 
     /// A challenge for first contact.
     BootChallenge: "GET" "/api/boot/challenge", WindowOpen, 0, () => challenge::Challenge;

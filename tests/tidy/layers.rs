@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cargo_metadata::{DependencyKind, MetadataCommand};
+use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 /// Crate → the crates of ours it may import outside its tests.
 const ARROWS: &[(&str, &[&str])] = &[
@@ -41,9 +41,12 @@ const GROUND: &[&str] = &[
     "ring",
     "rustls-pki-types",
     "rustls-webpki",
+    "schemars",
     "serde",
     "serde_json",
+    "serde_with",
     "sha2",
+    "strum",
     "thiserror",
     "time",
     "x509-cert",
@@ -99,14 +102,13 @@ const ORDER: &[(&str, &[&str])] = &[
     ),
 ];
 
+fn packages() -> Vec<Package> {
+    let metadata = MetadataCommand::new().manifest_path(crate::tree::root().join("Cargo.toml")).no_deps().exec();
+    metadata.expect("cargo metadata").packages
+}
+
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
-    let metadata = MetadataCommand::new()
-        .manifest_path(crate::tree::root().join("Cargo.toml"))
-        .no_deps()
-        .exec()
-        .expect("cargo metadata");
-    metadata
-        .packages
+    packages()
         .iter()
         .map(|package| {
             let normal = package.dependencies.iter().filter(|dep| dep.kind == DependencyKind::Normal);
@@ -146,6 +148,19 @@ fn the_ground_rests_on_a_closed_list() {
     let found = &dependencies()["lucia-proto"];
     let strange: Vec<_> = found.iter().filter(|dep| !GROUND.contains(&dep.as_str())).collect();
     assert!(strange.is_empty(), "proto does no I/O and has no runtime; it may not depend on {strange:?}");
+}
+
+// spec: AP-540
+#[test]
+fn schemas_are_for_tests_only() {
+    for package in packages().iter().filter(|package| package.name.as_str() != "lucia-tests") {
+        assert!(package.features.keys().all(|feature| feature == "test-support"), "{}", package.name);
+        for dep in package.dependencies.iter().filter(|dep| dep.kind == DependencyKind::Normal) {
+            let is_for_tests = ["schemars", "jsonschema"].contains(&dep.name.as_str())
+                || dep.features.iter().any(|feature| feature == "test-support");
+            assert!(dep.optional || !is_for_tests, "{} links {} as only tests may", package.name, dep.name);
+        }
+    }
 }
 
 /// The modules above `module` of `order` that `text` names.

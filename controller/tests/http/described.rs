@@ -1,15 +1,17 @@
 //! Every answer that any test here gets to a call of people is held against the committed description: its status is
 //! foreseen for that call, its code is, and its body is of the schema.
 
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
 
+use jsonschema::Validator;
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{NodeLine, NodesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::pki::key::VerificationCode;
 use serde_json::Value;
 
-use crate::judge::judge;
+use crate::judge::{judge, validator};
 use crate::machine::Machine;
 use crate::site::{Answer, Site, request};
 
@@ -24,6 +26,17 @@ fn closed() -> &'static Value {
         let mut read = description().clone();
         close(&mut read);
         read
+    })
+}
+
+/// Compiling takes far longer than a call, so each schema is compiled once.
+fn compiled(schema: &Value) -> Arc<Validator> {
+    static COMPILED: Mutex<BTreeMap<String, Arc<Validator>>> = Mutex::new(BTreeMap::new());
+    let known = COMPILED.lock().unwrap().get(&schema.to_string()).cloned();
+    known.unwrap_or_else(|| {
+        let new = Arc::new(validator(closed(), schema).unwrap());
+        COMPILED.lock().unwrap().insert(schema.to_string(), Arc::clone(&new));
+        new
     })
 }
 
@@ -79,7 +92,7 @@ pub(crate) fn hold(request: &[u8], answer: &Answer) {
     assert!(content.is_object(), "{head} answers with {kind}, which is not described");
     if kind == "application/json" {
         let body: Value = serde_json::from_str(&answer.body).unwrap();
-        assert_eq!(judge(root, &content["schema"], &body), Ok(()), "{head} {}", answer.status);
+        assert_eq!(judge(&compiled(&content["schema"]), &body), Ok(()), "{head} {}", answer.status);
     }
 }
 

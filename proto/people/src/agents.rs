@@ -11,7 +11,9 @@ use lucia_proto::orders::{OrderKind, Rule};
 use serde::{Deserialize, Serialize};
 
 /// Answer of `GET /api/host/agents`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AgentsView {
     /// The controller's clock when it answered.
@@ -19,12 +21,13 @@ pub struct AgentsView {
     /// A part of them, by hostname: at most 1000.
     pub agents: Vec<AgentLine>,
     /// There are more: they come after this name, which is the last one's. Absent: these are the last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Hostname>,
 }
 
 /// The agent of one node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AgentLine {
     /// The node.
@@ -32,14 +35,15 @@ pub struct AgentLine {
     /// Its name.
     pub hostname: Hostname,
     /// The agent's version; absent while its heartbeats tell none, as those of 0.1 do.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<AgentVersion>,
     /// The kinds of order that nodes carry out, and how it stands to each.
     pub kinds: Vec<AgentKind>,
 }
 
 /// One kind of order at one node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AgentKind {
     /// The kind's word.
@@ -47,7 +51,6 @@ pub struct AgentKind {
     /// Whether its agent carries it out; the controller hands over no other.
     pub carried: bool,
     /// What the machine's policy file asks of it; absent while the heartbeats do not tell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<Rule>,
 }
 

@@ -53,17 +53,14 @@ enum ActorKind {
     Controller,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct ActorWire {
     kind: ActorKind,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     uid: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     owner_id: Option<OwnerId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<OwnerName>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     node_id: Option<NodeId>,
 }
 
@@ -114,6 +111,7 @@ impl fmt::Display for AuditActor {
 
 /// By what somebody of the roster proved who they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum AuditVia {
     /// A signature of their owner key over this very call.
@@ -123,7 +121,9 @@ pub enum AuditVia {
 }
 
 /// One line.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct AuditEntry {
     /// From 1, rising by one.
@@ -133,31 +133,24 @@ pub struct AuditEntry {
     /// Who.
     pub actor: AuditActor,
     /// From which address; absent over the Unix socket and for what the programs do.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<IpAddr>,
     /// By what; absent for whoever is nobody of the roster, and for the signature under an order itself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<AuditVia>,
     /// What.
     #[serde(with = "in_audit")]
+    #[cfg_attr(feature = "test-support", schemars(with = "Act"))]
     pub action: Act,
     /// Which device or node it is about.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// Which order it is about.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<OrderId>,
     /// Why it was refused by the controller; absent when it was done.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<Code>,
     /// Why an order was refused by who carries it out; absent when it was done.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent_refused: Option<OrderCode>,
     /// Which automation token it is about, by the name its owner gave it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<TokenName>,
     /// How many calls this line stands for, where it stands for several; code and address are the last one's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub more: Option<u64>,
     /// SHA-256 of the line before, its end included; zeros in the first.
     pub prev: Digest,
@@ -195,6 +188,7 @@ impl AuditEntry {
 
 /// Answer of `GET /api/host/audit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AuditView {
     /// In order, at most 500; ask again after the last one for more.

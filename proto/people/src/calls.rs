@@ -85,22 +85,22 @@ pub enum Events {}
 pub enum Document {}
 
 /// Answer to the call `Me`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CallerView {
     /// Who asks.
     pub actor: audit::AuditActor,
     /// What the roster lets them do; absent for the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
     /// By what they proved who they are; absent for the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<audit::AuditVia>,
 }
 
 calls! {
     /// Every call of people.
-    PeopleCall by Who;
+    PeopleCall by Who, schemas if cfg(feature = "test-support");
 
     /// Window, devices and tasks.
     Onboarding: "GET" "/api/host/onboarding", Who::reads(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;

@@ -41,6 +41,7 @@ pub type Message = Text<1, MESSAGE_MAX>;
 
 /// Body of `POST /api/host/onboarding/window`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OpenWindow {
     /// How long devices may introduce themselves.
@@ -88,25 +89,25 @@ impl<'de> Deserialize<'de> for Minutes {
 }
 
 /// Body of `POST /api/host/devices/{id}/approve-install`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ApproveForm {
     /// What the node will be called.
     pub hostname: Hostname,
     /// The disk that will be erased, by its id in the inventory. Absent for a machine that runs: it joins as it is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
     /// [`ERASE`] where there is a disk; anything else is refused. Absent where there is none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<String>,
     /// The node that had this name, its machine having lost its key or been installed anew: it is removed in the same
     /// act. Absent: nobody has the name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
 }
 
 /// Body of `POST /api/host/nodes/{id}/clone/keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct KeepForm {
     /// The start of the holder that stays.
@@ -114,13 +115,14 @@ pub struct KeepForm {
 }
 
 /// Answer of `GET /api/host/onboarding` and of every call that changes it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OnboardingView {
     /// The controller's clock when it answered.
     pub server_time: UnixTime,
     /// Until when devices may introduce themselves; absent while the window is closed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_expires_at: Option<UnixTime>,
     /// Whether the enrollment worker can answer.
     pub worker: WorkerView,
@@ -129,21 +131,23 @@ pub struct OnboardingView {
 }
 
 /// How the controller sees the enrollment worker.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerView {
     /// It was seen in the last 45 s and says that it can issue.
     pub ready: bool,
     /// When it last wrote its status.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked_at: Option<UnixTime>,
     /// What is wrong, when it is not ready.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Message>,
 }
 
 /// A device that is not a node yet.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceView {
     /// The device.
@@ -155,7 +159,6 @@ pub struct DeviceView {
     /// Where it stands.
     pub phase: DevicePhase,
     /// Where its last discovery came from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// When it was first seen.
     pub discovered_at: UnixTime,
@@ -169,10 +172,8 @@ pub struct DeviceView {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub running: bool,
     /// The approved installation, if there is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskView>,
     /// What the device or the controller wants people to know.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Message>,
     /// The worker bars its key, since its node was removed: it cannot be approved. Absent: it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -180,7 +181,9 @@ pub struct DeviceView {
 }
 
 /// An approved installation.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TaskView {
     /// The installation.
@@ -190,26 +193,23 @@ pub struct TaskView {
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that will be erased; absent where a running machine joins, and none is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
     /// The node whose name it takes over; the worker lets it only after an act there.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
     /// Until when the device may ask for its grant.
     pub authority_expires_at: UnixTime,
     /// Until when the installation must have asked for its certificate; absent before the grant.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress_expires_at: Option<UnixTime>,
     /// Since when a certificate request lies in the queue without an answer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enrollment_pending_since: Option<UnixTime>,
     /// Why the worker refused that request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<Message>,
 }
 
 /// Answer of `GET /api/host/nodes`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NodesView {
     /// The controller's clock when it answered.
@@ -217,12 +217,13 @@ pub struct NodesView {
     /// A part of them, by hostname: at most 1000.
     pub nodes: Vec<NodeLine>,
     /// There are more: they come after this name, which is the last one's. Absent: these are the last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Hostname>,
 }
 
 /// One node in a list.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NodeLine {
     /// The node.
@@ -230,35 +231,27 @@ pub struct NodeLine {
     /// Its name.
     pub hostname: Hostname,
     /// What its machine calls itself, where that is another name: `rename` gives it that one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_hostname: Option<Hostname>,
     /// The name it had, until it is heard under the one it was given.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_hostname: Option<Hostname>,
     /// What the rename waits for; absent while none is under way.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rename_step: Option<RenameStep>,
     /// Why the worker refused its last request for a certificate, where that stands in its way.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<Message>,
     /// Its fingerprint's short form.
     pub verification_code: VerificationCode,
     /// How it looks from here.
     pub state: SnapshotState,
     /// Where it was last heard from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// When it was last heard from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_at: Option<UnixTime>,
     /// When its certificate ends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires_at: Option<UnixTime>,
     /// Its identity was seen twice, and nobody decided yet. Absent: it was not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub frozen: bool,
     /// How it stands to the directory, at the last heartbeat; absent where there is none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<DirectoryState>,
 }
 
@@ -290,7 +283,9 @@ impl NodeLine {
 }
 
 /// Answer of `GET /api/host/nodes/{id}`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NodeView {
     /// The controller's clock when it answered.
@@ -302,13 +297,10 @@ pub struct NodeView {
     /// The installation it came from.
     pub task_id: TaskId,
     /// Debian's own name for what runs there, from the last heartbeat.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub os_version: Option<Text<1, 256>>,
     /// Seconds since the node booted, at the last heartbeat.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uptime_seconds: Option<u64>,
     /// How it stands to the directory, at the last heartbeat; absent where there is none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<DirectoryReport>,
     /// GPUs that it told of, at the last heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -316,27 +308,24 @@ pub struct NodeView {
     /// The last hour, oldest first, at most 180.
     pub samples: Vec<Sample>,
     /// Who speaks for it: the agent's present start, once it told one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<Holder>,
     /// That it was seen twice, and by whom it is held, as each was last heard.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<FrozenRow>,
     /// What was last decided about that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptRow>,
     /// The last holder that was decided against and spoke all the same.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refused: Option<Holder>,
     /// Its renames, as far as the journal's events reach back: at most the last 8, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renames: Vec<Rename>,
     /// How it stands to orders; absent while its heartbeats say nothing of them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<OrdersHeld>,
 }
 
 /// Whether a node could take an order, as far as the controller sees: what it said with its last heartbeat, and got.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OrdersHeld {
     /// The bundle it holds.
@@ -348,7 +337,6 @@ pub struct OrdersHeld {
     /// Whether it asks the worker how late it is, and waits for the answer.
     pub asks: bool,
     /// When it was last handed such an answer; absent when that was before the controller's start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_at: Option<UnixTime>,
     /// Orders that it is handed with its next heartbeats, one with each; the first of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -356,40 +344,36 @@ pub struct OrdersHeld {
 }
 
 /// The numbers of one heartbeat. Absent is what the node could not measure.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Sample {
     /// When it arrived.
     pub at: UnixTime,
     /// Load average over a minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_average: Option<f64>,
     /// Processors in use, 0 to 100.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<f64>,
     /// Temperature of the processor in degrees Celsius.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_temperature_celsius: Option<f64>,
     /// The busiest GPU in use, 0 to 100.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_percent: Option<f64>,
     /// Temperature of the hottest GPU in degrees Celsius.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_temperature_celsius: Option<f64>,
     /// Memory in bytes.
     pub memory_total_bytes: u64,
     /// Memory that programs could still get, in bytes.
     pub memory_available_bytes: u64,
     /// Root file system in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_total_bytes: Option<u64>,
     /// What is left of it, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_available_bytes: Option<u64>,
 }
 
 /// Answer of `GET /api/host/events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventsView {
     /// In order, at most 500; ask again after the last one for more.
@@ -399,7 +383,9 @@ pub struct EventsView {
 }
 
 /// Something that happened to the window, a device or a node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventLine {
     /// Rises by one.
@@ -411,24 +397,22 @@ pub struct EventLine {
     /// Who caused it.
     pub actor: Label,
     /// Which device or node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device_id: Option<NodeId>,
     /// Which installation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_id: Option<TaskId>,
     /// Who held the identity, where it is about that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<Holder>,
     /// The names, of a rename.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub names: Option<NewName>,
     /// The name of who was removed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
 }
 
 /// Answer to `status`: the controller itself.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StatusView {
     /// Its version.
@@ -436,7 +420,6 @@ pub struct StatusView {
     /// When it started.
     pub started_at: UnixTime,
     /// End of its endpoint certificate; absent until the worker signed the first one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires_at: Option<UnixTime>,
     /// Whether the worker was heard from within 45 seconds.
     pub worker_available: bool,
@@ -448,6 +431,7 @@ pub struct StatusView {
 
 /// What the controller counted since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CountersView {
     /// Signature checks with a device's or node's key, and chain buildings.

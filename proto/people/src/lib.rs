@@ -10,6 +10,8 @@ pub mod audit;
 pub mod calls;
 pub mod host_api;
 pub mod owner_api;
+#[cfg(feature = "test-support")]
+mod schemas;
 pub mod sign_in;
 pub mod token;
 pub mod why;

@@ -16,6 +16,7 @@ pub use drafts::{DraftForm, DraftLine, DraftState, DraftView, DraftsView, GoneNo
 
 /// Answer to the call `Apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Applied {
     /// What to compare on the worker's host; who asked computes it anew.
@@ -25,25 +26,25 @@ pub struct Applied {
 }
 
 /// Answer to the call `Roster`. Whoever reads it checks the signature, as a node does.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RosterView {
     /// Absent while the fleet has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<SignedRoster>,
     /// The bundle whose workers sign it; absent while the controller has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundle: Option<SignedBundle>,
 }
 
 /// Answer to the call `Names`. Whoever reads it checks the signature: the controller only carries it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NamesView {
     /// Absent while the worker has published none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub names: Option<SignedNames>,
     /// The bundle whose workers sign it; absent while the controller has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundle: Option<SignedBundle>,
 }

@@ -33,6 +33,7 @@ pub fn challenge(id: &ChallengeId, nonce: &Nonce) -> [u8; 32] {
 
 /// Body of `POST /api/host/sessions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct SignIn {
     /// The challenge of scope `owner` that was signed over.
@@ -55,6 +56,7 @@ impl SignIn {
 
 /// Answer to it, beside the cookie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SignedIn {
     /// Who.
@@ -67,6 +69,7 @@ pub struct SignedIn {
 
 /// Body of `POST /api/host/passkeys`: what `navigator.credentials.create` made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct PasskeyForm {
     /// What people call it.
@@ -98,6 +101,7 @@ impl PasskeyForm {
 
 /// Answer to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct PasskeyAsked {
     /// What an owner key confirms (`luciactl passkey approve CODE`).
@@ -107,13 +111,14 @@ pub struct PasskeyAsked {
 }
 
 /// A passkey that signs somebody in. Answer to its confirmation.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct PasskeyView {
     /// Its code, and its name in calls.
     pub code: VerificationCode,
     /// Whom it signs in; absent when they left the roster, and then it signs nobody in.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<OwnerName>,
     /// What people call it.
     pub label: KeyLabel,
@@ -123,6 +128,7 @@ pub struct PasskeyView {
 
 /// Answer to `GET /api/host/passkeys` and to a removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct PasskeysView {
     /// In the order they were added.
@@ -131,6 +137,7 @@ pub struct PasskeysView {
 
 /// A session of the page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SessionView {
     /// Its name in calls; not what the cookie holds.
@@ -155,6 +162,7 @@ pub struct SessionView {
 
 /// Answer to `GET /api/host/sessions` and to the end of one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SessionsView {
     /// The controller's clock when it answered.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use strum::{Display, IntoStaticStr, VariantArray};
 
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::digest::Digest;
@@ -29,8 +30,12 @@ checked_text! {
 }
 
 /// What a token may look at. A closed list of groups of calls that change nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display, IntoStaticStr, VariantArray,
+)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum TokenScope {
     /// All nodes, and each with its last hour.
     Nodes,
@@ -52,36 +57,12 @@ pub enum TokenScope {
 
 impl TokenScope {
     /// Every scope.
-    pub const ALL: &'static [Self] = &[
-        Self::Nodes,
-        Self::Onboarding,
-        Self::Events,
-        Self::Audit,
-        Self::Orders,
-        Self::Owners,
-        Self::SshKeys,
-        Self::Status,
-    ];
+    pub const ALL: &'static [Self] = Self::VARIANTS;
 
     /// The word that travels.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Nodes => "nodes",
-            Self::Onboarding => "onboarding",
-            Self::Events => "events",
-            Self::Audit => "audit",
-            Self::Orders => "orders",
-            Self::Owners => "owners",
-            Self::SshKeys => "ssh-keys",
-            Self::Status => "status",
-        }
-    }
-}
-
-impl fmt::Display for TokenScope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 
@@ -100,7 +81,7 @@ impl FromStr for TokenScope {
 
 /// One scope at least, each once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Vec<TokenScope>", into = "Vec<TokenScope>")]
+#[serde(try_from = "Vec<TokenScope>")]
 pub struct TokenScopes(Vec<TokenScope>);
 
 impl TokenScopes {
@@ -128,12 +109,6 @@ impl TryFrom<Vec<TokenScope>> for TokenScopes {
             return Err(OutOfBounds { field: "scopes", rule: "one at least, each once" });
         }
         Ok(Self(scopes))
-    }
-}
-
-impl From<TokenScopes> for Vec<TokenScope> {
-    fn from(scopes: TokenScopes) -> Self {
-        scopes.0
     }
 }
 
@@ -178,7 +153,7 @@ impl<'de> Deserialize<'de> for Days {
 }
 
 /// What a program presents: `t1.` and 32 random bytes in base64url. Whoever has it looks as the token may.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, serde_with::DeserializeFromStr)]
 pub struct TokenSecret(String);
 
 /// The text is no token.
@@ -222,20 +197,9 @@ impl FromStr for TokenSecret {
     }
 }
 
-impl Serialize for TokenSecret {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for TokenSecret {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
-    }
-}
-
 /// Body of `POST /api/host/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct TokenForm {
     /// What it is to be called; no other of the same owner is.
@@ -247,7 +211,9 @@ pub struct TokenForm {
 }
 
 /// A token, as its owner sees it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TokenView {
     /// Its name in calls; says nothing of the token.
@@ -255,7 +221,6 @@ pub struct TokenView {
     /// What it is called.
     pub name: TokenName,
     /// Who made it; absent when they left the roster, and then it opens nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<OwnerName>,
     /// What it may look at.
     pub scopes: TokenScopes,
@@ -264,12 +229,12 @@ pub struct TokenView {
     /// Until when.
     pub expires_at: UnixTime,
     /// When it was last used, since the controller's start; absent when it was not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<UnixTime>,
 }
 
 /// Answer of `GET /api/host/tokens` and to a removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TokensView {
     /// The controller's clock when it answered.
@@ -280,6 +245,7 @@ pub struct TokensView {
 
 /// Answer of `POST /api/host/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TokenMade {
     /// What is known of it from now on.

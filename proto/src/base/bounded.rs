@@ -12,7 +12,7 @@ use crate::base::text::{fitted, is_printable, was_printable_char};
 pub(crate) const TEXT: &str = "lucia.text";
 
 /// `MIN` to `MAX` characters that are safe to show to a person (threats.md V-2).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Text<const MIN: usize, const MAX: usize>(String);
 
 /// The text is too long, too short or not safe to show.
@@ -71,12 +71,6 @@ impl<const MIN: usize, const MAX: usize> fmt::Debug for Text<MIN, MAX> {
     }
 }
 
-impl<const MIN: usize, const MAX: usize> Serialize for Text<MIN, MAX> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
-    }
-}
-
 /// Reads what earlier programs wrote as well, whose rule let more through: none of their files stops a start, and no hash of
 /// theirs changes. It is escaped wherever it is shown ([`shown`](crate::base::text::shown)); what somebody hands in now is read by
 /// [`from_person`](crate::base::json::from_person), which lets nothing of that kind through.
@@ -101,7 +95,8 @@ impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Text<MIN, MAX
 
 /// Text of at most `MAX` bytes that may be PEM: printable ASCII and line feeds. What the blocks are is decided by who
 /// reads them; this type keeps anything else from being carried around.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
 pub struct PemText<const MAX: usize>(String);
 
 /// The text cannot be PEM, or is too long.
@@ -133,18 +128,6 @@ impl<const MAX: usize> TryFrom<String> for PemText<MAX> {
 impl<const MAX: usize> fmt::Debug for PemText<MAX> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PemText({} bytes)", self.0.len())
-    }
-}
-
-impl<const MAX: usize> Serialize for PemText<MAX> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
-    }
-}
-
-impl<'de, const MAX: usize> Deserialize<'de> for PemText<MAX> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::try_from(String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -182,6 +165,11 @@ pub struct OutOfBounds {
 pub type Label = Text<1, 128>;
 /// What a person calls an SSH key.
 pub type KeyLabel = Text<1, 64>;
+
+/// Refuses `field` by its `rule` unless the rule `holds`.
+pub(crate) fn ensure(holds: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
+    if holds { Ok(()) } else { Err(OutOfBounds { field, rule }) }
+}
 
 #[cfg(test)]
 mod tests {

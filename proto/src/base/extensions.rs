@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 
-use super::bounded::{OutOfBounds, Text};
+use super::bounded::{OutOfBounds, Text, ensure};
 use super::limits::EXTENSIONS_MAX;
 use crate::checked_text;
 
@@ -19,8 +19,8 @@ checked_text! {
 }
 
 /// At most 16 members of at most 256 characters: kept, and otherwise ignored by who does not know them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<ExtensionName, Text<0, 256>>")]
 pub struct Extensions(BTreeMap<ExtensionName, Text<0, 256>>);
 
 impl Extensions {
@@ -41,16 +41,8 @@ impl TryFrom<BTreeMap<ExtensionName, Text<0, 256>>> for Extensions {
     type Error = OutOfBounds;
 
     fn try_from(members: BTreeMap<ExtensionName, Text<0, 256>>) -> Result<Self, OutOfBounds> {
-        if members.len() > EXTENSIONS_MAX {
-            return Err(OutOfBounds { field: "extensions", rule: "at most 16" });
-        }
+        ensure(members.len() <= EXTENSIONS_MAX, "extensions", "at most 16")?;
         Ok(Self(members))
-    }
-}
-
-impl<'de> Deserialize<'de> for Extensions {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::try_from(BTreeMap::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 

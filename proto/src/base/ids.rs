@@ -75,15 +75,11 @@ impl RequestId {
 pub(crate) fn uuid_text(bytes: [u8; 16], version: u8) -> String {
     let value = u128::from_be_bytes(bytes);
     let value = (value & !(0xf << 76) & !(0b11 << 62)) | (u128::from(version & 0xf) << 76) | (0b10 << 62);
-    let hex = format!("{value:032x}");
-    let mut out = String::with_capacity(36);
-    for (at, c) in hex.chars().enumerate() {
-        if matches!(at, 8 | 12 | 16 | 20) {
-            out.push('-');
-        }
-        out.push(c);
+    let mut text = format!("{value:032x}");
+    for at in [8, 13, 18, 23] {
+        text.insert(at, '-');
     }
-    out
+    text
 }
 
 #[cfg(test)]

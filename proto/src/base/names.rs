@@ -39,13 +39,7 @@ checked_text! {
     /// An account whose SSH keys are delivered: never `root` and never the recovery account.
     AccountName, BadAccountName,
     "an account name: a-z or _ first, then up to 31 of a-z, 0-9, _, . and -; not root or lucia-recovery",
-    |text| {
-        let mut bytes = text.bytes();
-        bytes.next().is_some_and(|b| matches!(b, b'a'..=b'z' | b'_'))
-            && bytes.all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.' | b'-'))
-            && text.len() <= 32
-            && !matches!(text, "root" | "lucia-recovery")
-    }
+    |text| is_word(text, 32, "_", "_.-") && !matches!(text, "root" | "lucia-recovery")
 }
 
 checked_text! {
@@ -57,6 +51,21 @@ checked_text! {
             && !text.contains("..")
             && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._:+-/".contains(&b))
     }
+}
+
+/// At most `max` characters: a-z or one of `first`, then any of a-z, 0-9 and `rest`.
+pub(crate) fn is_word(text: &str, max: usize, first: &str, rest: &str) -> bool {
+    let mut chars = text.chars();
+    text.len() <= max
+        && chars.next().is_some_and(|c| c.is_ascii_lowercase() || first.contains(c))
+        && chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || rest.contains(c))
+}
+
+/// The host of `host` or `host:port`. One place has one text: no leading zeros, and the default port is not written.
+pub(crate) fn host_of(authority: &str, default_port: u16) -> Option<&str> {
+    let Some((host, port)) = authority.split_once(':') else { return Some(authority) };
+    let number: u16 = port.parse().ok()?;
+    (number != 0 && number != default_port && number.to_string() == port).then_some(host)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -15,7 +15,7 @@ use time::format_description::well_known::Rfc3339;
 const LATEST: u64 = 253_402_300_799;
 
 /// Seconds since 1970-01-01T00:00:00Z, at most the end of the year 9999.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct UnixTime(u64);
 
 /// The text is not a time.
@@ -84,18 +84,6 @@ impl FromStr for UnixTime {
     }
 }
 
-impl Serialize for UnixTime {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for UnixTime {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
-    }
-}
-
 /// Where a loop reads the time. One of the few traits with two implementations.
 pub trait Clock: Send + Sync {
     /// Wall time: it may jump.
@@ -104,48 +92,8 @@ pub trait Clock: Send + Sync {
     fn since_boot(&self) -> Duration;
 }
 
-/// A clock that moves only when a test says so.
 #[cfg(any(test, feature = "test-support"))]
-#[derive(Debug)]
-pub struct ManualClock {
-    wall: std::sync::atomic::AtomicU64,
-    boot_millis: std::sync::atomic::AtomicU64,
-}
-
-#[cfg(any(test, feature = "test-support"))]
-impl ManualClock {
-    /// A clock that shows `now`, on a machine up for an hour.
-    #[must_use]
-    pub const fn at(now: UnixTime) -> Self {
-        Self {
-            wall: std::sync::atomic::AtomicU64::new(now.0),
-            boot_millis: std::sync::atomic::AtomicU64::new(3_600_000),
-        }
-    }
-
-    /// Lets time pass: both clocks move.
-    pub fn advance(&self, span: Duration) {
-        use std::sync::atomic::Ordering::SeqCst;
-        let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-        let before = self.boot_millis.fetch_add(millis, SeqCst);
-        self.wall.fetch_add((before.saturating_add(millis)) / 1000 - before / 1000, SeqCst);
-    }
-
-    /// Sets the wall clock alone, as a person or NTP would.
-    pub fn set_wall(&self, now: UnixTime) {
-        self.wall.store(now.0, std::sync::atomic::Ordering::SeqCst);
-    }
-}
-
-#[cfg(any(test, feature = "test-support"))]
-impl Clock for ManualClock {
-    fn now(&self) -> UnixTime {
-        UnixTime::from_secs(self.wall.load(std::sync::atomic::Ordering::SeqCst))
-    }
-    fn since_boot(&self) -> Duration {
-        Duration::from_millis(self.boot_millis.load(std::sync::atomic::Ordering::SeqCst))
-    }
-}
+pub use crate::test_support::ManualClock;
 
 #[cfg(test)]
 mod tests {

@@ -37,6 +37,7 @@ use crate::pki::key::{Fingerprint, VerificationCode};
 pub type Actor = Text<1, ACTOR_MAX>;
 
 /// The whole file.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Journal {
@@ -49,7 +50,6 @@ pub struct Journal {
     /// The hash chain before the first event that is still here.
     pub chain_base: Digest,
     /// Until when machines may introduce themselves; absent while closed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_expires_at: Option<UnixTime>,
     /// Sequence number of the last event ever, 0 before the first.
     pub last_event_id: u64,
@@ -62,6 +62,7 @@ pub struct Journal {
 }
 
 /// A device.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeviceRow {
@@ -74,10 +75,8 @@ pub struct DeviceRow {
     /// Where it stands.
     pub phase: DevicePhase,
     /// The approved name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
     /// The name it had before, and still has a certificate for: from a rename until it is heard under the approved name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_hostname: Option<Hostname>,
     /// What it is made of.
     pub inventory: HardwareInventory,
@@ -98,20 +97,17 @@ pub struct DeviceRow {
     /// Where it called from.
     pub address: IpAddr,
     /// What it last said about its installation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Text<0, MESSAGE_MAX>>,
     /// Its current task.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_id: Option<TaskId>,
     /// Its identity was seen twice, and nobody decided yet (design.md I8).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<FrozenRow>,
     /// What was last decided about that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptRow>,
 }
 
 /// One approval, an installation or a joining machine, with all that was approved.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct TaskRow {
@@ -122,7 +118,6 @@ pub struct TaskRow {
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that may be erased; absent in a [`TaskKind::Join`], where none may.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
     /// The approved key.
     pub fingerprint: Fingerprint,
@@ -137,10 +132,8 @@ pub struct TaskRow {
     /// Until when its grant may be asked for.
     pub authority_expires_at: UnixTime,
     /// The one grant, once given.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<GrantRow>,
     /// The node whose name it is to take over, its machine having lost its key. Only the worker's host can let it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
 }
 
@@ -157,6 +150,7 @@ pub struct GrantRow {
 }
 
 /// Something that happened.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Event {
@@ -170,19 +164,15 @@ pub struct Event {
     /// By whom.
     pub actor: Actor,
     /// To which device.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device_id: Option<NodeId>,
     /// In which task.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_id: Option<TaskId>,
     /// Who held the identity, where the event is about that: at most two.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<Holder>,
     /// The names of a rename, and of nothing else; absent in those that were written before there was this member.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub names: Option<NewName>,
     /// The name of who was removed, and of nothing else; absent in those that were written before there was this member.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
 }
 

@@ -136,7 +136,9 @@ json_file!(OrderAnswerFile, QUEUE_FILE_MAX);
 json_file!(AuditHeadFile, AUDIT_HEAD_FILE_MAX);
 
 /// What became of an order at one of those who carry it out.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Outcome {
     /// The node, or the node that the worker was asked for.
@@ -144,7 +146,6 @@ pub struct Outcome {
     /// When it was told.
     pub at: UnixTime,
     /// Why it was refused; absent when it was carried out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<OrderCode>,
 }
 

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::base::bounded::Version;
-use crate::base::json::{self, JsonError};
-use crate::base::limits::{JSON_DEPTH_MAX, WORKER_STATUS_AHEAD, WORKER_STATUS_FRESH, WORKER_STATUS_MAX};
+use crate::base::json::json_file;
+use crate::base::limits::{WORKER_STATUS_AHEAD, WORKER_STATUS_FRESH, WORKER_STATUS_MAX};
 use crate::base::time::UnixTime;
 
 /// The file, written by the worker in each turn.
@@ -42,23 +42,9 @@ pub enum WorkerUnavailable {
     },
 }
 
+json_file!(WorkerStatus, WORKER_STATUS_MAX);
+
 impl WorkerStatus {
-    /// Reads the file's bytes.
-    ///
-    /// # Errors
-    /// When they are not this schema.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, JsonError> {
-        json::from_slice(bytes, WORKER_STATUS_MAX, JSON_DEPTH_MAX)
-    }
-
-    /// The file's bytes.
-    ///
-    /// # Errors
-    /// Never for a value of this type.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, JsonError> {
-        json::to_string(self).map(String::into_bytes)
-    }
-
     /// Whether the worker is there at `now`: ready, seen in the last 45 s, at most 5 s ahead.
     ///
     /// # Errors

@@ -57,6 +57,7 @@ pub struct Answer {
 }
 
 /// [`Answer`] as it is written.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Wire {
@@ -69,17 +70,11 @@ struct Wire {
     ca_pem: String,
     issued_at: UnixTime,
     bundle: SignedBundle,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     ldap_uri: Option<LdapUri>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     ldap_base_dn: Option<Dn>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     ldap_bind_dn: Option<Dn>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     ldap_bind_password_sealed: Option<Sealed>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     owner_group_dn: Option<GroupDn>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     roster: Option<SignedRoster>,
 }
 
@@ -177,22 +172,6 @@ pub enum AnswerError {
     /// The leaf does not chain to the root now.
     #[error("the answer's certificate does not chain to the root")]
     Chain(#[source] ChainError),
-}
-
-impl AnswerError {
-    /// A short name of what was wrong, for logs and tables.
-    #[must_use]
-    pub fn field(&self) -> &'static str {
-        match self {
-            Self::Json(_) => "payload",
-            Self::Bundle(_) => "bundle",
-            Self::Roster(_) => "roster",
-            Self::Signature => "signature",
-            Self::Field { field } => field,
-            Self::Root(_) => "caPem",
-            Self::Certificate(_) | Self::Chain(_) => "certificatePem",
-        }
-    }
 }
 
 /// What the node asked and knows, against which an answer is held.

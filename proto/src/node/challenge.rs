@@ -87,6 +87,7 @@ impl Scope {
 
 /// `GET .../challenge`: what to sign over, and until when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Challenge {
     /// Names the challenge in the proof.

@@ -3,7 +3,10 @@
 //! Grammars are far narrower than LDAP's, so that no value of ours ever needs quoting: not in a DN, a search filter,
 //! an `olcAccess` rule or `sssd.conf` (threats.md D-1 to D-3).
 
+use std::net::IpAddr;
+
 use crate::base::ids::NodeId;
+use crate::base::names::{host_of, is_word};
 use crate::checked_text;
 use crate::pki::endpoint_names::EndpointName;
 use crate::pki::sealed::Sealed;
@@ -21,19 +24,8 @@ checked_text! {
     /// Where the directory is: `ldaps://` with a lower-case DNS name or an IPv4 address, and a port other than 636.
     LdapUri, BadLdapUri,
     "an ldaps:// URI: a lower-case DNS name or an IPv4 address, at most a port, nothing after it",
-    |text| text.strip_prefix("ldaps://").is_some_and(|rest| {
-        let (host, port) = rest.split_once(':').map_or((rest, None), |(host, port)| (host, Some(port)));
-        let host = match host.parse::<EndpointName>() {
-            Ok(EndpointName::Dns(_)) => true,
-            Ok(EndpointName::Ip(address)) => address.is_ipv4(),
-            Err(_) => false,
-        };
-        // One text for one place: no leading zeros, and the default is not written.
-        let port = port.is_none_or(|port| {
-            port.parse::<u16>().is_ok_and(|number| number != 0 && number != 636 && number.to_string() == port)
-        });
-        host && port
-    })
+    |text| text.strip_prefix("ldaps://").and_then(|rest| host_of(rest, 636))
+        .is_some_and(|host| matches!(host.parse(), Ok(EndpointName::Dns(_) | EndpointName::Ip(IpAddr::V4(_)))))
 }
 
 checked_text! {
@@ -65,9 +57,7 @@ checked_text! {
 }
 
 fn is_group_name(name: &str) -> bool {
-    name.len() <= GROUP_NAME_MAX
-        && name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
+    is_word(name, GROUP_NAME_MAX, "_", "_-")
 }
 
 impl LdapUri {

@@ -47,6 +47,7 @@ pub struct EnrollmentRequest {
 }
 
 /// `enrollment-responses/<id>.json`: the worker's answer to one request.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EnrollmentAnswerFile {
@@ -65,7 +66,6 @@ pub struct EnrollmentAnswerFile {
     /// When the worker decided.
     pub checked_at: UnixTime,
     /// What the node gets; there if and only if `success`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub answer: Option<SignedAnswer>,
 }
 
@@ -80,6 +80,7 @@ pub struct EndpointRequest {
 }
 
 /// `enrollment-responses/endpoint.json`: the worker's answer to that.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EndpointAnswer {
@@ -94,7 +95,6 @@ pub struct EndpointAnswer {
     /// When the worker decided.
     pub checked_at: UnixTime,
     /// The certificate and its intermediates; there if and only if `success`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_pem: Option<PemText<CHAIN_PEM_MAX>>,
 }
 

@@ -3,25 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::base::limits::FEATURES_MAX;
+use crate::base::names::is_word;
 use crate::checked_text;
 
 checked_text! {
     /// The name of something an agent can do; new names may appear with newer agents.
     FeatureName, BadFeatureName, "a feature name: a-z first, then up to 31 of a-z, 0-9 and -",
-    |text| {
-        text.len() <= 32
-            && text.starts_with(|c: char| c.is_ascii_lowercase())
-            && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-    }
+    |text| is_word(text, 32, "", "-")
 }
 
 /// The features of one agent, at most 64; names that this version does not know are kept.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<FeatureName>")]
 pub struct Features(BTreeSet<FeatureName>);
 
 /// Not a list of features.
@@ -54,12 +51,6 @@ impl TryFrom<Vec<FeatureName>> for Features {
         let count = names.len();
         let set = names.into_iter().collect::<BTreeSet<_>>();
         if count > FEATURES_MAX || set.len() < count { Err(BadFeatures) } else { Ok(Self(set)) }
-    }
-}
-
-impl<'de> Deserialize<'de> for Features {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::try_from(Vec::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 

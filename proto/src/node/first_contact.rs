@@ -21,6 +21,7 @@ pub struct Discovered {
 }
 
 /// Answer to `device-state`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeviceState {
@@ -35,17 +36,15 @@ pub struct DeviceState {
     /// Until when it may be approved.
     pub expires_at: UnixTime,
     /// The approved name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
     /// The approved installation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_id: Option<TaskId>,
     /// What the controller wants people to know.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
 
 /// Answer to `installation`: what was approved.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Installation {
@@ -62,11 +61,11 @@ pub struct Installation {
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that will be erased; absent where a running machine joins, and none is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
 }
 
 /// Answer to `grant`: the one-time permission to install.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Grant {
@@ -79,7 +78,6 @@ pub struct Grant {
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that may be erased; absent where a running machine joins, and none may.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
     /// The inventory that was approved.
     pub inventory_revision: u32,

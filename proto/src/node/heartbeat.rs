@@ -6,9 +6,9 @@
 
 use std::ops::Deref;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 
-use crate::base::bounded::{OutOfBounds, Text};
+use crate::base::bounded::{OutOfBounds, Text, ensure};
 use crate::base::digest::Digest;
 use crate::base::extensions::Extensions;
 use crate::base::ids::{BootId, NodeId, StartId};
@@ -43,6 +43,7 @@ checked_text! {
 }
 
 /// The plain fields of a [`Heartbeat`], before they are checked together.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct HeartbeatFields {
@@ -53,66 +54,50 @@ pub struct HeartbeatFields {
     /// The name it was approved under: that of the certificate it calls with.
     pub hostname: Hostname,
     /// What the machine calls itself, where that is another valid name. Since step 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_hostname: Option<Hostname>,
     /// Name and version of its operating system.
     pub os_version: Text<1, 256>,
     /// Seconds since it started.
     pub uptime_seconds: u64,
     /// Load average over one minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_average: Option<f64>,
     /// Memory in bytes.
     pub memory_total_bytes: u64,
     /// Memory that programs could still get, in bytes.
     pub memory_available_bytes: u64,
     /// Size of the root file system in bytes; together with the next or not at all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_total_bytes: Option<u64>,
     /// What is free of it, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_available_bytes: Option<u64>,
     /// The container runtime.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Runtime>,
     /// Upgradable packages.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updates: Option<Updates>,
     /// The release id of the running agent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_release: Option<Digest>,
     /// Processor use, 0 to 100.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<f64>,
     /// Processor temperature, between -40 and 150.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_temperature_celsius: Option<f64>,
     /// GPU use, 0 to 100.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_percent: Option<f64>,
     /// GPU temperature, between -40 and 150.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_temperature_celsius: Option<f64>,
     /// What the agent can do.
     #[serde(default, skip_serializing_if = "Features::is_empty")]
     pub features: Features,
     /// The agent's start that says it (design.md I8).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_id: Option<StartId>,
     /// The starts before it on the same disk, newest first, at most 8.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_starts: Vec<StartId>,
     /// The chain value of the last reply that this start kept; absent before the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Digest>,
     /// The machine's boot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<BootId>,
     /// Whether directory users can log in; absent where the fleet has no directory. Since step 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<DirectoryReport>,
     /// What the node holds of who may order, what it asks, and what became of orders. Since step 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<OrdersReport>,
     /// What this version does not know: at most 16 members of at most 256 characters.
     #[serde(default, skip_serializing_if = "Extensions::is_empty")]
@@ -120,18 +105,20 @@ pub struct HeartbeatFields {
 }
 
 /// How a node stands to the fleet's directory.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DirectoryReport {
     /// Where it stands.
     pub state: DirectoryState,
     /// What is waited for or went wrong.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Message>,
 }
 
 /// Where a node stands with the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum DirectoryState {
     /// Being set up.
     Waiting,
@@ -142,25 +129,21 @@ pub enum DirectoryState {
 }
 
 /// The container runtime of a node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Runtime {
     /// Where it stands.
     pub state: RuntimeState,
     /// Version of Docker.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker_version: Option<Text<1, 64>>,
     /// Version of Compose.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose_version: Option<Text<1, 64>>,
     /// What is going on or went wrong.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Message>,
     /// Version of the GPU driver.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub driver_version: Option<Text<1, 32>>,
     /// Version of CUDA that the driver serves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cuda_version: Option<CudaVersion>,
     /// GPUs, at most 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -180,6 +163,7 @@ pub enum RuntimeState {
 
 /// A GPU.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Gpu {
     /// Its maker.
@@ -196,6 +180,7 @@ pub struct Gpu {
 
 /// Makers of GPUs that nodes report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum GpuVendor {
     /// NVIDIA.
@@ -203,13 +188,13 @@ pub enum GpuVendor {
 }
 
 /// The upgradable packages of a node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Updates {
     /// What is going on.
     pub state: UpdateState,
     /// When it was last looked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked_at: Option<UnixTime>,
     /// How many packages, at most 100000.
     pub count: u32,
@@ -221,7 +206,6 @@ pub struct Updates {
     /// Whether the machine has to be restarted.
     pub restart_required: bool,
     /// What is going on or went wrong.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Message>,
 }
 
@@ -253,27 +237,25 @@ pub struct Package {
 }
 
 /// A checked heartbeat.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "HeartbeatFields")]
 pub struct Heartbeat(HeartbeatFields);
 
 /// What a node is told: that it was heard, and what it lacks.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct HeartbeatReply {
     /// Always true: a refusal is an error.
     pub accepted: bool,
     /// What this start says in its next heartbeat, to show that no other speaks in between. Absent: what it has stays.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Digest>,
     /// The identity was seen twice: nothing new is ordered until a person decided. Absent: it was not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub frozen: bool,
     /// The approved name, while it is another than that of the certificate the node calls with. Since step 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
     /// What the node lacks of who may order, and the next order for it. Since step 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<OrdersReply>,
     /// What this version does not know; only to an agent that says it ignores such members
     /// ([`EXTENSIONS`](crate::node::agent::EXTENSIONS)).
@@ -349,10 +331,6 @@ impl TryFrom<HeartbeatFields> for Heartbeat {
     }
 }
 
-fn ensure(holds: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
-    if holds { Ok(()) } else { Err(OutOfBounds { field, rule }) }
-}
-
 /// In bounds, or absent; what is not a number is out of every range.
 fn percent(value: Option<f64>) -> bool {
     value.is_none_or(|value| (0.0..=100.0).contains(&value))
@@ -366,12 +344,6 @@ impl Deref for Heartbeat {
     type Target = HeartbeatFields;
     fn deref(&self) -> &HeartbeatFields {
         &self.0
-    }
-}
-
-impl<'de> Deserialize<'de> for Heartbeat {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::try_from(HeartbeatFields::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 

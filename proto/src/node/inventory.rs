@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Deref;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 
-use crate::base::bounded::{OutOfBounds, Text};
+use crate::base::bounded::{OutOfBounds, Text, ensure};
 use crate::base::digest::Digest;
 use crate::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, CPUS_MAX, DISK_BYTES_MAX, DISKS_MAX, INTERFACES_MAX, MEMORY_BYTES_MAX,
@@ -49,6 +49,7 @@ checked_text! {
 
 /// How the machine started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum BootMode {
     /// UEFI firmware.
     Uefi,
@@ -57,7 +58,9 @@ pub enum BootMode {
 }
 
 /// The plain fields of [`HardwareInventory`], before they are checked together.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct InventoryFields {
     /// Machine architecture as the kernel names it: `x86_64`.
@@ -65,22 +68,16 @@ pub struct InventoryFields {
     /// How the machine started.
     pub boot_mode: BootMode,
     /// Whether the firmware checks what it starts; absent where that cannot be known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secure_boot: Option<bool>,
     /// Maker of the machine; absent where the firmware does not say.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manufacturer: Option<HardwareText>,
     /// The maker's name for the machine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<HardwareText>,
     /// The maker's number of this very machine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial_number: Option<HardwareText>,
     /// The firmware's UUID of this very machine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hardware_uuid: Option<Text<1, 64>>,
     /// Processor, as it names itself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_model: Option<HardwareText>,
     /// Logical processors, 1 to 4096.
     pub logical_cpu_count: u32,
@@ -94,6 +91,7 @@ pub struct InventoryFields {
 
 /// A network interface.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Interface {
     /// The kernel's name.
@@ -105,7 +103,9 @@ pub struct Interface {
 }
 
 /// A disk.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Disk {
     /// The name that an approval erases by; stays the same over restarts.
@@ -113,10 +113,8 @@ pub struct Disk {
     /// Where it is now.
     pub path: DevicePath,
     /// Its maker's name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<HardwareText>,
     /// Its maker's number.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<HardwareText>,
     /// Size in bytes; 0 for a drive without a medium.
     pub size_bytes: u64,
@@ -127,8 +125,8 @@ pub struct Disk {
 }
 
 /// A checked hardware inventory. Reading it from JSON goes through the same check.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "InventoryFields")]
 pub struct HardwareInventory(InventoryFields);
 
 impl HardwareInventory {
@@ -159,39 +157,21 @@ impl TryFrom<InventoryFields> for HardwareInventory {
     type Error = OutOfBounds;
 
     fn try_from(fields: InventoryFields) -> Result<Self, OutOfBounds> {
-        let refuse = |field, rule| Err(OutOfBounds { field, rule });
-        if fields.logical_cpu_count == 0 || fields.logical_cpu_count > CPUS_MAX {
-            return refuse("logicalCpuCount", "1 to 4096");
-        }
-        if fields.memory_bytes == 0 || fields.memory_bytes > MEMORY_BYTES_MAX {
-            return refuse("memoryBytes", "1 to 2^50");
-        }
-        if fields.interfaces.is_empty() || fields.interfaces.len() > INTERFACES_MAX {
-            return refuse("interfaces", "1 to 128");
-        }
-        if fields.disks.len() > DISKS_MAX {
-            return refuse("disks", "at most 128");
-        }
+        ensure((1..=CPUS_MAX).contains(&fields.logical_cpu_count), "logicalCpuCount", "1 to 4096")?;
+        ensure((1..=MEMORY_BYTES_MAX).contains(&fields.memory_bytes), "memoryBytes", "1 to 2^50")?;
+        ensure((1..=INTERFACES_MAX).contains(&fields.interfaces.len()), "interfaces", "1 to 128")?;
+        ensure(fields.disks.len() <= DISKS_MAX, "disks", "at most 128")?;
         let mut names = BTreeSet::new();
         for interface in &fields.interfaces {
-            if interface.addresses.len() > ADDRESSES_PER_INTERFACE_MAX {
-                return refuse("addresses", "at most 32 an interface");
-            }
-            if interface.addresses.iter().any(|address| address.to_canonical() != *address) {
-                return refuse("addresses", "IPv4 written as IPv4");
-            }
-            if !names.insert(&interface.name) {
-                return refuse("interfaces", "each name once");
-            }
+            ensure(interface.addresses.len() <= ADDRESSES_PER_INTERFACE_MAX, "addresses", "at most 32 an interface")?;
+            let canonical = interface.addresses.iter().all(|address| address.to_canonical() == *address);
+            ensure(canonical, "addresses", "IPv4 written as IPv4")?;
+            ensure(names.insert(&interface.name), "interfaces", "each name once")?;
         }
         let (mut ids, mut paths) = (BTreeSet::new(), BTreeSet::new());
         for disk in &fields.disks {
-            if disk.size_bytes > DISK_BYTES_MAX {
-                return refuse("sizeBytes", "at most 2^53");
-            }
-            if !ids.insert(&disk.id) || !paths.insert(&disk.path) {
-                return refuse("disks", "each id and path once");
-            }
+            ensure(disk.size_bytes <= DISK_BYTES_MAX, "sizeBytes", "at most 2^53")?;
+            ensure(ids.insert(&disk.id) && paths.insert(&disk.path), "disks", "each id and path once")?;
         }
         Ok(Self(fields))
     }
@@ -201,12 +181,6 @@ impl Deref for HardwareInventory {
     type Target = InventoryFields;
     fn deref(&self) -> &InventoryFields {
         &self.0
-    }
-}
-
-impl<'de> Deserialize<'de> for HardwareInventory {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::try_from(InventoryFields::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::base::names::DiskId;
 
 /// Where a device stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum DevicePhase {
     /// Seen; nobody has decided yet.
     Discovered,
@@ -47,7 +48,8 @@ impl TaskKind {
 }
 
 /// Where an approved installation stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::VariantArray)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum TaskPhase {
     /// Approved, no grant yet.
     Approved,
@@ -66,7 +68,7 @@ pub enum TaskPhase {
 }
 
 /// What can happen to a device and its task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
 pub enum DeviceEvent {
     /// The device came back with a new discovery session, its old one being over.
     Rediscovered,
@@ -104,25 +106,6 @@ pub struct NotAllowed<P: std::fmt::Debug> {
     pub phase: P,
     /// The event that was refused.
     pub event: DeviceEvent,
-}
-
-impl DeviceEvent {
-    /// Each event once.
-    pub const ALL: [Self; 13] = [
-        Self::Rediscovered,
-        Self::InventoryChanged,
-        Self::InventoryChangedAfterGrant,
-        Self::OwnerApproved,
-        Self::OwnerRejected,
-        Self::OwnerRestored,
-        Self::GrantIssued,
-        Self::AuthorityExpired,
-        Self::ProgressExpired,
-        Self::ReportedInstalling,
-        Self::ReportedAwaitingEnrollment,
-        Self::ReportedFailed,
-        Self::HeartbeatVerified,
-    ];
 }
 
 impl DevicePhase {
@@ -193,17 +176,6 @@ impl DevicePhase {
 }
 
 impl TaskPhase {
-    /// Each phase once.
-    pub const ALL: [Self; 7] = [
-        Self::Approved,
-        Self::GrantIssued,
-        Self::Installing,
-        Self::AwaitingEnrollment,
-        Self::Failed,
-        Self::Invalidated,
-        Self::Managed,
-    ];
-
     /// The phase after `event`. A new task starts as [`TaskPhase::Approved`].
     ///
     /// # Errors
@@ -247,6 +219,8 @@ impl TaskPhase {
 
 #[cfg(test)]
 mod tests {
+    use strum::VariantArray as _;
+
     use super::*;
 
     /// The device table once more, as the pages say it, one line an event: `from>to`.
@@ -300,7 +274,7 @@ mod tests {
         table: &[(DeviceEvent, &str)],
         on: fn(P, DeviceEvent) -> Result<P, NotAllowed<P>>,
     ) {
-        assert_eq!(table.iter().map(|row| row.0).collect::<Vec<_>>(), DeviceEvent::ALL);
+        assert_eq!(table.iter().map(|row| row.0).collect::<Vec<_>>(), DeviceEvent::VARIANTS);
         for (event, moves) in table {
             for phase in phases {
                 let got = on(*phase, *event);
@@ -324,19 +298,19 @@ mod tests {
     // spec: ST-2
     #[test]
     fn every_pair_of_task_phase_and_event_is_decided() {
-        walk(&TaskPhase::ALL, &TASK, TaskPhase::on);
+        walk(TaskPhase::VARIANTS, &TASK, TaskPhase::on);
     }
 
     // spec: ST-3
     #[test]
     fn only_a_verified_heartbeat_leads_to_managed() {
-        for event in DeviceEvent::ALL {
+        for &event in DeviceEvent::VARIANTS {
             for phase in DevicePhase::ALL {
                 if phase.on(event) == Ok(DevicePhase::Managed) {
                     assert_eq!(event, DeviceEvent::HeartbeatVerified);
                 }
             }
-            for phase in TaskPhase::ALL {
+            for &phase in TaskPhase::VARIANTS {
                 if phase.on(event) == Ok(TaskPhase::Managed) {
                     assert_eq!(event, DeviceEvent::HeartbeatVerified);
                 }
@@ -348,8 +322,8 @@ mod tests {
     #[test]
     fn device_and_task_never_drift_apart() {
         for device in DevicePhase::ALL {
-            for task in TaskPhase::ALL.into_iter().filter(|task| device.agrees_with(*task)) {
-                for event in DeviceEvent::ALL {
+            for task in TaskPhase::VARIANTS.iter().copied().filter(|task| device.agrees_with(*task)) {
+                for &event in DeviceEvent::VARIANTS {
                     let (Ok(device), Ok(task)) = (device.on(event), task.on(event)) else { continue };
                     // Together they stay a pair, or the task ends and the device lets go of it.
                     assert!(

@@ -221,11 +221,11 @@ pub struct NodeCall {
 pub const PROOF_HEADER: &str = "X-Lucia-Node-Proof";
 
 /// The proof in a GET's header: base64 of the same JSON as a body.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct HeaderProof {
     /// Present once the sender has a certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_pem: Option<String>,
     /// The signed report.
     pub proof: Proof,
@@ -267,6 +267,7 @@ pub struct Question {
 }
 
 /// The device's request for its grant. The same `requestId` gets the same answer.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GrantRequest {
@@ -279,7 +280,6 @@ pub struct GrantRequest {
     /// The inventory the approval was for.
     pub inventory_revision: u32,
     /// The disk the approval was for; absent where a running machine joins.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_id: Option<DiskId>,
 }
 

@@ -7,6 +7,7 @@ use crate::base::time::UnixTime;
 
 /// How a node looks from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum SnapshotState {
     /// It has a certificate and was not heard from since.
     AwaitingHeartbeat,

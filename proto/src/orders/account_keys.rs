@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::body::{Actor, Flow, OrderBody, ensure, visible};
+use super::body::{Actor, Flow, OrderBody, visible};
 use super::ssh_key::{BadSshKey, SshKey};
-use crate::base::bounded::{KeyLabel, OutOfBounds};
+use crate::base::bounded::{KeyLabel, OutOfBounds, ensure};
 use crate::base::ids::NodeId;
 use crate::base::json;
 use crate::base::limits::{JSON_DEPTH_MAX, ORDER_BODY_MAX, SSH_KEYS_PER_ACCOUNT_MAX};
@@ -38,7 +38,7 @@ pub struct LabelledKey {
 
 /// An SSH key whose text is the key and nothing else: a comment would be signed and then dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "String")]
 pub struct PlainSshKey(SshKey);
 
 impl PlainSshKey {
@@ -52,12 +52,6 @@ impl PlainSshKey {
 impl From<SshKey> for PlainSshKey {
     fn from(key: SshKey) -> Self {
         Self(key)
-    }
-}
-
-impl From<PlainSshKey> for String {
-    fn from(key: PlainSshKey) -> Self {
-        key.0.to_string()
     }
 }
 

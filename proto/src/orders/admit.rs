@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::body::{Actor, Effect, Flow, OrderBody, ensure, one_key};
-use crate::base::bounded::OutOfBounds;
+use super::body::{Actor, Effect, Flow, OrderBody, one_key};
+use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
 use crate::base::names::Hostname;
 use crate::pki::key::Fingerprint;
 
 /// Body of `admit`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Admit {
@@ -17,7 +18,6 @@ pub struct Admit {
     /// The name it gets.
     pub hostname: Hostname,
     /// The node that has the name now: its key is barred in the same act. Absent: nobody has it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
 }
 

@@ -16,7 +16,9 @@ const PASSKEY_HEAD: &str = "lucia-owner-passkey-v1";
 
 /// Body of the call `apply`: a key asks for a place in the roster. Whether it gets one is decided on the worker's
 /// host, by the code that both ends make from the key.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Application {
     /// What people call whoever asks.
@@ -31,13 +33,13 @@ pub struct Application {
     /// asks for this. Of a passkey it is the signature of an owner key of the person whose it is to be.
     pub signature: String,
     /// There where the key is a passkey for orders, of somebody who is an owner already.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passkey: Option<OrdersPasskey>,
 }
 
 /// Whose passkey for orders a key is to be, and by whose word. It is for nothing else: a passkey for signing in stands in
 /// no roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrdersPasskey {
     /// The owner.

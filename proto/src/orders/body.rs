@@ -5,7 +5,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::base::bounded::OutOfBounds;
+use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::{NodeId, StartId};
 use crate::base::names::Hostname;
 use crate::base::text::{is_printable, shown};
@@ -156,10 +156,6 @@ pub(super) fn one_node(nodes: &[NodeId]) -> Result<(), OutOfBounds> {
 pub(super) fn one_key(nodes: &[NodeId], fingerprint: &Fingerprint) -> Result<(), OutOfBounds> {
     one_node(nodes)?;
     ensure(nodes.first() == Some(&fingerprint.node_id()), "fingerprint", "the key of the node that is named")
-}
-
-pub(super) fn ensure(holds: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
-    if holds { Ok(()) } else { Err(OutOfBounds { field, rule }) }
 }
 
 /// Text of several lines, each marked: `| ` before a line that is shown as it is, `! ` before one in which characters

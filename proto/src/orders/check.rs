@@ -164,7 +164,7 @@ impl SignedOrder {
             SignatureForm::Passkey(assertion) => {
                 let key = key(KeyUse::OrderPasskey)?;
                 let origin = roster.page_origin(kind).ok_or(OrderRefusal::PageNotAllowed(kind))?;
-                passkey::verify(assertion, key, &self.intent_json, origin)
+                passkey::verify_over(assertion, key, &passkey::challenge(&self.intent_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })
             }
         }

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::body::{Actor, Effect, Flow, OrderBody, ensure, one_node, told};
-use crate::base::bounded::OutOfBounds;
+use super::body::{Actor, Effect, Flow, OrderBody, one_node, told};
+use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::{NodeId, StartId};
 use crate::base::names::Hostname;
 
 /// Body of `clone-decision`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct CloneDecision {
@@ -16,7 +17,6 @@ pub struct CloneDecision {
     /// What becomes of the identity.
     pub decision: Decision,
     /// The start of the holder that stays: with `keep`, and only then.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_id: Option<StartId>,
 }
 

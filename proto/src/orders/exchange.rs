@@ -12,6 +12,7 @@ use crate::orders::{OrderCode, OrderId, SignedOrder};
 use crate::pki::bundle::SignedBundle;
 
 /// What a node holds, asks and did: a member of its heartbeat.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrdersReport {
@@ -20,7 +21,6 @@ pub struct OrdersReport {
     /// The version of the roster it holds; 0 where it has none.
     pub roster_version: u64,
     /// Its open question how late it is, in the form of [`crate::orders::freshness::FreshnessRequest`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freshness: Option<Nonce>,
     /// What became of the last orders, at most 8, each intent once; said again until a reply came.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -28,31 +28,28 @@ pub struct OrdersReport {
 }
 
 /// What became of one order at the node that says it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NodeOutcome {
     /// Which order.
     pub intent: OrderId,
     /// Why it was refused; absent when it was carried out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<OrderCode>,
 }
 
 /// What the node lacks: a member of the heartbeat's reply. All of it fits into one reply with nothing else beside it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrdersReply {
     /// A newer bundle than the node's. It comes before what is checked with it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundle: Option<SignedBundle>,
     /// A newer roster than the node's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<SignedRoster>,
     /// The answer to the node's question.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freshness: Option<SignedFreshness>,
     /// The next order for this node: one at a time, until its outcome was told.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Box<SignedOrder>>,
 }
 

@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Body, OrderKind};
-use crate::base::bounded::OutOfBounds;
+use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{JSON_DEPTH_MAX, ORDER_LIFETIME_MAX, ORDER_MAX, ORDER_NODES_MAX};
+use crate::base::names::is_word;
 use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::node::challenge::Nonce;
@@ -20,12 +21,7 @@ pub const ORDER_HEAD: &str = "lucia-intent-v1\n";
 checked_text! {
     /// What a state kind is about: the account of SSH keys.
     Subject, BadSubject, "a subject: a-z or _ first, then up to 63 of a-z, 0-9, _, . and -",
-    |text| {
-        let mut bytes = text.bytes();
-        bytes.next().is_some_and(|b| matches!(b, b'a'..=b'z' | b'_'))
-            && bytes.all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.' | b'-'))
-            && text.len() <= 64
-    }
+    |text| is_word(text, 64, "_", "_.-")
 }
 
 /// The SHA-256 of an intent's text: one order, whoever signs it.
@@ -100,6 +96,7 @@ pub struct OrderHead {
 }
 
 /// [`OrderHead`] as it is written.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Wire {
@@ -109,13 +106,9 @@ struct Wire {
     nodes: Vec<NodeId>,
     body_sha256: Digest,
     issued_at: UnixTime,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     not_after: Option<UnixTime>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     nonce: Option<Nonce>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     subject: Option<Subject>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
 }
 
@@ -124,59 +117,34 @@ impl TryFrom<Wire> for OrderHead {
 
     fn try_from(wire: Wire) -> Result<Self, OutOfBounds> {
         let refuse = |field, rule| Err(OutOfBounds { field, rule });
-        let nodes = &wire.nodes;
-        if nodes.is_empty() || nodes.len() > ORDER_NODES_MAX {
-            return refuse("nodes", "1 to 512");
-        }
+        let Wire { kind, fleet, owner, nodes, body_sha256, issued_at, .. } = wire;
+        ensure((1..=ORDER_NODES_MAX).contains(&nodes.len()), "nodes", "1 to 512")?;
         // Rising, so that one set of nodes has one text and none stands twice.
-        if !nodes.windows(2).all(|pair| pair.first() < pair.last()) {
-            return refuse("nodes", "each once, in rising order");
-        }
+        ensure(nodes.windows(2).all(|pair| pair.first() < pair.last()), "nodes", "each once, in rising order")?;
         let terms = match (wire.not_after, wire.nonce, wire.subject, wire.revision) {
-            (Some(not_after), Some(nonce), None, None) if !wire.kind.is_state() => {
-                if not_after <= wire.issued_at || not_after.since(wire.issued_at) > ORDER_LIFETIME_MAX {
-                    return refuse("notAfter", "after issuedAt, by 24 hours at most");
-                }
+            (Some(not_after), Some(nonce), None, None) if !kind.is_state() => {
+                let in_time = not_after > issued_at && not_after.since(issued_at) <= ORDER_LIFETIME_MAX;
+                ensure(in_time, "notAfter", "after issuedAt, by 24 hours at most")?;
                 Terms::Once { not_after, nonce }
             }
-            (None, None, Some(subject), Some(revision)) if wire.kind.is_state() => {
-                if revision == 0 {
-                    return refuse("revision", "over 0");
-                }
+            (None, None, Some(subject), Some(revision)) if kind.is_state() => {
+                ensure(revision != 0, "revision", "over 0")?;
                 Terms::State { subject, revision }
             }
             _ => return refuse("kind", "notAfter and nonce for what is done once, subject and revision for a state"),
         };
-        Ok(Self {
-            kind: wire.kind,
-            fleet: wire.fleet,
-            owner: wire.owner,
-            nodes: wire.nodes,
-            body_sha256: wire.body_sha256,
-            issued_at: wire.issued_at,
-            terms,
-        })
+        Ok(Self { kind, fleet, owner, nodes, body_sha256, issued_at, terms })
     }
 }
 
 impl From<OrderHead> for Wire {
     fn from(intent: OrderHead) -> Self {
-        let (not_after, nonce, subject, revision) = match intent.terms {
+        let OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms } = intent;
+        let (not_after, nonce, subject, revision) = match terms {
             Terms::Once { not_after, nonce } => (Some(not_after), Some(nonce), None, None),
             Terms::State { subject, revision } => (None, None, Some(subject), Some(revision)),
         };
-        Self {
-            kind: intent.kind,
-            fleet: intent.fleet,
-            owner: intent.owner,
-            nodes: intent.nodes,
-            body_sha256: intent.body_sha256,
-            issued_at: intent.issued_at,
-            not_after,
-            nonce,
-            subject,
-            revision,
-        }
+        Self { kind, fleet, owner, nodes, body_sha256, issued_at, not_after, nonce, subject, revision }
     }
 }
 
@@ -194,9 +162,7 @@ impl OrderHead {
     /// # Errors
     /// The first member that does not fit.
     pub fn fits(&self, body: &Body) -> Result<(), OutOfBounds> {
-        if body.kind() != self.kind {
-            return Err(OutOfBounds { field: "kind", rule: "the body's" });
-        }
+        ensure(body.kind() == self.kind, "kind", "the body's")?;
         let subject = match &self.terms {
             Terms::State { subject, .. } => Some(subject.as_str()),
             Terms::Once { .. } => None,

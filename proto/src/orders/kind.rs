@@ -6,18 +6,13 @@ use std::ops::Deref;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::OrderKind;
+use crate::base::names::is_word;
 use crate::checked_text;
 
 checked_text! {
     /// A kind of order that this version does not know, as a roster or a node's policy names it. It allows nothing here.
     LaterKind, BadLaterKind, "a kind of order that this version does not know: up to 64 of a-z, 0-9 and -, from a letter on",
-    |text| {
-        let mut bytes = text.bytes();
-        bytes.next().is_some_and(|byte| byte.is_ascii_lowercase())
-            && bytes.all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
-            && text.len() <= 64
-            && OrderKind::of_word(text).is_none()
-    }
+    |text| is_word(text, 64, "", "-") && OrderKind::of_word(text).is_none()
 }
 
 /// Kinds that may be signed on the page. It is the list of those that this version knows; others are kept as words.

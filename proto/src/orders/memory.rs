@@ -11,10 +11,8 @@ use super::refusal::{OrderCode, OrderRefusal};
 use super::verified::VerifiedOrder;
 use super::{Body, OrderKind};
 use crate::base::bounded::Version;
-use crate::base::json::{self, JsonError};
-use crate::base::limits::{
-    JSON_DEPTH_MAX, ORDER_MEMORY_MAX, ORDER_NONCES_MAX, ORDER_REVISION_LEAP, ORDER_SUBJECTS_MAX,
-};
+use crate::base::json::json_file;
+use crate::base::limits::{ORDER_MEMORY_MAX, ORDER_NONCES_MAX, ORDER_REVISION_LEAP, ORDER_SUBJECTS_MAX};
 use crate::base::time::UnixTime;
 use crate::node::challenge::Nonce;
 use crate::orders::owner::OwnerId;
@@ -68,17 +66,16 @@ pub struct OrderMemory {
     states: Vec<HeldState>,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct UsedNonce {
     nonce: Nonce,
     until: UnixTime,
     /// It was not carried out, for this reason, and will not be.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     refused: Option<OrderCode>,
     /// Which order it was that was refused. One of another owner under the same nonce is another order: nobody ends with an
     /// order that they may not give alone one that others give together.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     intent: Option<OrderId>,
 }
 
@@ -98,27 +95,13 @@ struct HeldState {
     intent: OrderId,
 }
 
+json_file!(OrderMemory, ORDER_MEMORY_MAX);
+
 impl OrderMemory {
     /// A memory of nothing, begun now. Where a former one was lost this is what keeps its orders from being repeated.
     #[must_use]
     pub const fn begin(now: UnixTime) -> Self {
         Self { schema_version: Version, begun_at: now, floor: now, nonces: Vec::new(), states: Vec::new() }
-    }
-
-    /// Reads the file's bytes.
-    ///
-    /// # Errors
-    /// When they are too many or not this schema.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, JsonError> {
-        json::from_slice(bytes, ORDER_MEMORY_MAX, JSON_DEPTH_MAX)
-    }
-
-    /// The file's bytes.
-    ///
-    /// # Errors
-    /// Never for values of this type.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, JsonError> {
-        json::to_string(self).map(String::into_bytes)
     }
 
     /// Time for orders is never before this.

@@ -71,6 +71,7 @@ macro_rules! orders {
     ($($(#[$doc:meta])* $name:ident: $body:ty;)*) => {
         /// What an order asks. A closed list: what is not on it is refused before anything else is looked at.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
         #[serde(rename_all = "kebab-case")]
         pub enum OrderKind { $($(#[$doc])* $name,)* }
 

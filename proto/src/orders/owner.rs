@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::CREDENTIAL_ID_MAX;
-use crate::base::names::DnsName;
+use crate::base::names::{DnsName, host_of, is_word};
 use crate::checked_text;
 use crate::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use crate::pki::signed::{some_base64, to_base64};
@@ -23,24 +23,14 @@ checked_text! {
 checked_text! {
     /// What people call an owner, and type on the worker's host.
     OwnerName, BadOwnerName, "an owner's name: a-z first, then up to 31 of a-z, 0-9, _, . and -",
-    |text| {
-        let mut bytes = text.bytes();
-        bytes.next().is_some_and(|b| b.is_ascii_lowercase())
-            && bytes.all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.' | b'-'))
-            && text.len() <= 32
-    }
+    |text| is_word(text, 32, "", "_.-")
 }
 
 checked_text! {
     /// Where the page is: `https://`, a DNS name, and a port other than 443. Its host is what passkeys are made for.
     PageOrigin, BadPageOrigin, "a page's origin: https:// and a lower-case DNS name, at most a port other than 443",
-    |text| text.strip_prefix("https://").is_some_and(|rest| {
-        let (host, port) = rest.split_once(':').map_or((rest, None), |(host, port)| (host, Some(port)));
-        let port = port.is_none_or(|port| {
-            port.parse::<u16>().is_ok_and(|number| number != 0 && number != 443 && number.to_string() == port)
-        });
-        host.parse::<DnsName>().is_ok() && port
-    })
+    |text| text.strip_prefix("https://").and_then(|rest| host_of(rest, 443))
+        .is_some_and(|host| host.parse::<DnsName>().is_ok())
 }
 
 impl OwnerId {
@@ -69,6 +59,7 @@ pub fn code(key: &NodePublicKey) -> VerificationCode {
 
 /// What somebody of the roster may do. The later may all that the earlier may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Look at everything.
@@ -116,6 +107,7 @@ impl CredentialId {
 }
 
 /// One key of an owner, as the roster writes it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OwnerKey {
@@ -125,7 +117,6 @@ pub struct OwnerKey {
     /// P-256, one PEM block.
     pub public_key_pem: String,
     /// Of a passkey, and of no other key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_id: Option<CredentialId>,
 }
 

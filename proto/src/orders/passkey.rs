@@ -39,6 +39,7 @@ pub fn challenge(intent_json: &str) -> [u8; 32] {
 
 /// What a browser returns for a passkey's signature, as it travels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Assertion {
     /// `authenticatorData`, base64.
@@ -92,19 +93,6 @@ pub enum AssertionError {
     /// The signature is not the passkey's over these bytes.
     #[error("the passkey's signature does not verify")]
     Signature,
-}
-
-/// Checks an assertion of `key` for the page at `origin` over this intent.
-///
-/// # Errors
-/// The first of [`AssertionError`] that applies.
-pub(super) fn verify(
-    assertion: &Assertion,
-    key: &NodePublicKey,
-    intent_json: &str,
-    origin: &PageOrigin,
-) -> Result<(), AssertionError> {
-    verify_over(assertion, key, &challenge(intent_json), origin)
 }
 
 /// Checks an assertion of `key` for the page at `origin` over this challenge.

@@ -22,6 +22,7 @@ const DEFAULT: &str = "default";
 
 /// What is asked of an intent of one kind. The later is the stricter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
     /// One owner's signature.

@@ -20,6 +20,7 @@ macro_rules! codes {
     ($($(#[$meta:meta])* $name:ident = $text:literal, $cure:literal;)*) => {
         /// Why an order was refused. The texts are contract: they never change.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
         pub enum OrderCode {
             $($(#[$meta])* #[serde(rename = $text)] $name,)*
         }

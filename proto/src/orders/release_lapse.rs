@@ -12,6 +12,7 @@ use crate::base::time::UnixTime;
 use crate::pki::key::Fingerprint;
 
 /// Body of `release-lapse`. The worker compares name, key and end with its ledger; the rest is shown and not checked.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ReleaseLapse {
@@ -22,13 +23,10 @@ pub struct ReleaseLapse {
     /// When its last certificate ended.
     pub ended_at: UnixTime,
     /// Where it called from before.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_address: Option<IpAddr>,
     /// Where it calls from now.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// Its present boot, as it says.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<BootId>,
 }
 

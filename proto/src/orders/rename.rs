@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::body::{Actor, Effect, Flow, OrderBody, ensure, one_node};
-use crate::base::bounded::OutOfBounds;
+use super::body::{Actor, Effect, Flow, OrderBody, one_node};
+use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
 use crate::base::names::Hostname;
 
@@ -19,7 +19,7 @@ pub struct RenameNode {
 
 impl OrderBody for RenameNode {
     const WORD: &'static str = "rename";
-    const TITLE: &'static str = "RenameNode a node";
+    const TITLE: &'static str = "Rename a node";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node, Actor::Worker, Actor::Controller];
 

@@ -24,6 +24,7 @@ pub use crate::pki::taken::{Mark as RosterMark, Taken as TakenRoster};
 const TAG: &[u8] = b"lucia-roster-v1\n";
 
 /// What the worker signs, as JSON.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Roster {
@@ -39,7 +40,6 @@ pub struct Roster {
     #[serde(default, skip_serializing_if = "PageKinds::names_none")]
     pub page_kinds: PageKinds,
     /// Where that page is; there where `pageKinds` names any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page_origin: Option<PageOrigin>,
     /// What is asked of intents in the whole fleet.
     #[serde(deserialize_with = "policy::open")]

@@ -7,14 +7,15 @@ use super::passkey::Assertion;
 use super::{Body, words::words};
 use crate::base::bounded::OutOfBounds;
 use crate::base::digest::Digest;
-use crate::base::json::{self, JsonError};
-use crate::base::limits::{JSON_DEPTH_MAX, SIGNED_INTENT_MAX};
+use crate::base::json::{self, JsonError, json_file};
+use crate::base::limits::SIGNED_INTENT_MAX;
 use crate::orders::owner::OwnerId;
 use crate::pki::key::{Fingerprint, NodeKey, VerificationCode};
 
 /// An order that nobody signed yet, as the controller hands it out: whoever is to sign it reads it with
 /// [`Draft::read`] and believes nothing else about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Draft {
     /// The intent, as the very text that will be signed.
@@ -153,14 +154,13 @@ pub(super) enum SignatureForm {
     Passkey(Assertion),
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct SignatureWire {
     owner: OwnerId,
     key: Fingerprint,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     signature: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     assertion: Option<Assertion>,
 }
 
@@ -214,23 +214,9 @@ pub struct SignedOrder {
     pub signatures: Vec<OrderSignature>,
 }
 
+json_file!(SignedOrder, SIGNED_INTENT_MAX);
+
 impl SignedOrder {
-    /// Reads one of at most 60 KiB.
-    ///
-    /// # Errors
-    /// When the bytes are more or not of this shape.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, JsonError> {
-        json::from_slice(bytes, SIGNED_INTENT_MAX, JSON_DEPTH_MAX)
-    }
-
-    /// The bytes that travel and are kept.
-    ///
-    /// # Errors
-    /// Never for values of this type.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, JsonError> {
-        json::to_string(self).map(String::into_bytes)
-    }
-
     /// Which order it is, whoever signed it.
     #[must_use]
     pub fn id(&self) -> OrderId {

@@ -59,29 +59,20 @@ impl Leaf {
         let leaf = &self.leaf;
         leaf.check_common()?;
         let public_key = leaf.key()?;
-        if public_key.fingerprint() != *rules.fingerprint {
-            return Err(leaf.wrong("subjectPublicKey"));
-        }
+        leaf.ensure(public_key.fingerprint() == *rules.fingerprint, "subjectPublicKey")?;
         // step-ca writes names as PrintableString where it can, our own CA as UTF8String.
-        let subject = leaf.subject();
-        if ![UTF8_STRING, PRINTABLE_STRING].into_iter().any(|tag| subject == common_name(tag, rules.node_id.as_str())) {
-            return Err(leaf.wrong("subject"));
-        }
+        let subjects = [UTF8_STRING, PRINTABLE_STRING].map(|tag| common_name(tag, rules.node_id.as_str()));
+        leaf.ensure(subjects.contains(&leaf.subject()), "subject")?;
         let value = |oid| leaf.extension(oid).map(|extension| extension.extn_value.as_bytes());
-        if value(SUBJECT_ALT_NAME) != Some(&general_names::one_dns(rules.hostname.as_str())) {
-            return Err(leaf.wrong("subjectAltName"));
-        }
+        leaf.ensure(
+            value(SUBJECT_ALT_NAME) == Some(&general_names::one_dns(rules.hostname.as_str())),
+            "subjectAltName",
+        )?;
         // CA is false where the extension says nothing, and false is never written in DER.
-        if value(BASIC_CONSTRAINTS).is_some_and(|value| value != tlv(SEQUENCE, &[])) {
-            return Err(leaf.wrong("basicConstraints"));
-        }
-        if value(KEY_USAGE) != Some(&DIGITAL_SIGNATURE_ONLY) {
-            return Err(leaf.wrong("keyUsage"));
-        }
+        leaf.ensure(value(BASIC_CONSTRAINTS).is_none_or(|value| value == tlv(SEQUENCE, &[])), "basicConstraints")?;
+        leaf.ensure(value(KEY_USAGE) == Some(&DIGITAL_SIGNATURE_ONLY), "keyUsage")?;
         let server_auth = usages(value(EXTENDED_KEY_USAGE)).ok_or_else(|| leaf.wrong("extKeyUsage"))?;
-        if leaf.not_after().since(leaf.not_before()) > LEAF_LIFETIME_MAX {
-            return Err(leaf.wrong("validity"));
-        }
+        leaf.ensure(leaf.not_after().since(leaf.not_before()) <= LEAF_LIFETIME_MAX, "validity")?;
         Ok(CheckedLeaf { public_key, server_auth, chain: self })
     }
 }

@@ -38,17 +38,3 @@ pub enum CertificateError {
         index: usize,
     },
 }
-
-impl CertificateError {
-    /// A short name of what was wrong, for logs and tables.
-    #[must_use]
-    pub fn field(&self) -> &'static str {
-        match self {
-            Self::Pem(_) => "pem",
-            Self::Der { .. } => "der",
-            Self::NotCanonical { .. } => "canonical",
-            Self::Field { field, .. } => field,
-            Self::Signature { .. } => "signature",
-        }
-    }
-}

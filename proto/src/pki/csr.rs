@@ -43,19 +43,6 @@ pub enum CsrError {
     Signature,
 }
 
-impl CsrError {
-    /// A short name of what was wrong, for logs and tables.
-    #[must_use]
-    pub fn field(&self) -> &'static str {
-        match self {
-            Self::Pem(_) => "pem",
-            Self::Der(_) => "der",
-            Self::Field { field } => field,
-            Self::Signature => "signature",
-        }
-    }
-}
-
 /// A request that is the template, for the key it names, signed by that key. Only a check in this module makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedCsr {

@@ -4,14 +4,14 @@ use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 
 use crate::base::der::{DNS_NAME, IP_ADDRESS, SEQUENCE, tlv};
 use crate::base::limits::{ENDPOINT_NAME_MAX, ENDPOINT_NAMES_MAX};
 use crate::base::names::DnsName;
 
 /// One name a client may call the endpoint by. Text form: `lucia.example.net`, `192.0.2.7` or `2001:db8::7`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr)]
 pub enum EndpointName {
     /// A DNS name.
     Dns(DnsName),
@@ -75,20 +75,6 @@ impl std::str::FromStr for EndpointName {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for EndpointName {
-    type Error = EndpointNameError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        Self::parse(&text)
-    }
-}
-
-impl From<EndpointName> for String {
-    fn from(name: EndpointName) -> Self {
-        name.to_string()
     }
 }
 

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use p256::ecdsa::signature::Signer as _;
 use p256::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, EncodePublicKey as _, LineEnding};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -62,8 +62,7 @@ impl Fingerprint {
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         let hex: String = self.0.to_string().chars().take(32).collect();
-        // 32 lower-case hex digits by construction; the dummy is unreachable and matches no key.
-        hex.parse().unwrap_or_else(|_| unreachable_id())
+        hex.parse().unwrap_or_else(|_| unreachable!("a fingerprint has 64 lower-case hex digits"))
     }
 
     /// What a person compares: the first 12 hex digits as `xxxx-xxxx-xxxx`.
@@ -77,7 +76,7 @@ impl Fingerprint {
     pub fn rows(&self) -> [String; 2] {
         let text = self.0.to_string();
         let (first, second) = text.split_at(text.len() / 2);
-        [in_groups(first), in_groups(second)]
+        [in_groups(first, " "), in_groups(second, " ")]
     }
 
     /// What a person typed or copied from a screen: the 64 digits in any case, with spaces and line ends anywhere between.
@@ -89,21 +88,9 @@ impl Fingerprint {
     }
 }
 
-/// A space after each four digits.
-fn in_groups(digits: &str) -> String {
-    let mut text = String::with_capacity(digits.len() + digits.len() / 4);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && place % 4 == 0 {
-            text.push(' ');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// A fingerprint's hex always parses as an id: the lengths are constants of this crate.
-fn unreachable_id() -> NodeId {
-    unreachable!("a fingerprint has 64 lower-case hex digits")
+/// Hex digits in groups of four.
+fn in_groups(digits: &str, separator: &str) -> String {
+    digits.as_bytes().chunks(4).map(String::from_utf8_lossy).collect::<Vec<_>>().join(separator)
 }
 
 impl fmt::Display for Fingerprint {
@@ -126,7 +113,7 @@ impl std::str::FromStr for Fingerprint {
 }
 
 /// The short form of a fingerprint that a person reads from one screen to another.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 pub struct VerificationCode(String);
 
 /// The text is not a verification code.
@@ -138,9 +125,7 @@ impl VerificationCode {
     /// The short form of any SHA-256 value.
     #[must_use]
     pub fn of(value: &Digest) -> Self {
-        let hex = value.to_string();
-        let group = |at: usize| hex.get(at..at + 4).unwrap_or_default();
-        Self(format!("{}-{}-{}", group(0), group(4), group(8)))
+        Self(in_groups(value.to_string().split_at(12).0, "-"))
     }
 
     /// The code as `xxxx-xxxx-xxxx`.
@@ -170,14 +155,7 @@ impl std::str::FromStr for VerificationCode {
         if !crate::base::ids::is_lower_hex(&hex) {
             return Err(BadVerificationCode);
         }
-        let group = |at: usize| hex.get(at..at + 4).unwrap_or_default();
-        Ok(Self(format!("{}-{}-{}", group(0), group(4), group(8))))
-    }
-}
-
-impl Serialize for VerificationCode {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
+        Ok(Self(in_groups(&hex, "-")))
     }
 }
 

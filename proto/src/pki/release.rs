@@ -93,16 +93,19 @@ pub enum ReleaseStep<'a> {
     End,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 enum ReleaseState {
+    #[default]
     Header,
-    Data { left: u64 },
+    Data {
+        left: u64,
+    },
     OneZero,
     Done,
 }
 
 /// Reads an archive block by block. After an error the whole archive is refused: nothing of it may be kept.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ArchiveReader {
     state: ReleaseState,
     block: u64,
@@ -112,12 +115,6 @@ pub struct ArchiveReader {
 }
 
 impl ArchiveReader {
-    /// A reader at the start of an archive.
-    #[must_use]
-    pub const fn new() -> Self {
-        Self { state: ReleaseState::Header, block: 0, total: 0, names: BTreeSet::new() }
-    }
-
     /// Takes the next block.
     ///
     /// # Errors
@@ -192,18 +189,12 @@ impl ArchiveReader {
     }
 }
 
-impl Default for ArchiveReader {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// The files of a whole archive in memory, in its order.
 ///
 /// # Errors
 /// Why the archive is refused.
 pub fn files(archive: &[u8]) -> Result<Vec<(FileName, Vec<u8>)>, ArchiveError> {
-    let mut reader = ArchiveReader::new();
+    let mut reader = ArchiveReader::default();
     let mut files: Vec<(FileName, Vec<u8>)> = Vec::new();
     let (blocks, rest) = archive.as_chunks::<BLOCK>();
     for block in blocks {

@@ -26,13 +26,13 @@ pub(crate) struct SignedBy {
 }
 
 /// The mark of what was taken, as it lies on the disk of whoever took it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Taken {
     version: u64,
     sha256: Digest,
     /// Absent in what was written before this was kept: then it counts whatever the bundle says.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     by: Option<SignedBy>,
 }
 

@@ -51,6 +51,11 @@ impl Parsed {
         CertificateError::Field { index: self.index, field }
     }
 
+    /// Refuses `field` unless its rule `holds`.
+    pub(crate) fn ensure(&self, holds: bool, field: &'static str) -> Result<(), CertificateError> {
+        if holds { Ok(()) } else { Err(self.wrong(field)) }
+    }
+
     /// The key, when it is P-256 in its one accepted form.
     pub(crate) fn key(&self) -> Result<NodePublicKey, CertificateError> {
         let der = self.tbs().subject_public_key_info().to_der().unwrap_or_default();
@@ -89,35 +94,21 @@ impl Parsed {
     /// not backwards, no extension twice, none critical that nobody looks at.
     pub(crate) fn check_common(&self) -> Result<(), CertificateError> {
         let tbs = self.tbs();
-        if tbs.version() != Version::V3 {
-            return Err(self.wrong("version"));
-        }
+        self.ensure(tbs.version() == Version::V3, "version")?;
         let algorithm = ecdsa_with_sha256();
         for found in [tbs.signature(), self.certificate.signature_algorithm()] {
-            if found.to_der().ok().as_ref() != Some(&algorithm) {
-                return Err(self.wrong("signatureAlgorithm"));
-            }
+            self.ensure(found.to_der().ok().as_ref() == Some(&algorithm), "signatureAlgorithm")?;
         }
         let serial = self.serial();
         let negative = serial.first().is_none_or(|byte| byte & 0x80 != 0);
-        if negative || serial.len() > SERIAL_MAX || serial.iter().all(|byte| *byte == 0) {
-            return Err(self.wrong("serialNumber"));
-        }
-        if self.not_after() < self.not_before() {
-            return Err(self.wrong("validity"));
-        }
-        if tbs.issuer_unique_id().is_some() || tbs.subject_unique_id().is_some() {
-            return Err(self.wrong("uniqueID"));
-        }
+        self.ensure(!negative && serial.len() <= SERIAL_MAX && serial.iter().any(|byte| *byte != 0), "serialNumber")?;
+        self.ensure(self.not_after() >= self.not_before(), "validity")?;
+        self.ensure(tbs.issuer_unique_id().is_none() && tbs.subject_unique_id().is_none(), "uniqueID")?;
         let extensions = self.extensions();
         for (at, extension) in extensions.iter().enumerate() {
             let oid = extension.extn_id.as_bytes();
-            if extensions.iter().take(at).any(|earlier| earlier.extn_id.as_bytes() == oid) {
-                return Err(self.wrong("extensions"));
-            }
-            if extension.critical && !UNDERSTOOD.contains(&oid) {
-                return Err(self.wrong("critical extension"));
-            }
+            self.ensure(extensions.iter().take(at).all(|earlier| earlier.extn_id.as_bytes() != oid), "extensions")?;
+            self.ensure(!extension.critical || UNDERSTOOD.contains(&oid), "critical extension")?;
         }
         Ok(())
     }
@@ -129,14 +120,10 @@ impl Parsed {
         self.check_common()?;
         self.key()?;
         let usage = self.extension(KEY_USAGE).and_then(|usage| content(BIT_STRING, usage.extn_value.as_bytes()));
-        if !matches!(usage, Some([_, first, ..]) if first & KEY_CERT_SIGN != 0) {
-            return Err(self.wrong("keyUsage"));
-        }
+        self.ensure(matches!(usage, Some([_, first, ..]) if first & KEY_CERT_SIGN != 0), "keyUsage")?;
         // RFC 5280, 4.2.1.10: constraints that constrain nothing are not to be issued; webpki lets them pass.
         let constraints = self.extension(NAME_CONSTRAINTS).map(|found| parts(found.extn_value.as_bytes()));
-        if matches!(constraints, Some(Ok(subtrees)) if subtrees.is_empty()) {
-            return Err(self.wrong("nameConstraints"));
-        }
+        self.ensure(!matches!(constraints, Some(Ok(subtrees)) if subtrees.is_empty()), "nameConstraints")?;
         let wrong = || self.wrong("basicConstraints");
         let constraints = self.extension(BASIC_CONSTRAINTS).filter(|found| found.critical).ok_or_else(wrong)?;
         let parts = parts(constraints.extn_value.as_bytes()).map_err(|_| wrong())?;

@@ -6,12 +6,16 @@
 #![cfg(any(test, feature = "test-support"))]
 
 mod ca;
+mod clock;
+mod fields;
 mod hostile;
 mod hostile_csr;
 mod hostile_intents;
 #[cfg(test)]
 mod order_vectors;
 mod orders;
+#[cfg(feature = "test-support")]
+pub mod schemas;
 mod spec;
 #[cfg(test)]
 mod vectors;
@@ -19,6 +23,7 @@ mod vectors;
 use zeroize::Zeroizing;
 
 pub use ca::{TestCa, TestNode};
+pub use clock::ManualClock;
 pub use hostile::{Hostile, hostile_answers, hostile_leaves, judge_leaf};
 pub use hostile_csr::hostile_csrs;
 pub use hostile_intents::{HostileOrder, hostile_intents};

@@ -1,9 +1,11 @@
 //! The description and the programs read the same: what one takes the other takes, member by member.
 
+use schemars::Schema;
+use schemars::transform::{RecursiveTransform, Transform as _};
 use serde_json::{Value, json as value};
 
 use super::committed;
-use super::judge::judge;
+use super::judge::{judge, validator};
 use super::samples::{self, Sample};
 
 /// The place of every value in `value`, by JSON pointer.
@@ -49,10 +51,11 @@ fn what_the_description_takes_the_programs_take_member_by_member() {
     let mut held = 0_u32;
     for Sample { name, value, read } in samples::all() {
         let schema = value!({"$ref": format!("#/components/schemas/{name}")});
-        assert_eq!(judge(&root, &schema, &value), Ok(()), "{name}");
+        let validator = validator(&root, &schema).unwrap();
+        assert_eq!(judge(&validator, &value), Ok(()), "{name}");
         assert_eq!(read(&value.to_string()).as_ref(), Some(&value), "{name}: it is not read whole");
         assert_eq!(lacks(&root, &schema, &value), Vec::<String>::new(), "{name}: the sample has not every member");
-        let both = |changed: &Value| (judge(&root, &schema, changed), read(&changed.to_string()).is_some());
+        let both = |changed: &Value| (judge(&validator, changed), read(&changed.to_string()).is_some());
         let mut found = Vec::new();
         places(&value, "", &mut found);
         for place in found {
@@ -94,34 +97,23 @@ fn what_the_description_takes_the_programs_take_member_by_member() {
 
 // spec: AP-5
 #[test]
-fn the_judge_refuses_what_is_wrong_and_knows_every_word_of_the_description() {
-    let root = value!({"a": {"type": "string", "pattern": "^a+$"}});
-    for (schema, good, bad) in [
-        (value!({"$ref": "#/a"}), value!("aa"), value!("ab")),
-        (value!({"type": "integer", "minimum": 1, "maximum": 3}), value!(3), value!(4)),
-        (value!({"type": "integer"}), value!(3), value!(3.5)),
-        (value!({"type": "string", "minLength": 1, "maxLength": 2}), value!("ä"), value!("")),
-        (value!({"enum": ["a"]}), value!("a"), value!("b")),
-        (value!({"const": 1}), value!(1), value!(2)),
-        (value!({"items": {"type": "boolean"}, "maxItems": 1}), value!([true]), value!([true, true])),
-        (value!({"items": {"type": "boolean"}, "minItems": 1}), value!([true]), value!([])),
-        (
-            value!({"properties": {"a": {"const": 1}}, "additionalProperties": false}),
-            value!({"a": 1}),
-            value!({"b": 1}),
-        ),
-        (value!({"additionalProperties": {"const": 1}}), value!({"b": 1}), value!({"b": 2})),
-        (value!({"uniqueItems": true}), value!([1, 2]), value!([1, 2, 1])),
-        (value!({"propertyNames": {"const": "b"}}), value!({"b": 1}), value!({"c": 2})),
-        (value!({"required": ["a"]}), value!({"a": 1}), value!({})),
-        (value!({"oneOf": [{"type": "string"}, {"const": "a"}]}), value!("b"), value!("a")),
-        (value!({"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]}), value!("::1"), value!("1.2.3")),
-        (value!({"allOf": [{"type": "string"}, {"const": "a"}]}), value!("a"), value!("b")),
-        (value!({"not": {"const": "a"}}), value!("b"), value!("a")),
-    ] {
-        assert_eq!(judge(&root, &schema, &good), Ok(()), "{schema}");
-        assert!(judge(&root, &schema, &bad).is_err(), "{schema}");
+fn every_schema_is_valid_and_has_no_keyword_that_a_validator_would_ignore() {
+    const KEYWORDS: &str = "$ref additionalProperties anyOf const contentEncoding default description enum format items \
+        maxItems maxLength maximum minItems minLength minimum not oneOf pattern properties propertyNames required \
+        type uniqueItems";
+    let root = committed();
+    let mut known = RecursiveTransform(|schema: &mut Schema| {
+        for (keyword, _) in schema.as_object().into_iter().flatten() {
+            assert!(KEYWORDS.split(' ').any(|known| known == keyword), "{keyword}");
+        }
+    });
+    for (name, schema) in root["components"]["schemas"].as_object().unwrap() {
+        assert_eq!(validator(&root, schema).err(), None, "{name}");
+        known.transform(&mut schema.clone().try_into().unwrap());
     }
-    assert!(judge(&root, &value!({"unheardOf": 1}), &value!(1)).is_err());
-    assert!(judge(&root, &value!({"$ref": "#/b"}), &value!(1)).is_err());
+    for broken in [value!({"$ref": "#/nowhere"}), value!({"format": "unheard-of"}), value!({"maxItems": "many"})] {
+        assert!(validator(&root, &broken).is_err(), "{broken}");
+    }
+    let address = validator(&root, &value!({"$ref": "#/components/schemas/IpAddr"})).unwrap();
+    assert!(judge(&address, &value!("::1")).is_ok() && judge(&address, &value!("1.2.3")).is_err());
 }

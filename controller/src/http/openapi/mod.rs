@@ -1,4 +1,4 @@
-//! The description of every call that people make: OpenAPI 3.1, made from the tables of calls, from the source of the types
+//! The description of every call that people make: OpenAPI 3.1, made from the tables of calls, from the schemas of the types
 //! that travel, and from what this edge asks of whom. The committed `openapi.json` is what is served; the test here makes
 //! it anew and holds the two against each other.
 
@@ -7,7 +7,7 @@ mod bounds;
 pub(super) mod judge;
 mod rows;
 mod samples;
-mod source;
+mod schemas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::owner_proof::OWNER_PROOF_HEADER;
 use serde_json::{Map, Value, json};
 
-use self::source::{Source, plain};
+use self::schemas::{names, plain};
 
 /// What stands at the head of it.
 fn about() -> String {
@@ -36,19 +36,9 @@ fn about() -> String {
 }
 
 /// The whole document.
-fn description(source: &Source) -> Value {
-    let mut schemas = BTreeMap::new();
-    for name in ["ErrorBody", "NodeId", "VerificationCode"] {
-        source.describe(name, &mut schemas);
-    }
+fn description() -> Value {
     let (mut paths, mut refusals) = (Map::new(), BTreeMap::new());
     for call in PeopleCall::ALL.iter().copied() {
-        let (takes, gives) = call.types();
-        for name in
-            [takes, gives].into_iter().filter_map(rows::named).filter(|name| !["Events", "Document"].contains(name))
-        {
-            source.describe(name, &mut schemas);
-        }
         let path = paths.entry(call.path()).or_insert_with(|| json!({}));
         path[call.method().to_ascii_lowercase()] = operation(call, &mut refusals);
     }
@@ -62,7 +52,7 @@ fn description(source: &Source) -> Value {
         },
         "servers": [{"url": "/", "description": "The controller, over TLS or over its socket."}],
         "paths": paths,
-        "components": {"schemas": schemas, "responses": refusals, "securitySchemes": security_schemes()},
+        "components": {"schemas": schemas::all(), "responses": refusals, "securitySchemes": security_schemes()},
     })
 }
 
@@ -116,7 +106,7 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     if !parameters.is_empty() {
         operation["parameters"] = json!(parameters);
     }
-    let takes = rows::named(call.types().0);
+    let (takes, _) = names(call);
     assert_eq!(takes.is_some(), call.body_max() > 0, "{call:?}");
     if let Some(name) = takes {
         operation["requestBody"] = json!({
@@ -143,20 +133,14 @@ fn security(call: PeopleCall) -> Value {
 }
 
 fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value {
-    let mut good = match rows::named(call.types().1) {
-        Some("Events") => json!({
-            "description": "Events as they come; it ends with the session, and by proof after an hour.",
-            "content": {"text/event-stream": {"schema": {"type": "string"}}},
-        }),
-        Some("Document") => json!({
-            "description": "This document.",
-            "content": {"application/json": {"schema": {"type": "object", "required": ["openapi", "paths"]}}},
-        }),
-        name => json!({
-            "description": "Done.",
-            "content": {"application/json": {"schema": {"$ref": format!("#/components/schemas/{}", name.unwrap())}}},
-        }),
+    let (_, name) = names(call);
+    let (words, media_type) = match name.as_str() {
+        "Events" => ("Events as they come; it ends with the session, and by proof after an hour.", "text/event-stream"),
+        "Document" => ("This document.", "application/json"),
+        _ => ("Done.", "application/json"),
     };
+    let schema = json!({"$ref": format!("#/components/schemas/{name}")});
+    let mut good = json!({"description": words, "content": {media_type: {"schema": schema}}});
     if call.person().is_some() {
         good["headers"] = json!({NEXT_CHALLENGE_HEADER: {
             "description": "Over TLS: the next challenge, base64url of JSON.", "schema": {"type": "string"},
@@ -198,7 +182,7 @@ fn committed() -> Value {
 // spec: AP-1
 #[test]
 fn the_committed_description_is_what_the_code_says() {
-    let made = serde_json::to_string_pretty(&description(&Source::read())).unwrap() + "\n";
+    let made = serde_json::to_string_pretty(&description()).unwrap() + "\n";
     if made.as_bytes() != super::calls::DESCRIPTION {
         let beside = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/openapi.json");
         std::fs::write(&beside, &made).unwrap();
@@ -212,8 +196,8 @@ fn the_committed_description_is_what_the_code_says() {
 // spec: VE-405
 #[test]
 fn what_a_later_program_adds_to_an_answer_is_passed_over_and_to_a_form_refused() {
-    let takes: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| rows::named(call.types().0)).collect();
-    let gives: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| rows::named(call.types().1)).collect();
+    let takes: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| names(*call).0).collect();
+    let gives: BTreeSet<_> = PeopleCall::ALL.iter().map(|call| names(*call).1).collect();
     for sample in samples::all().iter().filter(|sample| takes.contains(sample.name) || gives.contains(sample.name)) {
         let mut later = sample.value.clone();
         later["aLaterMember"] = json!(1);

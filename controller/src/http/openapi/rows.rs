@@ -5,11 +5,6 @@ use lucia_proto::base::code::Code;
 use lucia_proto::calls::Query;
 use serde_json::{Value, json};
 
-/// A type of a row by its own name, without its module; nothing where there is none.
-pub(super) fn named(path: &'static str) -> Option<&'static str> {
-    path.rsplit("::").next().map(str::trim).filter(|name| *name != "()")
-}
-
 /// What a call may be refused for, whoever makes it.
 pub(super) fn codes(call: PeopleCall) -> Vec<Code> {
     let mut codes = vec![

@@ -9,6 +9,7 @@ use lucia_proto::files::journal::NewName;
 
 /// Body of `POST /api/host/nodes/{id}/rename`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RenameForm {
     /// The name that the machine calls itself by; or, to take a rename back that is under way, the name before it.
@@ -17,6 +18,7 @@ pub struct RenameForm {
 
 /// What a rename that is under way waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RenameStep {
     /// The node has not asked for a certificate under the new name yet.
@@ -31,6 +33,7 @@ pub enum RenameStep {
 
 /// One rename of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Rename {
     /// When.

@@ -17,7 +17,9 @@ const GONE_NAMED: usize = 4;
 
 /// What is to be drafted for the person who asks: fleet, owner, time and nonce are the controller's to add. Nobody has signed
 /// anything by it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DraftForm {
     /// What is ordered.
@@ -27,15 +29,14 @@ pub struct DraftForm {
     /// The order's body, as JSON.
     pub body: String,
     /// Of a kind that says how something is from now on: what.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Subject>,
     /// And its revision, which rises.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }
 
 /// Where a draft stands. A closed list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum DraftState {
     /// It waits for a signature.
@@ -89,7 +90,9 @@ impl DraftState {
 }
 
 /// One draft in a list. What it says in words is nobody's word but the draft's: read that before signing.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DraftLine {
     /// What to type to sign it.
@@ -100,7 +103,6 @@ pub struct DraftLine {
     pub kind: OrderKind,
     /// What it is about, in a few words made from its own body, and of an order about keys from the one before it; see
     /// [`about`](lucia_proto::orders::about). For telling orders apart in a list, and nothing to sign by.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub about: Option<Label>,
     /// By whom.
     pub owner: OwnerId,
@@ -125,16 +127,16 @@ pub struct DraftLine {
 }
 
 /// A node that an order names and that is no more.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct GoneNode {
     /// The node.
     pub node_id: NodeId,
     /// The name it had; absent once the controller's events reach back no further.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<Hostname>,
     /// When it was removed; absent likewise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed_at: Option<UnixTime>,
 }
 
@@ -240,6 +242,7 @@ impl DraftLine {
 
 /// Answer to the call `Drafts`, newest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DraftsView {
     /// The controller's clock when it answered.
@@ -263,6 +266,7 @@ impl DraftsView {
 /// Answer to the call `Draft` and to
 /// the call `AddDraft`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DraftView {
     /// What is signed.
@@ -273,6 +277,7 @@ pub struct DraftView {
 
 /// Answer to the call `InForce`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub struct InForceView {
     /// Signed orders that set a state, the newest first. An order is left out once the same keys gave a newer one about its
     /// subject: the reader decides by the roster whose signatures count.
@@ -281,6 +286,7 @@ pub struct InForceView {
 
 /// A signed order that sets a state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub struct StateOrder {
     /// Its code.
     pub code: VerificationCode,

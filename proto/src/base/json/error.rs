@@ -1,6 +1,6 @@
 //! Why a text is not strict JSON, and where. Nothing of the text is repeated.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use serde::de::{Expected, Unexpected};
 
@@ -79,9 +79,7 @@ impl JsonError {
     /// The same error, one field further out.
     #[cold]
     pub(super) fn in_field(self, key: &str) -> Self {
-        let mut path = String::new();
-        push_escaped(&mut path, key);
-        self.prefix(path)
+        self.prefix(escaped(key, 64))
     }
 
     /// The same error, one array further out.
@@ -103,24 +101,19 @@ impl JsonError {
     }
 }
 
-/// Appends `text` so that it is printable and short whatever it holds.
-fn push_escaped(out: &mut String, text: &str) {
+/// The first `max_chars` characters of `text` in printable ASCII, so that an error can be logged as it is.
+fn escaped(text: &str, max_chars: usize) -> String {
+    let mut out = String::new();
     for (count, character) in text.chars().enumerate() {
-        if count == 64 || out.len() >= MAX_ERROR_TEXT {
-            out.push_str("..");
-            return;
+        if count == max_chars || out.len() >= MAX_ERROR_TEXT {
+            return out + "..";
         }
-        if is_plain(character) {
-            out.push(character);
-        } else {
-            // Writing to a String cannot fail.
-            let _ = write!(out, "{}", character.escape_unicode());
+        match character {
+            ' '..='~' => out.push(character),
+            _ => out.extend(character.escape_unicode()),
         }
     }
-}
-
-fn is_plain(character: char) -> bool {
-    character.is_ascii_graphic() || character == ' '
+    out
 }
 
 impl fmt::Display for JsonError {
@@ -185,17 +178,9 @@ impl serde::de::Error for JsonError {
 }
 
 fn short(words: &dyn fmt::Display) -> String {
-    let mut out = String::new();
-    for character in words.to_string().chars() {
-        if out.len() >= MAX_ERROR_TEXT {
-            out.push_str("..");
-            break;
-        }
-        if is_plain(character) {
-            out.push(character);
-        } else {
-            let _ = write!(out, "{}", character.escape_unicode());
-        }
-    }
-    out
+    escaped(&words.to_string(), MAX_ERROR_TEXT)
+}
+
+pub(super) fn syntax() -> JsonError {
+    JsonError::new(JsonErrorKind::Syntax)
 }

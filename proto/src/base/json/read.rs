@@ -2,14 +2,13 @@
 
 use std::borrow::Cow;
 
-use serde::de::value::{BorrowedStrDeserializer, StringDeserializer};
+use serde::de::value::CowStrDeserializer;
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, MapAccess,
-    SeqAccess, Unexpected, VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Unexpected, Visitor,
 };
 use serde::forward_to_deserialize_any;
 
-use super::error::{JsonError, JsonErrorKind};
+use super::error::{JsonError, syntax};
 use super::escape::unescape;
 use super::scan::plain_length;
 use crate::base::bounded::TEXT;
@@ -173,7 +172,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         visitor: V,
     ) -> Result<V::Value, JsonError> {
         match self.peek()? {
-            b'"' => visitor.visit_enum(Word(self.string()?)),
+            b'"' => visitor.visit_enum(CowStrDeserializer::new(self.string()?)),
             _ => Err(JsonError::unknown_variant("", variants)),
         }
     }
@@ -278,60 +277,11 @@ impl<'de> Deserializer<'de> for Key<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, JsonError> {
-        visitor.visit_enum(Word(self.0))
+        visitor.visit_enum(CowStrDeserializer::new(self.0))
     }
 
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct seq
         tuple tuple_struct map struct identifier ignored_any
     }
-}
-
-/// The word that names a variant without content.
-struct Word<'de>(Cow<'de, str>);
-
-impl<'de> EnumAccess<'de> for Word<'de> {
-    type Error = JsonError;
-    type Variant = NoContent;
-
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, NoContent), JsonError> {
-        let value = match self.0 {
-            Cow::Borrowed(text) => seed.deserialize(BorrowedStrDeserializer::new(text))?,
-            Cow::Owned(text) => {
-                let text: StringDeserializer<JsonError> = text.into_deserializer();
-                seed.deserialize(text)?
-            }
-        };
-        Ok((value, NoContent))
-    }
-}
-
-struct NoContent;
-
-impl<'de> VariantAccess<'de> for NoContent {
-    type Error = JsonError;
-
-    fn unit_variant(self) -> Result<(), JsonError> {
-        Ok(())
-    }
-
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, _: T) -> Result<T::Value, JsonError> {
-        Err(no_content())
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, JsonError> {
-        Err(no_content())
-    }
-
-    fn struct_variant<V: Visitor<'de>>(self, _: &'static [&'static str], _: V) -> Result<V::Value, JsonError> {
-        Err(no_content())
-    }
-}
-
-fn no_content() -> JsonError {
-    de::Error::invalid_type(Unexpected::UnitVariant, &"a kind without content")
-}
-
-fn syntax() -> JsonError {
-    JsonError::new(JsonErrorKind::Syntax)
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::error::{JsonError, JsonErrorKind};
+use super::error::{JsonError, JsonErrorKind, syntax};
 use super::escape::unescape;
 
 /// Levels that the recursion below can bear whatever a caller asks for: protects the stack.
@@ -307,8 +307,4 @@ fn allowed(character: char) -> Result<(), JsonError> {
     // U+FFFE and U+FFFF, and their like in every plane, are not characters.
     let not_a_character = u32::from(character) & 0xfffe == 0xfffe;
     if control || not_a_character { Err(JsonError::new(JsonErrorKind::Character)) } else { Ok(()) }
-}
-
-fn syntax() -> JsonError {
-    JsonError::new(JsonErrorKind::Syntax)
 }

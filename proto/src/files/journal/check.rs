@@ -31,34 +31,19 @@ impl Journal {
         let (mut ids, mut codes, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for row in &self.devices {
             let refuse = |field, rule| Err(JournalError::Device { device: row.device_id.clone(), field, rule });
-            if row.fingerprint.node_id() != row.device_id {
-                return refuse("fingerprint", "is another device's");
-            }
+            let ensure = |holds: bool, field, rule| if holds { Ok(()) } else { refuse(field, rule) };
+            ensure(row.fingerprint.node_id() == row.device_id, "fingerprint", "is another device's")?;
             let key = pem::one(row.public_key_pem.as_str(), PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX);
-            if !key.is_ok_and(|der| Digest::of(&der).to_string() == row.fingerprint.to_string()) {
-                return refuse("publicKeyPem", "does not have the fingerprint");
-            }
-            if row.fingerprint.verification_code() != row.verification_code {
-                return refuse("verificationCode", "is another fingerprint's");
-            }
-            if !ids.insert(&row.device_id) {
-                return refuse("deviceId", "is there twice");
-            }
-            if !codes.insert(&row.verification_code) {
-                return refuse("verificationCode", "is there twice");
-            }
-            if row.inventory.inventory_hash() != row.inventory_hash {
-                return refuse("inventoryHash", "is another inventory's");
-            }
-            if row.inventory_revision == 0 {
-                return refuse("inventoryRevision", "counts from 1");
-            }
-            if row.expires_at < row.discovered_at {
-                return refuse("expiresAt", "is before discoveredAt");
-            }
-            if row.address.to_canonical() != row.address {
-                return refuse("address", "is IPv4 written as IPv6");
-            }
+            let is_its_key = key.is_ok_and(|der| Digest::of(&der).to_string() == row.fingerprint.to_string());
+            ensure(is_its_key, "publicKeyPem", "does not have the fingerprint")?;
+            let code = row.fingerprint.verification_code();
+            ensure(code == row.verification_code, "verificationCode", "is another fingerprint's")?;
+            ensure(ids.insert(&row.device_id), "deviceId", "is there twice")?;
+            ensure(codes.insert(&row.verification_code), "verificationCode", "is there twice")?;
+            ensure(row.inventory.inventory_hash() == row.inventory_hash, "inventoryHash", "is another inventory's")?;
+            ensure(row.inventory_revision != 0, "inventoryRevision", "counts from 1")?;
+            ensure(row.expires_at >= row.discovered_at, "expiresAt", "is before discoveredAt")?;
+            ensure(row.address.to_canonical() == row.address, "address", "is IPv4 written as IPv6")?;
             if let Some((field, rule)) = clone_fault(row) {
                 return refuse(field, rule);
             }
@@ -73,24 +58,16 @@ impl Journal {
                     Some(task) => Some(task),
                 },
             };
-            if task.is_some_and(|task| !row.phase.agrees_with(task.phase)) {
-                return refuse("phase", "does not go with its task's");
-            }
-            if row.hostname.as_ref() != task.map(|task| &task.hostname) {
-                return refuse("hostname", "is not its task's");
-            }
+            ensure(task.is_none_or(|task| row.phase.agrees_with(task.phase)), "phase", "does not go with its task's")?;
+            ensure(row.hostname.as_ref() == task.map(|task| &task.hostname), "hostname", "is not its task's")?;
             // An ended installation keeps its name in the row, but no longer holds it.
             if row.phase.needs_task() && row.hostname.as_ref().is_some_and(|name| !names.insert(name)) {
                 return refuse("hostname", "is there twice");
             }
             if let Some(former) = &row.former_hostname {
-                if row.phase != DevicePhase::Managed {
-                    return refuse("formerHostname", "is a managed node's");
-                }
+                ensure(row.phase == DevicePhase::Managed, "formerHostname", "is a managed node's")?;
                 // Its certificate still has it, so it is nobody else's; its own approved name is in the set by now.
-                if !names.insert(former) {
-                    return refuse("formerHostname", "is there twice");
-                }
+                ensure(names.insert(former), "formerHostname", "is there twice")?;
             }
         }
         Ok(())
@@ -100,35 +77,22 @@ impl Journal {
         let (mut ids, mut requests) = (BTreeSet::new(), BTreeSet::new());
         for row in &self.tasks {
             let refuse = |field, rule| Err(JournalError::Task { task: row.task_id.clone(), field, rule });
-            if !ids.insert(&row.task_id) {
-                return refuse("taskId", "is there twice");
-            }
-            if row.fingerprint.node_id() != row.device_id {
-                return refuse("fingerprint", "is another device's");
-            }
-            if row.inventory_revision == 0 {
-                return refuse("inventoryRevision", "counts from 1");
-            }
-            if row.replaces.as_ref() == Some(&row.device_id) {
-                return refuse("replaces", "is this very device");
-            }
+            let ensure = |holds: bool, field, rule| if holds { Ok(()) } else { refuse(field, rule) };
+            ensure(ids.insert(&row.task_id), "taskId", "is there twice")?;
+            ensure(row.fingerprint.node_id() == row.device_id, "fingerprint", "is another device's")?;
+            ensure(row.inventory_revision != 0, "inventoryRevision", "counts from 1")?;
+            ensure(row.replaces.as_ref() != Some(&row.device_id), "replaces", "is this very device")?;
             let joins = row.kind() == TaskKind::Join;
             if !row.phase.is_ended() && devices.get(&row.device_id).is_some_and(|device| device.running != joins) {
                 return refuse("diskId", "is missing in an installation, or there for a machine that runs");
             }
-            if row.authority_expires_at < row.approved_at {
-                return refuse("authorityExpiresAt", "is before approvedAt");
-            }
+            ensure(row.authority_expires_at >= row.approved_at, "authorityExpiresAt", "is before approvedAt")?;
             if row.phase.has_grant().is_some_and(|granted| granted != row.grant.is_some()) {
                 return refuse("grant", "does not go with the phase");
             }
             if let Some(grant) = &row.grant {
-                if grant.progress_expires_at < grant.granted_at {
-                    return refuse("progressExpiresAt", "is before grantedAt");
-                }
-                if !requests.insert(&grant.request_id) {
-                    return refuse("requestId", "is there twice");
-                }
+                ensure(grant.progress_expires_at >= grant.granted_at, "progressExpiresAt", "is before grantedAt")?;
+                ensure(requests.insert(&grant.request_id), "requestId", "is there twice")?;
             }
             match devices.get(&row.device_id) {
                 Some(device) if device.fingerprint != row.fingerprint => {

@@ -8,21 +8,20 @@ use crate::base::ids::{BootId, StartId};
 use crate::base::time::UnixTime;
 
 /// Somebody who proves the identity, as far as one can be told from another.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Holder {
     /// The agent's start; absent for one that does not say it any more.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_id: Option<StartId>,
     /// The machine's boot, if it says.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<BootId>,
     /// Where it last called from.
     pub address: IpAddr,
     /// When this start was first heard of.
     pub first_seen_at: UnixTime,
     /// When it was last heard from; absent in the journal, which is not written for that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_at: Option<UnixTime>,
     /// It names no start before its own, where one was heard: it lost its memory, or is another machine without one.
     /// Absent in the journal.
@@ -32,6 +31,7 @@ pub struct Holder {
 
 /// An identity that was seen twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct FrozenRow {
     /// Since when.
@@ -42,6 +42,7 @@ pub struct FrozenRow {
 
 /// What a person decided about a frozen identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct KeptRow {
     /// When.

@@ -6,6 +6,7 @@ use crate::base::names::Hostname;
 
 /// A name in place of another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NewName {
     /// The one before.

@@ -15,6 +15,7 @@ use crate::node::state::SnapshotState;
 use crate::pki::key::Fingerprint;
 
 /// The record of one node. Its [`state`](Self::state) is not stored: it follows from the time.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct IdentityRecord {
@@ -31,21 +32,18 @@ pub struct IdentityRecord {
     /// When that certificate ends.
     pub certificate_expires_at: UnixTime,
     /// When a heartbeat was last verified.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_at: Option<UnixTime>,
     /// Where that heartbeat came from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// That heartbeat.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_heartbeat: Option<Heartbeat>,
     /// The starts of its agent, once it told one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
 }
 
 /// What is known of the starts of a node's agent (design.md I8). Written lazily: a controller that lost the newest of it
 /// hears of it again, since each start names its predecessors.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Lineage {
@@ -58,13 +56,10 @@ pub struct Lineage {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<StartId>,
     /// The last one of those that spoke.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refused: Option<Holder>,
     /// The last [`KeptRow::at`](crate::files::journal::KeptRow::at) that this follows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_at: Option<UnixTime>,
     /// Since when it is frozen.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen_at: Option<UnixTime>,
     /// The holders of a frozen identity as they were last heard: at most 4, and none of one that is not frozen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,5 +1,7 @@
 use std::time::Duration;
 
+use strum::VariantArray as _;
+
 use super::*;
 use crate::files::journal::Journal;
 use crate::node::heartbeat::Heartbeat;
@@ -94,7 +96,7 @@ fn a_request_that_agrees_is_accepted_to_the_last_second() {
 #[test]
 fn only_two_pairs_of_phases_may_be_issued_for() {
     for device in DevicePhase::ALL {
-        for task in TaskPhase::ALL {
+        for &task in TaskPhase::VARIANTS {
             let (request, mut journal) = (request(), journal());
             journal.devices[0].phase = device;
             journal.tasks[0].phase = task;

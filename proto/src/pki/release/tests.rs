@@ -195,10 +195,10 @@ fn counts_and_sizes_are_bounded() {
     let claim = |reader: &mut ArchiveReader, name_: &str, size: u64| {
         reader.block(&header(&name(name_), size, MODE_FILE).unwrap()).map(|step| matches!(step, ReleaseStep::File(_)))
     };
-    let mut reader = ArchiveReader::new();
+    let mut reader = ArchiveReader::default();
     let one = claim(&mut reader, "a", RELEASE_FILE_MAX + 1);
     assert!(matches!(one, Err(ArchiveError::TooMuch { block: 0, .. })), "{one:?}");
-    let mut reader = ArchiveReader::new();
+    let mut reader = ArchiveReader::default();
     for n in 0..2 {
         assert_eq!(claim(&mut reader, &format!("f{n}"), RELEASE_FILE_MAX), Ok(true));
         // As after 256 MiB of blocks.

@@ -1,0 +1,61 @@
+//! JSON schemas of the types that check their own form, which a derive cannot see. All others derive theirs.
+
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{TOKEN_LIFETIME_MAX, WINDOW_MAX};
+use lucia_proto::orders::owner::{OwnerId, OwnerName};
+use lucia_proto::schemas;
+use lucia_proto::test_support::schemas::text;
+use schemars::SchemaGenerator;
+use serde_json::{Map, Value, json};
+
+use crate::audit::AuditActor;
+use crate::calls::{Document, Events};
+use crate::host_api::Minutes;
+use crate::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
+
+schemas! {
+    generator;
+    Minutes => json!({
+        "type": "integer", "description": "A length of the discovery window.",
+        "minimum": 1, "maximum": WINDOW_MAX.as_secs() / 60,
+    }),
+    Days => json!({
+        "type": "integer", "description": "How long a token lives.",
+        "minimum": 1, "maximum": TOKEN_LIFETIME_MAX.as_secs() / (24 * 3600),
+    }),
+    TokenName => text("What people call a token.", "^[a-z][a-z0-9_.-]{0,31}$", 32),
+    TokenSecret => text("A token.", "^t1\\.[A-Za-z0-9_-]{42}[AEIMQUYcgkosw048]$", 46),
+    TokenScopes => json!({
+        "type": "array", "description": "What a token may look at.",
+        "items": generator.subschema_for::<TokenScope>(), "minItems": 1,
+        "maxItems": TokenScope::ALL.len(), "uniqueItems": true,
+    }),
+    AuditActor => actor(generator),
+    Events => json!({"type": "string"}),
+    Document => json!({"type": "object", "required": ["openapi", "paths"]}),
+}
+
+/// Who did something: the members of its kind and no others.
+fn actor(generator: &mut SchemaGenerator) -> Value {
+    let of = |kind: &str, members: &[(&str, Value)]| {
+        let members = [&[("kind", json!({"const": kind}))], members].concat();
+        let required: Vec<_> = members.iter().map(|(name, _)| *name).collect();
+        let properties: Map<_, _> = members.into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect();
+        json!({"type": "object", "additionalProperties": false, "properties": properties, "required": required})
+    };
+    let person = [
+        ("ownerId", generator.subschema_for::<OwnerId>().to_value()),
+        ("name", generator.subschema_for::<OwnerName>().to_value()),
+    ];
+    json!({
+        "description": "Who did something.",
+        "oneOf": [
+            of("operator", &[("uid", json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}))]),
+            of("owner", &person),
+            of("applicant", &person),
+            of("node", &[("nodeId", generator.subschema_for::<NodeId>().to_value())]),
+            of("worker", &[]),
+            of("controller", &[]),
+        ],
+    })
+}

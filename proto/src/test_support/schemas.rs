@@ -1,0 +1,183 @@
+//! JSON schemas of the types that check their own form, which a derive cannot see. All others derive theirs.
+
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Value, json};
+
+use crate::base::acts::Act;
+use crate::base::bounded::Text;
+use crate::base::digest::Digest;
+use crate::base::ids::{BootId, NodeId, StartId, TaskId};
+use crate::base::limits::{CREDENTIAL_ID_MAX, LIST_PAYLOAD_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX};
+use crate::base::names::{DiskId, Hostname};
+use crate::base::time::UnixTime;
+use crate::node::challenge::{ChallengeId, Nonce};
+use crate::node::feature::FeatureName;
+use crate::node::heartbeat::GpuUuid;
+use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
+use crate::orders::lists::SignedNames;
+use crate::orders::owner::{CredentialId, OwnerId, OwnerName};
+use crate::orders::roster::SignedRoster;
+use crate::orders::{Assertion, OrderId, OrderSignature, Subject};
+use crate::pki::bundle::SignedBundle;
+use crate::pki::key::{Fingerprint, VerificationCode};
+use crate::pki::signed::SignedPayload;
+
+/// Padded base64.
+const BASE64: &str = "^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$";
+/// P1363, 64 bytes in base64.
+pub const SIGNATURE: &str = "^[A-Za-z0-9+/]{86}==$";
+const UUID: &str = "^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$";
+const HEX_16: &str = "^[0-9a-f]{32}$";
+const HEX_32: &str = "^[0-9a-f]{64}$";
+/// What may be shown to a person (`lucia_proto::base::text`), as far as one word of two bytes says it.
+const PRINTABLE: &str = "^[^\\u0000-\\u001f\\u007f-\\u009f\\u00ad\\u061c\\u200b-\\u200f\\u2028-\\u202e\\u2060-\\u206f\\ufeff\\ufff0-\\uffff]*$";
+
+/// Implements `JsonSchema` for each `Type => schema`. The first word names the generator, for schemas that refer to others.
+#[macro_export]
+macro_rules! schemas {
+    ($generator:ident; $($name:ident => $schema:expr,)*) => {$(
+        impl schemars::JsonSchema for $name {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            #[allow(unused_variables, reason = "most schemas refer to no other")]
+            fn json_schema($generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::Schema::try_from($schema).unwrap_or_else(|_| unreachable!("a schema is an object"))
+            }
+        }
+    )*};
+}
+
+schemas! {
+    generator;
+    NodeId => text("A node or device: the first 32 hex digits of its key's fingerprint.", HEX_16, 32),
+    OwnerId => text("Somebody of the roster, for good.", HEX_16, 32),
+    StartId => text("One start of an agent.", HEX_16, 32),
+    Subject => text("What a state is about: of SSH keys their account.", "^[a-z_][a-z0-9._-]*$", 64),
+    FeatureName => text("Something an agent can do, such as a kind of order.", "^[a-z][a-z0-9-]*$", 32),
+    TaskId => text("One approved installation.", UUID, 36),
+    BootId => text("One boot of a machine.", UUID, 36),
+    Fingerprint => text("The SHA-256 of a public key's DER.", HEX_32, 64),
+    Digest => text("A SHA-256 value.", HEX_32, 64),
+    OrderId => text("One order: the SHA-256 of its text.", HEX_32, 64),
+    ChallengeId => text(
+        "A challenge: a UUID of version 7.",
+        "^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$",
+        36,
+    ),
+    Nonce => text("32 bytes.", "^[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=$", 44),
+    VerificationCode => {
+        text("What a person reads and types: 12 hex digits.", "^[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}$", 14)
+    },
+    UnixTime => {
+        let time = text(
+            "A time in UTC, in whole seconds (RFC 3339).",
+            "^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}Z$",
+            20,
+        );
+        with(time, "format", json!("date-time"))
+    },
+    Hostname => without(
+        text(
+            "A node's name: one lower-case DNS label that begins with a letter.",
+            "^[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?$",
+            63,
+        ),
+        json!({"anyOf": [{"const": "localhost"}, {"pattern": "^xn--"}]}),
+    ),
+    OwnerName => text("What people call somebody of the roster.", "^[a-z][a-z0-9_.-]{0,31}$", 32),
+    DiskId => without(
+        text("A disk, as the machine reported it.", "^[A-Za-z0-9._:+/-]{1,256}$", 256),
+        json!({"pattern": "\\.\\."}),
+    ),
+    DevicePath => without(
+        text("Where the installer finds a disk.", "^/dev/[A-Za-z0-9._:+/-]{1,123}$", 128),
+        json!({"pattern": "\\.\\."}),
+    ),
+    InterfaceName => text("A network interface, as the kernel names it.", "^[!-.0-~]{1,15}$", 15),
+    MacAddress => text("A hardware address.", "^[0-9a-f]{2}(?::[0-9a-f]{2}){5}$", 17),
+    GpuUuid => text("One GPU, as its driver names it.", "^GPU-[A-Za-z0-9-]{1,60}$", 64),
+    Act => json!({
+        "type": "string", "description": "Something that happened or was done. A closed list.",
+        "enum": Act::ALL.iter().map(|act| act.word()).collect::<Vec<_>>(),
+    }),
+    SignedRoster => named::<SignedPayload>(generator, "The roster, signed by a worker of the bundle."),
+    SignedBundle => named::<SignedPayload>(generator, "The bundle, signed by the fleet's root."),
+    HardwareInventory => named::<InventoryFields>(generator, "What a machine says that it is made of."),
+    OrderSignature => signature(generator),
+    CredentialId => {
+        let id = with(base64(CREDENTIAL_ID_MAX), "minLength", json!(4));
+        with(id, "description", json!("The raw id of a passkey, by which a browser finds it again."))
+    },
+    SignedPayload => signed("A payload and an ASN.1 DER signature, not checked yet.", SIGNED_PAYLOAD_MAX),
+    SignedNames => signed("The list of names, signed by a worker of the bundle.", LIST_PAYLOAD_MAX),
+}
+
+impl<const MIN: usize, const MAX: usize> JsonSchema for Text<MIN, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("Text{MIN}To{MAX}").into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": "string", "minLength": MIN, "maxLength": MAX, "pattern": PRINTABLE})
+    }
+}
+
+/// A string of at most `most` characters that matches `pattern`.
+#[must_use]
+pub fn text(words: &str, pattern: &str, most: usize) -> Value {
+    json!({"type": "string", "description": words, "pattern": pattern, "maxLength": most})
+}
+
+/// At most `most` bytes in base64.
+#[must_use]
+pub fn base64(most: usize) -> Value {
+    json!({"type": "string", "contentEncoding": "base64", "maxLength": most.div_ceil(3) * 4, "pattern": BASE64})
+}
+
+fn with(mut schema: Value, keyword: &str, value: Value) -> Value {
+    if let Some(keywords) = schema.as_object_mut() {
+        keywords.insert(keyword.to_owned(), value);
+    }
+    schema
+}
+
+fn without(schema: Value, not: Value) -> Value {
+    with(schema, "not", not)
+}
+
+fn named<T: JsonSchema>(generator: &mut SchemaGenerator, words: &str) -> Value {
+    with(generator.subschema_for::<T>().to_value(), "description", json!(words))
+}
+
+fn signed(words: &str, most: usize) -> Value {
+    json!({
+        "type": "object", "description": words, "additionalProperties": false, "required": ["payload", "signature"],
+        "properties": {"payload": base64(most), "signature": base64(SIGNATURE_DER_MAX)},
+    })
+}
+
+/// A signature under an order, in one of its two forms.
+fn signature(generator: &mut SchemaGenerator) -> Value {
+    let (owner, key) = (generator.subschema_for::<OwnerId>(), generator.subschema_for::<Fingerprint>());
+    let of = |name: &str, form: Value| {
+        json!({
+            "type": "object", "additionalProperties": false, "required": ["owner", "key", name],
+            "properties": {"owner": owner, "key": key, name: form},
+        })
+    };
+    json!({
+        "description": "One owner's signature under an order: of an owner key, or of a passkey for orders.",
+        "oneOf": [
+            of("signature", text("P1363, 64 bytes in base64.", SIGNATURE, 88)),
+            of("assertion", generator.subschema_for::<Assertion>().to_value()),
+        ],
+    })
+}
