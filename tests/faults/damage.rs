@@ -13,7 +13,7 @@ use lucia_controller::store::{Generation, doctor, restore};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock;
-use lucia_proto::files::journal::Journal;
+use lucia_proto::files::journal::{EventActor, Journal};
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -195,15 +195,15 @@ async fn f_12_of_two_controllers_one_writes() {
     restore(&config(&world), Generation::Current).unwrap();
     let second = start(&world).unwrap();
     let minutes = Minutes::new(10).unwrap();
-    second.enrollment.open_window(minutes, "operator:0").unwrap();
+    second.enrollment.open_window(minutes, &EventActor::Operator(0)).unwrap();
     let theirs = fs::read(world.path("controller/onboarding/state.json")).unwrap();
     for _ in 0..3 {
         assert_eq!(
-            first.enrollment.close_window("operator:0").err().map(|refusal| refusal.code),
+            first.enrollment.close_window(&EventActor::Operator(0)).err().map(|refusal| refusal.code),
             Some(Code::PersistenceFailed)
         );
         assert_eq!(
-            first.enrollment.remove(&machine.id(), "operator:0").err().map(|r| r.code),
+            first.enrollment.remove(&machine.id(), &EventActor::Operator(0)).err().map(|r| r.code),
             Some(Code::PersistenceFailed)
         );
     }

@@ -22,6 +22,7 @@ use lucia_agent::units::{Ended, Program as Run, Runner, ServiceAct, UnitError};
 use lucia_controller::config::Config;
 use lucia_controller::store::{Generation, restore};
 use lucia_durable::crash_point::{Armed, Fate, ask_at};
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::phase::DevicePhase;
 use lucia_worker::config::Settings;
 use lucia_worker::init::init;
@@ -297,7 +298,7 @@ async fn life(world: &World) {
     let second = machine.id();
     machine.run_until(6 * HOUR, |_| world.phase(&second) == Some(DevicePhase::Managed)).await;
     mended(world, || {
-        world.phase(&first).is_none() || world.controller().enrollment.remove(&first, "operator:0").is_ok()
+        world.phase(&first).is_none() || world.controller().enrollment.remove(&first, &EventActor::Operator(0)).is_ok()
     })
     .await;
     for _ in 0..30 {

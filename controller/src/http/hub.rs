@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{STREAMS_MAX, STREAMS_PER_OWNER_MAX};
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::pki::key::Fingerprint;
 use tokio::sync::mpsc;
@@ -37,7 +38,7 @@ pub(super) struct Watcher {
     /// Where events go.
     pub(super) send: mpsc::Sender<Bytes>,
     /// Whose it is, as the journal has them.
-    pub(super) whose: String,
+    pub(super) whose: EventActor,
     /// By what.
     pub(super) held: WatchGrant,
     /// When it ends at the latest; a session knows that itself.

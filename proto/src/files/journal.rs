@@ -4,6 +4,7 @@
 //! Nothing of it is believed before [`Journal::from_bytes`] checked all of it: bounds, uniqueness, references, phases
 //! and the hash chain over the events. A journal that fails is an operator's problem; nobody repairs or recreates it.
 
+mod actor;
 mod check;
 mod clone;
 mod error;
@@ -16,6 +17,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub use actor::EventActor;
 pub use clone::{FrozenRow, Holder, KeptRow};
 pub use error::JournalError;
 pub use name::NewName;
@@ -26,15 +28,12 @@ use crate::base::bounded::{PemText, Text, Version};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, RequestId, TaskId};
 use crate::base::json::{self, JsonError};
-use crate::base::limits::{ACTOR_MAX, EVENTS_MAX, JOURNAL_MAX, JSON_DEPTH_MAX, MESSAGE_MAX, PUBLIC_KEY_PEM_MAX};
+use crate::base::limits::{EVENTS_MAX, JOURNAL_MAX, JSON_DEPTH_MAX, MESSAGE_MAX, PUBLIC_KEY_PEM_MAX};
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
 use crate::node::inventory::HardwareInventory;
 use crate::node::phase::{DevicePhase, TaskKind, TaskPhase};
 use crate::pki::key::{Fingerprint, VerificationCode};
-
-/// Who did something, as the event log shows it: `operator:1000`, `device`, `controller`.
-pub type Actor = Text<1, ACTOR_MAX>;
 
 /// The whole file.
 #[serde_with::skip_serializing_none]
@@ -162,7 +161,7 @@ pub struct Event {
     #[serde(with = "in_journal")]
     pub kind: Act,
     /// By whom.
-    pub actor: Actor,
+    pub actor: EventActor,
     /// To which device.
     pub device_id: Option<NodeId>,
     /// In which task.
@@ -180,7 +179,7 @@ impl Event {
     /// One that is about no device, without its number yet: the journal gives that. Of the others the rest is written over
     /// this.
     #[must_use]
-    pub const fn new(at: UnixTime, kind: Act, actor: Actor) -> Self {
+    pub const fn new(at: UnixTime, kind: Act, actor: EventActor) -> Self {
         Self {
             sequence: 0,
             at,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use lucia_people::host_api::{ApproveForm, ERASE, KeepForm, Minutes};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::time::Clock as _;
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::pki::key::Fingerprint;
 use lucia_worker::config::Settings;
@@ -16,7 +17,7 @@ use tokio::time::sleep;
 
 use super::World;
 
-const ACTOR: &str = "operator:1000";
+const ACTOR: &EventActor = &EventActor::Operator(1000);
 
 /// What somebody at the worker sees of a node that was away for too long.
 #[derive(Debug)]

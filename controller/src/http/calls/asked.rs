@@ -6,6 +6,7 @@ use std::pin::Pin;
 use http::{HeaderMap, Response, StatusCode};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Call;
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::report::HeaderProof;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -94,7 +95,7 @@ pub(super) fn not_here() -> Refusal {
 pub(super) async fn changing<T, F>(edge: &Edge, asked: &Asked<'_>, call: F) -> Result<T, Refusal>
 where
     T: Send + 'static,
-    F: FnOnce(&Parts, &str) -> Result<T, Refusal> + Send + 'static,
+    F: FnOnce(&Parts, &EventActor) -> Result<T, Refusal> + Send + 'static,
 {
     let (by, id) = (asked.by()?.clone(), asked.target.id.clone());
     let act = asked.target.row.person().and_then(|person| person.act).ok_or_else(not_here)?;

@@ -5,6 +5,7 @@ use lucia_people::calls::on;
 use lucia_people::host_api::{CountersView, NodeView, NodesView, OnboardingView, StatusView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::files::journal::EventActor;
 
 use super::asked::{Asked, Asking, changing};
 use crate::http::site::{Edge, blocking};
@@ -36,7 +37,7 @@ pub(super) async fn approve(edge: &Edge, asked: &Asked<'_>) -> Result<Onboarding
 pub(super) async fn change(
     edge: &Edge,
     asked: &Asked<'_>,
-    change: fn(&Enrollment, &NodeId, &str) -> Result<(), Refusal>,
+    change: fn(&Enrollment, &NodeId, &EventActor) -> Result<(), Refusal>,
 ) -> Result<OnboardingView, Refusal> {
     let id = asked.id()?.clone();
     changing(edge, asked, move |parts, actor| change(&parts.enrollment, &id, actor)).await?;

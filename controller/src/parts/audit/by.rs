@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use lucia_people::audit::AuditVia;
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::orders::owner::{OwnerId, OwnerName};
 
 /// Who asks.
@@ -26,10 +27,10 @@ pub enum By {
 impl By {
     /// As the journal has it.
     #[must_use]
-    pub fn actor(&self) -> String {
+    pub fn actor(&self) -> EventActor {
         match self {
-            Self::Operator(uid) => format!("operator:{uid}"),
-            Self::Owner { name, .. } => format!("owner:{name}"),
+            Self::Operator(uid) => EventActor::Operator(*uid),
+            Self::Owner { name, .. } => EventActor::Owner(name.clone()),
         }
     }
 

@@ -102,7 +102,7 @@ impl Audit {
         let note = AuditEntry { from, via, node, intent, token, refused, ..note };
         self.note(match refused {
             None => vec![note],
-            Some(_) => lock(&self.refused_calls).refused(&by.actor(), note, self.clock.since_boot()),
+            Some(_) => lock(&self.refused_calls).refused(&by.actor().to_string(), note, self.clock.since_boot()),
         })?;
         done
     }

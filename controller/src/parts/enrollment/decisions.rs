@@ -10,7 +10,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::Journal;
+use lucia_proto::files::journal::{EventActor, Journal};
 
 use super::Enrollment;
 use crate::bridge::queue::Queue;
@@ -24,7 +24,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// `persistence_failed`.
-    pub fn open_window(&self, minutes: Minutes, actor: &str) -> Result<(), Refusal> {
+    pub fn open_window(&self, minutes: Minutes, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let span = minutes.duration();
         let until = self.clock.since_boot().saturating_add(span);
@@ -38,7 +38,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// `persistence_failed`.
-    pub fn close_window(&self, actor: &str) -> Result<(), Refusal> {
+    pub fn close_window(&self, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let mut window = lock(&self.window);
         // Closed at once, whatever becomes of the journal.
@@ -81,7 +81,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &str) -> Result<(), Refusal> {
+    pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &EventActor) -> Result<(), Refusal> {
         self.may_be_approved(id)?;
         let task_id = TaskId::from_random(random::bytes::<16>()?);
         let approval = Approval { id, form, actor, task_id, own_names: &self.names, tasks_max: self.limits.tasks };
@@ -114,7 +114,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn reject(&self, id: &NodeId, actor: &str) -> Result<(), Refusal> {
+    pub fn reject(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.journal.change(|journal| journal::reject(journal, id, actor, now))
     }
@@ -123,7 +123,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn restore(&self, id: &NodeId, actor: &str) -> Result<(), Refusal> {
+    pub fn restore(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.journal.change(|journal| journal::restore(journal, id, actor, now))
     }
@@ -132,7 +132,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn dismiss(&self, id: &NodeId, actor: &str) -> Result<(), Refusal> {
+    pub fn dismiss(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let queue = lock(&self.queue);
         self.journal.change(|journal| journal::dismiss(journal, id, actor, now))?;
@@ -143,7 +143,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn remove(&self, id: &NodeId, actor: &str) -> Result<(), Refusal> {
+    pub fn remove(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.remove_by(id, |journal| journal::remove(journal, id, actor, now))
     }
@@ -187,7 +187,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// `not_frozen`, and as [`Enrollment::remove`].
-    pub fn split_clone(&self, id: &NodeId, actor: &str) -> Result<(), Refusal> {
+    pub fn split_clone(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.fleet.write_freezes();
         let frozen = self.journal.read().device(id).map(|device| device.frozen.is_some());
@@ -222,7 +222,9 @@ impl Enrollment {
     /// What stands in the way.
     pub(crate) fn may_rename(&self, id: &NodeId, hostname: &Hostname) -> Result<(), Refusal> {
         let reported = self.fleet.reported_name(id)?;
-        let wanted = Renamed { id, hostname, reported: reported.as_ref(), own_names: &self.names, actor: "nobody yet" };
+        // A dry run: its event is never stored.
+        let actor = &EventActor::Controller;
+        let wanted = Renamed { id, hostname, reported: reported.as_ref(), own_names: &self.names, actor };
         journal::rename(&mut Journal::clone(&self.journal.read()), &wanted, self.clock.now())
     }
 
@@ -230,7 +232,7 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn rename(&self, id: &NodeId, form: &RenameForm, actor: &str) -> Result<(), Refusal> {
+    pub fn rename(&self, id: &NodeId, form: &RenameForm, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let reported = self.fleet.reported_name(id)?;
         self.fleet.write_freezes();

@@ -5,7 +5,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::shown;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::KeptRow;
+use lucia_proto::files::journal::{EventActor, KeptRow};
 use lucia_proto::node::enrollment::Lineage;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::NodeCall;
@@ -88,7 +88,7 @@ impl Fleet {
     ///
     /// # Errors
     /// `not_frozen`, `unknown_node`, `invalid_onboarding_request` for a start that no holder or more than one has.
-    pub fn keep_clone(&self, id: &NodeId, form: &KeepForm, actor: &str) -> Result<(), Refusal> {
+    pub fn keep_clone(&self, id: &NodeId, form: &KeepForm, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let unknown = || Refusal::unknown_node(id);
         let known = self.nodes.get(id).ok_or_else(unknown)?;

@@ -207,7 +207,7 @@ fn renames(journal: &Journal, id: &NodeId) -> Vec<Rename> {
     let of_it = journal.events.iter().rev().filter(|event| event.device_id.as_ref() == Some(id));
     let mut last: Vec<Rename> = of_it
         .filter_map(|event| {
-            let (names, actor) = (event.names.clone()?, Label::fitted(event.actor.as_str())?);
+            let (names, actor) = (event.names.clone()?, Label::fitted(&event.actor.to_string())?);
             Some(Rename { at: event.at, actor, names })
         })
         .take(RENAMES_SHOWN)

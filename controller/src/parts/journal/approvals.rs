@@ -7,7 +7,7 @@ use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::limits::INSTALL_AUTHORITY;
 use lucia_proto::base::names::{DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Journal, TaskRow};
+use lucia_proto::files::journal::{DeviceRow, EventActor, Journal, TaskRow};
 use lucia_proto::node::phase::{DeviceEvent, DevicePhase, TaskPhase};
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 
@@ -20,7 +20,7 @@ pub(crate) struct Approval<'a> {
     /// Name, disk and confirmation.
     pub(crate) form: &'a ApproveForm,
     /// Who approves.
-    pub(crate) actor: &'a str,
+    pub(crate) actor: &'a EventActor,
     /// The new task's id: random.
     pub(crate) task_id: TaskId,
     /// The controller's own names.

@@ -4,7 +4,7 @@ use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{Event, FrozenRow, Holder, Journal, KeptRow};
+use lucia_proto::files::journal::{Event, EventActor, FrozenRow, Holder, Journal, KeptRow};
 use lucia_proto::node::phase::DevicePhase;
 
 use super::{CONTROLLER, Refusal, event, note_about, remove, row};
@@ -22,7 +22,7 @@ pub(crate) fn keep(
     journal: &mut Journal,
     id: &NodeId,
     kept: KeptRow,
-    actor: &str,
+    actor: &EventActor,
     now: UnixTime,
 ) -> Result<(), Refusal> {
     frozen(journal, id)?;
@@ -34,7 +34,7 @@ pub(crate) fn keep(
 }
 
 /// None stays: the identity is removed.
-pub(crate) fn split(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn split(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     let holders = frozen(journal, id)?.holders.clone();
     note_about(journal, id, Event { holders, ..event(now, Act::CloneSplit, actor)? })?;
     remove(journal, id, actor, now)

@@ -8,7 +8,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DISCOVERED_PER_SOURCE_MAX, DISCOVERY_SESSION};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Event, Journal};
+use lucia_proto::files::journal::{DeviceRow, Event, EventActor, Journal};
 use lucia_proto::node::first_contact::Discovered;
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::{DeviceEvent, DevicePhase};
@@ -196,21 +196,21 @@ fn reappear(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: U
 }
 
 /// Says no to a discovered device.
-pub(crate) fn reject(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn reject(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     journal.device(id).ok_or_else(|| not_found(id))?;
     step(journal, id, DeviceEvent::OwnerRejected, Code::NotPending)?;
     note(journal, now, Act::Rejected, actor, Some(id), None)
 }
 
 /// Takes a rejection back.
-pub(crate) fn restore(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn restore(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     journal.device(id).ok_or_else(|| not_found(id))?;
     step(journal, id, DeviceEvent::OwnerRestored, Code::NotRejected)?;
     note(journal, now, Act::Restored, actor, Some(id), None)
 }
 
 /// Takes a device off the list that nobody approved, or that failed.
-pub(crate) fn dismiss(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn dismiss(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     let device = journal.device(id).ok_or_else(|| not_found(id))?;
     if !matches!(device.phase, DevicePhase::Discovered | DevicePhase::Rejected | DevicePhase::Failed) {
         return Err(Refusal::new(
@@ -234,13 +234,13 @@ pub(crate) fn moved(journal: &mut Journal, id: &NodeId, address: IpAddr) -> Resu
 }
 
 /// Removes a device in any phase, its tasks with it.
-pub(crate) fn remove(journal: &mut Journal, id: &NodeId, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn remove(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     let device = journal
         .device(id)
         .ok_or_else(|| Refusal::new(Code::UnknownNode, format!("There is no node or device {id}.")))?;
     let event = event(now, Act::Removed, actor)?;
     // Nothing else knows its name afterwards; but an event has room for only one long text.
-    let hostname = device.hostname.clone().filter(|_| event.actor.as_str().len() <= 64);
+    let hostname = device.hostname.clone().filter(|_| event.actor.to_string().len() <= 64);
     note_about(journal, id, Event { hostname, ..event })?;
     forget(journal, id);
     Ok(())

@@ -21,7 +21,7 @@ use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{Actor, DeviceRow, Event, Journal};
+use lucia_proto::files::journal::{DeviceRow, Event, EventActor, Journal};
 use lucia_proto::node::phase::DeviceEvent;
 use tokio::sync::watch;
 
@@ -38,9 +38,9 @@ pub(super) use names::{Renamed, rename, renamed};
 pub(super) use removed::{removal_of, removals};
 
 /// Who causes what nobody asked for.
-pub(super) const CONTROLLER: &str = "controller";
+pub(super) const CONTROLLER: &EventActor = &EventActor::Controller;
 /// Who causes what a machine says by its proof.
-pub(super) const DEVICE: &str = "device";
+pub(super) const DEVICE: &EventActor = &EventActor::Device;
 
 /// The journal, its file and who waits for its events.
 pub struct Keeper {
@@ -135,9 +135,12 @@ impl Keeper {
     }
 }
 
-fn event(at: UnixTime, kind: Act, actor: &str) -> Result<Event, Refusal> {
-    let actor = Actor::fitted(actor).ok_or_else(|| Refusal::invalid("Who does this must be named."))?;
-    Ok(Event::new(at, kind, actor))
+fn event(at: UnixTime, kind: Act, actor: &EventActor) -> Result<Event, Refusal> {
+    // Free text is read from old journals, but never written.
+    if matches!(actor, EventActor::Other { .. }) {
+        return Err(Refusal::invalid("Who does this must be named."));
+    }
+    Ok(Event::new(at, kind, actor.clone()))
 }
 
 /// Appends an event.
@@ -145,7 +148,7 @@ fn note(
     journal: &mut Journal,
     at: UnixTime,
     kind: Act,
-    actor: &str,
+    actor: &EventActor,
     device_id: Option<&NodeId>,
     task_id: Option<&TaskId>,
 ) -> Result<(), Refusal> {
@@ -195,13 +198,18 @@ fn not_found(id: &NodeId) -> Refusal {
 }
 
 /// Opens the discovery window until `until`.
-pub(super) fn open_window(journal: &mut Journal, until: UnixTime, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(super) fn open_window(
+    journal: &mut Journal,
+    until: UnixTime,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     journal.window_expires_at = Some(until);
     note(journal, now, Act::WindowOpened, actor, None, None)
 }
 
 /// Closes the discovery window, for the reason `kind`; one that is closed stays so.
-pub(super) fn close_window(journal: &mut Journal, kind: Act, actor: &str, now: UnixTime) -> Result<(), Refusal> {
+pub(super) fn close_window(journal: &mut Journal, kind: Act, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
     if journal.window_expires_at.take().is_none() {
         return Ok(());
     }

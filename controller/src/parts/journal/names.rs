@@ -5,7 +5,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Event, Journal, NewName};
+use lucia_proto::files::journal::{DeviceRow, Event, EventActor, Journal, NewName};
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::pki::endpoint_names::EndpointNames;
 
@@ -23,7 +23,7 @@ pub(crate) struct Renamed<'a> {
     /// The controller's own names.
     pub(crate) own_names: &'a EndpointNames,
     /// Who renames.
-    pub(crate) actor: &'a str,
+    pub(crate) actor: &'a EventActor,
 }
 
 /// Gives a node the name that it reports; a rename that is under way may be taken back, and nothing else.

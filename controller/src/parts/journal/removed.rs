@@ -53,7 +53,7 @@ fn event_line(event: &Event) -> Option<EventLine> {
         sequence: event.sequence,
         at: event.at,
         kind: Label::fitted(event.kind.journal_word())?,
-        actor: Label::fitted(event.actor.as_str())?,
+        actor: Label::fitted(&event.actor.to_string())?,
         device_id: event.device_id.clone(),
         task_id: event.task_id.clone(),
         holders: event.holders.clone(),

@@ -34,14 +34,14 @@ fn who_does_something_is_always_named() {
     let mut journal = Journal::empty();
     let now = UnixTime::from_secs(1000);
     let until = now.plus(std::time::Duration::from_secs(60));
-    assert!(open_window(&mut journal, until, "  ", now).is_err());
-    open_window(&mut journal, until, "operator:0", now).unwrap();
-    assert_eq!(journal.events[0].actor.as_str(), "operator:0");
+    assert!(open_window(&mut journal, until, &"  ".parse().unwrap(), now).is_err());
+    open_window(&mut journal, until, &EventActor::Operator(0), now).unwrap();
+    assert_eq!(journal.events[0].actor.to_string(), "operator:0");
 }
 
 #[test]
 fn closing_what_is_closed_is_no_event() {
     let mut journal = Journal::empty();
-    close_window(&mut journal, Act::WindowClosed, "operator:0", UnixTime::from_secs(1)).unwrap();
+    close_window(&mut journal, Act::WindowClosed, &EventActor::Operator(0), UnixTime::from_secs(1)).unwrap();
     assert_eq!(journal, Journal::empty());
 }

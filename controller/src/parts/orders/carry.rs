@@ -14,6 +14,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::text::shown;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::agent::Carries;
@@ -268,7 +269,7 @@ impl Orders {
         if let Err(refusal) = signed(entry).check(&checker) {
             return outcome(Some(refusal.code()));
         }
-        let actor = roster.owner(&entry.intent.owner).map(|owner| format!("owner:{}", owner.name))?;
+        let actor = roster.owner(&entry.intent.owner).map(|owner| EventActor::Owner(owner.name.clone()))?;
         let done = match entry.body.effect() {
             Effect::Keeps(Some(start)) => self.fleet.keep_clone(node, &KeepForm { start_id: start.clone() }, &actor),
             Effect::Keeps(None) => return outcome(Some(OrderCode::Malformed)),

@@ -177,7 +177,7 @@ impl Orders {
         self.audit.audited(by, &act, || {
             let (now, roster) = (self.clock.now(), self.roster_or_none()?);
             check_draft(&draft, &roster, now)?;
-            let by = Label::fitted(&by.actor());
+            let by = Label::fitted(&by.actor().to_string());
             let by = by.ok_or_else(|| Refusal::invalid("This call names nobody."))?;
             let new = entry(DraftRow::new(draft, by, now));
             let new = new.ok_or_else(|| refused(OrderCode::Malformed, "a draft that was read cannot be read"))?;

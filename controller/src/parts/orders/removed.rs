@@ -26,7 +26,7 @@ impl Orders {
             node_id: id.clone(),
             hostname: event.hostname.clone(),
             at: event.at,
-            by: Label::fitted(event.actor.as_str())?,
+            by: Label::fitted(&event.actor.to_string())?,
             replaced: replaced.is_some(),
             heir: heir.map(|device| device.verification_code.clone()),
             machine: ordered.as_ref().map_or(Machine::Kept, |(_, machine)| *machine),

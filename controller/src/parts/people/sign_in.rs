@@ -295,7 +295,7 @@ impl People {
             let is_meant = |passkey: &Passkey| passkey.code == *code && of.is_none_or(|owner| passkey.owner == *owner);
             let removed = passkeys.remove(is_meant).map_err(Refusal::persistence)?;
             if removed == 0 && was_waiting {
-                tracing::info!(%code, by = by.actor(), "a passkey that waited was dismissed");
+                tracing::info!(%code, by = by.actor().to_string(), "a passkey that waited was dismissed");
                 return Ok(());
             }
             if removed == 0 {

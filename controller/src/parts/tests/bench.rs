@@ -12,6 +12,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId, TaskId};
 use lucia_proto::base::json;
 use lucia_proto::base::time::{Clock, ManualClock, UnixTime};
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::node::challenge::{Challenge, Scope};
@@ -29,7 +30,7 @@ use lucia_proto::test_support::{TestCa, TestNode};
 use crate::config::Config;
 use crate::parts::{Enrolled, OpenError, Parts, Refusal};
 
-pub(crate) const OPERATOR: &str = "operator:0";
+pub(crate) const OPERATOR: &EventActor = &EventActor::Operator(0);
 /// The words of a worker that refuses.
 pub(crate) const WORKER_REFUSES: &str = "the name is reserved";
 

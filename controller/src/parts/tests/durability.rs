@@ -66,7 +66,7 @@ fn f_10_what_is_not_a_whole_journal_stops_the_start() {
             "chain",
             |path, _| {
                 let text = std::fs::read_to_string(path).unwrap();
-                std::fs::write(path, text.replace(OPERATOR, "operator:1")).unwrap();
+                std::fs::write(path, text.replace(&OPERATOR.to_string(), "operator:1")).unwrap();
             },
             is_damaged,
         ),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::time::{Clock, ManualClock, UnixTime};
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::test_support::TestCa;
 
 use super::bench::{Scratch, config};
@@ -59,7 +60,7 @@ fn each_part_opens_and_answers_with_only_the_parts_before_it() {
     let queue = Queue::new(layout.requests, layout.removals, layout.responses);
     let settings = (config.names.clone(), config.limits);
     let enrollment = Arc::new(Enrollment::open(below, Arc::clone(&fleet), settings, queue).unwrap());
-    enrollment.open_window(Minutes::new(5).unwrap(), "operator:0").unwrap();
+    enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
     assert!(enrollment.onboarding().window_expires_at.is_some());
 
     let parts = (audit, fleet, people, enrollment);

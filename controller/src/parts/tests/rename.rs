@@ -112,7 +112,7 @@ fn a_node_is_given_the_name_it_reports_and_no_other() {
     assert_eq!((&row.hostname, &row.former_hostname), (&Some(name("web")), &Some(name("n1"))));
     assert_eq!(journal.task(row.task_id.as_ref().unwrap()).unwrap().hostname, name("web"));
     let last = journal.events.last().unwrap();
-    assert_eq!((last.kind, last.device_id.as_ref(), last.actor.as_str()), (Act::Renamed, Some(machine.id()), OPERATOR));
+    assert_eq!((last.kind, last.device_id.as_ref(), &last.actor), (Act::Renamed, Some(machine.id()), OPERATOR));
     assert_eq!(last.names, Some(names("n1", "web")));
     drop(journal);
     let line = line(&world, &machine);
@@ -136,7 +136,7 @@ fn each_rename_is_an_event_with_both_names_and_the_last_ones_are_shown() {
     // Of a start from the disk as well.
     let world = world.restart();
     let shown: Vec<_> = world.parts.node(machine.id()).unwrap().renames;
-    assert!(shown.iter().all(|rename| rename.actor.as_str() == OPERATOR && rename.at <= world.now()));
+    assert!(shown.iter().all(|rename| rename.actor.as_str() == OPERATOR.to_string() && rename.at <= world.now()));
     let shown: Vec<_> = shown.into_iter().map(|rename| rename.names).collect();
     assert_eq!(shown, want[want.len() - 8..]);
 }

@@ -43,7 +43,7 @@ fn a_known_name_is_refused_with_the_cure_and_given_with_replaces() {
     assert_eq!(task.replaces.as_ref(), Some(old.id()));
     let last: Vec<_> = journal.events.iter().rev().take(3).collect();
     assert_eq!(
-        [last[2], last[1], last[0]].map(|event| (event.kind, event.device_id.as_ref(), event.actor.as_str())),
+        [last[2], last[1], last[0]].map(|event| (event.kind, event.device_id.as_ref(), &event.actor)),
         [
             (Act::Replaced, Some(old.id()), OPERATOR),
             (Act::Removed, Some(old.id()), OPERATOR),

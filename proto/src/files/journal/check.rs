@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::JournalError;
-use super::{Act, DeviceRow, Journal, TaskRow};
+use super::{Act, DeviceRow, EventActor, Journal, TaskRow};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, TaskId};
 use crate::base::limits::{DEVICES_MAX, EVENTS_MAX, FORMER_STARTS_MAX, PUBLIC_KEY_PEM_MAX, TASKS_MAX};
@@ -115,7 +115,7 @@ impl Journal {
                 return Err(JournalError::Sequence { sequence: event.sequence });
             }
             // Both long texts of one event: its room is reckoned with one of them.
-            let long = event.actor.as_str().len() > 64;
+            let long = matches!(&event.actor, EventActor::Other(text) if text.as_str().len() > 64);
             if event.holders.len() > 2 || (!event.holders.is_empty() && long) {
                 return Err(JournalError::Holders { sequence });
             }

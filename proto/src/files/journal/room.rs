@@ -60,8 +60,8 @@ mod tests {
     }
 
     /// The longest beside holders.
-    fn longest_actor() -> crate::files::journal::Actor {
-        Text::try_from("\u{1f980}".repeat(16)).unwrap()
+    fn longest_actor() -> crate::files::journal::EventActor {
+        Text::try_from("\u{1f980}".repeat(16)).unwrap().into()
     }
 
     fn size(value: &impl serde::Serialize) -> usize {
@@ -102,7 +102,7 @@ mod tests {
         task.grant = task.grant.map(|grant| GrantRow { granted_at: late, progress_expires_at: late, ..grant });
         task.replaces = Some(task.device_id.clone());
         assert!(size(&task) < TASK_ROW_MAX, "{}", size(&task));
-        let actor = Text::try_from("\u{1f980}".repeat(crate::base::limits::ACTOR_MAX)).unwrap();
+        let actor = Text::try_from("\u{1f980}".repeat(crate::base::limits::ACTOR_MAX)).unwrap().into();
         let (device_id, task_id) = (Some(device.device_id), Some(TaskId::from_random([7; 16])));
         let event = Event { device_id, task_id, ..Event::new(late, Act::ReportedInstalled, actor) };
         let of_clones = Event { kind: Act::Frozen, actor: longest_actor(), holders, ..event.clone() };
