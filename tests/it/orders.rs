@@ -229,7 +229,8 @@ async fn and_within_a_day_through_a_controller_that_withholds_it() {
         }
         let before = record(&machine);
         let late = unused.last().cloned().unwrap();
-        world.play(Some(if is_heard { lying(name, began, says, Some(&late)) } else { offering(name, vec![late]) }));
+        // Renewals stay withheld: one that came before the heartbeat would bring the roster.
+        world.play(Some(lying(name, began, if is_heard { says } else { |_, now| now }, Some(&late))));
         machine.run_until(HOUR, |machine| refused_last(machine) == Some(OrderCode::NoFreshness)).await;
         assert_eq!(record(&machine), before, "{name}");
         assert!(machine.ends.is_empty(), "{name}: {:?}", machine.ends);
