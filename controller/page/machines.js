@@ -10,6 +10,11 @@ async function approve(form) {
   // A machine that runs has no disk to choose: it joins as it is.
   const { disk, erase } = form.elements;
   const erased = disk ? { diskId: disk.value, confirmation: erase.value } : {};
+  // A name that the machine asked for was never typed, so nothing has checked it yet.
+  if (hostname === form.elements.hostname.defaultValue) {
+    await isKnown(form);
+    if (!form.reportValidity()) return;
+  }
   await call('POST', `/api/host/devices/${device}/approve-install`, { hostname, ...erased });
   form.closest('section').hidden = true;
   // What is compared is typed by a person from the machine's own screen, and never handed over by a page.

@@ -70,7 +70,7 @@ impl App {
         let parts = Parts::open(config, clock, secret).map_err(failed("the controller's state cannot be opened"))?;
         let controller = Arc::new(parts);
         let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(failed(NO_KEY))?;
-        let certificate = Arc::new(certificate);
+        let certificate = Arc::new(certificate.with_root(controller.verifier.root()));
         let operator = bind_operator(&config.socket).map_err(failed("the operator's socket cannot be used"))?;
         let no_port = format!(
             "cannot listen on {}; is another program there, or does `listen` name an address of another machine? A port \

@@ -85,6 +85,7 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
         ("stale", nodes.stale),
         ("awaiting_heartbeat", nodes.awaiting),
         ("barred", nodes.barred),
+        ("left", nodes.left),
     ];
     page.by("nodes", "state", "Nodes by how they look: online within two minutes of a heartbeat.", states);
     page.one("nodes_frozen", "Nodes whose identity was seen twice, undecided.", nodes.frozen);

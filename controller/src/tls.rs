@@ -13,6 +13,7 @@ use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir, crash_poi
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
 use lucia_proto::base::pem::{self};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::pki::key::NodeKey;
@@ -47,13 +48,14 @@ pub struct EndpointCertificate {
     names: EndpointNames,
     key: NodeKey,
     csr: String,
+    root: Option<CertificateDer<'static>>,
     signing: Arc<dyn rustls::sign::SigningKey>,
     current: RwLock<Option<Current>>,
 }
 
 struct Current {
     pem: String,
-    certified: Arc<CertifiedKey>,
+    certified: CertifiedKey,
     not_after: UnixTime,
     /// Whether all names of the settings are among its own.
     ours: bool,
@@ -82,11 +84,18 @@ impl EndpointCertificate {
         let signing =
             ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).map_err(failed(NO_TLS))?;
         let csr = csr::endpoint_build(&names, &key);
-        let endpoint = Self { dir, file: name("endpoint.pem")?, names, key, csr, signing, current: RwLock::new(None) };
+        let endpoint =
+            Self { dir, file: name("endpoint.pem")?, names, key, csr, root: None, signing, current: RwLock::new(None) };
         if let Err(error) = endpoint.reload() {
             tracing::warn!("the endpoint's certificate file is not used: {}", chain(&error));
         }
         Ok(endpoint)
+    }
+
+    /// Ends the served chain with `root`, which is where `luciactl login` and `lucia-node-agent join` get it from.
+    #[must_use]
+    pub fn with_root(self, root: &Root) -> Self {
+        Self { root: Some(root.der().to_vec().into()), ..self }
     }
 
     /// The request the worker signs: always the same for the same key and names.
@@ -168,7 +177,7 @@ impl EndpointCertificate {
         let certificates = ders.into_iter().map(CertificateDer::from).collect();
         let certified = CertifiedKey::new(certificates, Arc::clone(&self.signing));
         certified.keys_match().map_err(failed(NOT_OURS))?;
-        Ok(Current { pem: chain, certified: Arc::new(certified), not_after: UnixTime::from_secs(not_after), ours })
+        Ok(Current { pem: chain, certified, not_after: UnixTime::from_secs(not_after), ours })
     }
 }
 
@@ -186,8 +195,10 @@ impl ResolvesServerCert for EndpointCertificate {
         {
             return None;
         }
-        let current = read(&self.current);
-        current.as_ref().map(|current| Arc::clone(&current.certified))
+        let mut certified = read(&self.current).as_ref()?.certified.clone();
+        certified.cert.extend(self.root.clone());
+        certified.cert.dedup();
+        Some(Arc::new(certified))
     }
 }
 

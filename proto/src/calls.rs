@@ -227,6 +227,8 @@ calls! {
     Heartbeat: "POST" "/api/nodes/{id}/heartbeat", Node, BODY_MAX, report::NodeCall => heartbeat::HeartbeatReply;
     /// The next certificate, 202 until the worker has answered; the only call a lapsed leaf may make.
     Renew: "POST" "/api/nodes/{id}/renew", Node, BODY_MAX, report::NodeCall => answer::SignedAnswer;
+    /// A node leaves the fleet; its report is a [`report::Question`]. Safe to repeat.
+    Leave: "POST" "/api/nodes/{id}/leave", Node, BODY_MAX, report::NodeCall => first_contact::Accepted;
 }
 
 #[cfg(test)]

@@ -96,6 +96,7 @@ fn rows(number: u32, now: UnixTime) -> Result<(DeviceRow, TaskRow), Failure> {
         task_id: Some(task_id.clone()),
         frozen: None,
         kept: None,
+        left_at: None,
     };
     let task = TaskRow {
         task_id,

@@ -195,6 +195,7 @@ pub(crate) fn rows(node: &TestNode, now: UnixTime) -> (DeviceRow, TaskRow) {
         task_id: Some(node.task_id.clone()),
         frozen: None,
         kept: None,
+        left_at: None,
     };
     let task = TaskRow {
         task_id: node.task_id.clone(),

@@ -25,7 +25,7 @@ use std::path::Path;
 
 use lucia_proto::base::bounded::{OutOfBounds, Text};
 use lucia_proto::base::limits::DISCOVER_REPORT_MAX;
-use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
+use lucia_proto::node::inventory::{HardwareInventory, InventoryFields, RunningSystem};
 use thiserror::Error;
 
 use crate::host::root::Root;
@@ -63,6 +63,15 @@ pub fn gather(root: &Root) -> Result<HardwareInventory, InventoryError> {
     gather_with(root, &if system { network::system_addresses() } else { Vec::new() })
 }
 
+/// [`gather`] for a machine that joins as it runs.
+///
+/// # Errors
+/// As [`gather`].
+pub fn gather_running(root: &Root, system: RunningSystem) -> Result<HardwareInventory, InventoryError> {
+    let fields = InventoryFields { system: Some(system), ..(*gather(root)?).clone() };
+    HardwareInventory::try_from(fitted(fields)).map_err(InventoryError::Bounds)
+}
+
 /// [`gather`] with the addresses given.
 ///
 /// # Errors
@@ -90,6 +99,7 @@ pub fn gather_with(root: &Root, addresses: &[Address]) -> Result<HardwareInvento
         memory_bytes: memory.total,
         interfaces,
         disks: disks::gather(root),
+        system: None,
     };
     HardwareInventory::try_from(fitted(fields)).map_err(InventoryError::Bounds)
 }

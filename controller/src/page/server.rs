@@ -146,6 +146,8 @@ fn about(view: &NodeView, why: &Why, agent: Option<&AgentLine>, now: UnixTime) -
     if let Some(report) = &view.directory {
         let said = report.message.as_ref().map(|text| format!(": {}", shown(text.as_str()))).unwrap_or_default();
         facts.push(("Directory", format!("{:?}{said}", report.state)));
+    } else if view.node.last_seen_at.is_some() {
+        facts.push(("Directory", "Not used".to_owned()));
     }
     if let Some(agent) = agent {
         facts.push(("Agent", shown(&agent.version_words())));

@@ -119,6 +119,7 @@ pub(super) const fn state(line: &NodeLine) -> (&'static str, Tone) {
         SnapshotState::AwaitingHeartbeat => ("Awaits its first heartbeat", Tone::Wait),
         SnapshotState::Online => ("Online", Tone::Ok),
         SnapshotState::Stale => ("Not heard", Tone::Bad),
+        SnapshotState::Left => ("Left", Tone::Wait),
         SnapshotState::Barred => ("Removed, its key is barred", Tone::Bad),
     }
 }

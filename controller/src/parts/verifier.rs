@@ -26,7 +26,7 @@ impl Verifier {
         Ok(Self { root, dummy: random::key()?.public().clone(), operations: AtomicU64::new(0) })
     }
 
-    pub(super) const fn root(&self) -> &Root {
+    pub(crate) const fn root(&self) -> &Root {
         &self.root
     }
 

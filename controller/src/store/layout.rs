@@ -16,7 +16,7 @@
 //!     owner-responses/             2750, the worker's own: it writes, the controller reads
 //! ```
 //!
-//! What leads to others is root's, as lucia.tmpfiles lays it: whoever has the controller's user could else move away, or
+//! What leads to others is root's, as systemd-tmpfiles lays it: whoever has the controller's user could else move away, or
 //! replace by a link, what the worker and its unit rely on. Where nobody laid it (a container, a test) it is made here.
 
 use std::fmt::Display;

@@ -22,6 +22,7 @@ fn ask(site: &Site, endpoint: Endpoint, who: &Machine) -> String {
         Endpoint::Enroll => who.enroll(site),
         Endpoint::Heartbeat => who.heartbeat(site),
         Endpoint::Renew => who.renew(site),
+        Endpoint::Leave => who.leave(site),
         _ => return nobody(site, endpoint, who),
     };
     answer.code()

@@ -145,6 +145,11 @@ impl Machine {
         self.node_call(site, Endpoint::Renew, self.sign(site, &self.enroll_request(Purpose::Renew)))
     }
 
+    pub(crate) fn leave(&self, site: &Site) -> Answer {
+        let report = Question { node_id: self.id().clone(), purpose: Purpose::Leave };
+        self.node_call(site, Endpoint::Leave, self.sign(site, &report))
+    }
+
     pub(crate) fn beat(&self) -> Heartbeat {
         let text = format!(
             r#"{{"nodeId":"{}","purpose":"heartbeat","hostname":"{}","osVersion":"Debian GNU/Linux 13","uptimeSeconds":60,

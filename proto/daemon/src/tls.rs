@@ -1,5 +1,7 @@
 //! TLS towards the fleet's own servers: its root is trusted and nothing else, whatever this machine trusts.
 
+mod fetch;
+
 use std::io;
 use std::sync::Arc;
 
@@ -8,6 +10,8 @@ use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
+
+pub use fetch::{FetchRootError, fetch_root};
 
 /// Settings that trust `root` alone, without resumption.
 ///

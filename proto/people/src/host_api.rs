@@ -178,6 +178,31 @@ pub struct DeviceView {
     /// The worker bars its key, since its node was removed: it cannot be approved. Absent: it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub barred: bool,
+    /// Another machine or node that reported the same machine id.
+    pub same_machine_id: Option<MachineTwin>,
+}
+
+/// A machine or node that reported the same machine id as a new machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct MachineTwin {
+    /// Its name, or the name it asks for.
+    pub hostname: Hostname,
+    /// The short form of its fingerprint.
+    pub verification_code: VerificationCode,
+}
+
+impl MachineTwin {
+    /// What an owner reads before approving.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        format!(
+            "It has the same machine id as {} ({}): it is that machine with a new key, or a copy of the same disk image. \
+             A copy should get its own /etc/machine-id first.",
+            self.hostname, self.verification_code
+        )
+    }
 }
 
 /// An approved installation.

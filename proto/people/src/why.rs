@@ -43,6 +43,8 @@ const HOT: f64 = 85.0;
 pub enum Finding {
     /// The worker bars its key, and the controller's journal is one of before its removal.
     Barred(Hostname),
+    /// It announced that it leaves the fleet.
+    Left(Hostname),
     /// It has never been heard from.
     NeverHeard,
     /// It was heard from this long ago.
@@ -78,6 +80,11 @@ impl fmt::Display for Finding {
                 f,
                 "the worker bars its key, since it was removed: the controller was restored from an older copy and refuses \
                  every call of this node. Remove it here again: luciactl remove {name}"
+            ),
+            Self::Left(name) => write!(
+                f,
+                "it has left the fleet: remove it with luciactl remove {name}, or run lucia-node-agent join on it and \
+                 approve it as the replacement with luciactl onboarding --approve"
             ),
             Self::NeverHeard => f.write_str("it was never heard from: start the machine and look at its console"),
             Self::NotHeard(ago) => write!(
@@ -127,6 +134,7 @@ impl Finding {
     pub fn short(&self) -> String {
         match self {
             Self::Barred(_) => "removed, its key is barred".to_owned(),
+            Self::Left(_) => "left the fleet".to_owned(),
             Self::NeverHeard => "never heard from".to_owned(),
             Self::NotHeard(ago) => format!("last heard {} ago", span(*ago)),
             Self::NoCertificate => "no certificate yet".to_owned(),
@@ -164,6 +172,7 @@ pub fn findings(
     match (node.state, node.last_seen_at) {
         // Whatever else is wrong with it follows from that, and no other cure helps.
         (SnapshotState::Barred, _) => return vec![Finding::Barred(node.hostname.clone())],
+        (SnapshotState::Left, _) => return vec![Finding::Left(node.hostname.clone())],
         (SnapshotState::Online, _) => (),
         (SnapshotState::AwaitingHeartbeat, _) if settles(node, now) => (),
         (SnapshotState::AwaitingHeartbeat, _) | (SnapshotState::Stale, None) => found.push(Finding::NeverHeard),
@@ -258,6 +267,7 @@ impl Why {
         // Of one that is not heard from anything else is wrong first.
         let wrong = orders.wrong().filter(|_| {
             (known.orders.is_some() || node.state == SnapshotState::Online)
+                && node.state != SnapshotState::Left
                 && !(orders.settles_by_itself() && settles(node, now))
         });
         let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));

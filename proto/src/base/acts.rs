@@ -72,6 +72,8 @@ acts! {
     ReportedFailed = "reported-failed" journal "DeviceReportedFailed", "Installation failed";
     /// Its first heartbeat was verified.
     Enrolled = "node-enrolled" journal "NodeEnrolled", "Became a node";
+    /// A node announced that it leaves.
+    Left = "node-left" journal "NodeLeft", "Left the fleet";
     /// A node or machine was removed.
     Removed = "node-removed" journal "DeviceRemoved", "Removed a node";
     /// Its identity was seen twice.

@@ -32,6 +32,14 @@ impl Digest {
         Self(Sha256::new().chain_update(self.0).chain_update(bytes).finalize().into())
     }
 
+    /// Reads a value as a person types or pastes it: in either case, with spaces, colons or hyphens between the digits.
+    ///
+    /// # Errors
+    /// When that leaves anything but 64 hex digits.
+    pub fn typed(text: &str) -> Result<Self, BadDigest> {
+        text.replace(|c: char| c.is_whitespace() || matches!(c, ':' | '-'), "").to_ascii_lowercase().parse()
+    }
+
     /// The 32 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {

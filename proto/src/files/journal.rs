@@ -103,6 +103,8 @@ pub struct DeviceRow {
     pub frozen: Option<FrozenRow>,
     /// What was last decided about that.
     pub kept: Option<KeptRow>,
+    /// When the node last announced that it leaves.
+    pub left_at: Option<UnixTime>,
 }
 
 /// One approval, an installation or a joining machine, with all that was approved.

@@ -87,7 +87,7 @@ pub struct Grant {
     pub progress_expires_at: UnixTime,
 }
 
-/// Answer to `progress`.
+/// Answer to `progress` and `leave`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Accepted {

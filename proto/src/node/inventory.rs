@@ -12,7 +12,7 @@ use crate::base::digest::Digest;
 use crate::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, CPUS_MAX, DISK_BYTES_MAX, DISKS_MAX, INTERFACES_MAX, MEMORY_BYTES_MAX,
 };
-use crate::base::names::DiskId;
+use crate::base::names::{DiskId, Hostname};
 use crate::checked_text;
 
 /// One line of text about the hardware, as its maker wrote it.
@@ -87,6 +87,26 @@ pub struct InventoryFields {
     pub interfaces: Vec<Interface>,
     /// Disks, at most 128, each id and path once.
     pub disks: Vec<Disk>,
+    /// The installed system, if the machine asks to join as it runs.
+    pub system: Option<RunningSystem>,
+}
+
+/// What a machine that asks to join reports about its installed system.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RunningSystem {
+    /// `PRETTY_NAME` of os-release.
+    pub os: HardwareText,
+    /// The kernel's release.
+    pub kernel: HardwareText,
+    /// A hash of `/etc/machine-id`, since the id itself is confidential; absent if the machine has none.
+    pub machine_id: Option<Digest>,
+    /// The node name it asks for.
+    pub requested_name: Hostname,
+    /// Whether it wants to take part in the fleet's directory.
+    pub wants_directory: bool,
 }
 
 /// A network interface.

@@ -41,6 +41,8 @@ pub enum Purpose {
     Heartbeat,
     /// The node asks for its next certificate.
     Renew,
+    /// The node announces that it leaves the fleet.
+    Leave,
 }
 
 /// A report of one purpose.
@@ -262,7 +264,7 @@ impl HeaderProof {
 pub struct Question {
     /// The sender.
     pub node_id: NodeId,
-    /// `device-state` or `installation`.
+    /// `device-state`, `installation` or `leave`.
     pub purpose: Purpose,
 }
 
@@ -365,7 +367,7 @@ macro_rules! report {
     };
 }
 
-report!(Question, &[Purpose::DeviceState, Purpose::Installation], REPORT_MAX);
+report!(Question, &[Purpose::DeviceState, Purpose::Installation, Purpose::Leave], REPORT_MAX);
 report!(GrantRequest, &[Purpose::Grant], REPORT_MAX);
 report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);

@@ -17,6 +17,8 @@ pub enum SnapshotState {
     Stale,
     /// The worker bars its key and it is refused, though the journal has it: that is one of before its removal.
     Barred,
+    /// It announced that it leaves the fleet. Its name stays taken until it is removed or replaced.
+    Left,
 }
 
 impl SnapshotState {

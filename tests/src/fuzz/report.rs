@@ -71,6 +71,7 @@ fn report<T: Report + PartialEq + Debug>(input: &[u8]) {
         Purpose::Enroll,
         Purpose::Heartbeat,
         Purpose::Renew,
+        Purpose::Leave,
     ] {
         let right = report.purpose() == purpose && T::PURPOSES.contains(&purpose);
         let verified = proof.verify::<T>(&nonce, NODE.key.public(), report.node_id(), purpose);

@@ -65,7 +65,7 @@ pub(crate) enum Keys {
         after_help = "Examples:\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --all\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --nodes web-1,web-2"
     )]
     Add {
-        /// The directory account whose key it is.
+        /// The account: one in the directory, or a local one that the node's policy names.
         account: AccountName,
         /// The public key's file; - for standard input.
         file: PathBuf,

@@ -226,6 +226,7 @@ fn nodes(view: &NodesView, screen: Screen) -> String {
 pub(super) fn state(node: &NodeLine) -> (String, Tone) {
     let (more, tone) = match (node.directory, node.state) {
         _ if node.frozen => (", frozen", Tone::Bad),
+        (_, SnapshotState::Left) => ("", Tone::Attention),
         (Some(DirectoryState::Failed), _) => (", directory failed", Tone::Bad),
         (Some(DirectoryState::Waiting), _) => (", directory waits", Tone::Attention),
         (_, SnapshotState::AwaitingHeartbeat) => ("", Tone::Attention),
@@ -289,6 +290,8 @@ fn head(view: &NodeView, screen: Screen) -> String {
         };
         let why = report.message.as_ref().map(|why| format!(": {}", shown(why.as_str()))).unwrap_or_default();
         line(&mut out, "directory", &format!("{}{why}", paint(text, tone, screen)));
+    } else if node.last_seen_at.is_some() {
+        line(&mut out, "directory", "not used");
     }
     for gpu in &view.gpus {
         let (model, uuid) = (shown(gpu.model.as_str()), gpu.uuid.as_str());

@@ -78,6 +78,12 @@ pub(super) async fn renew(edge: &Edge, asked: &Asked<'_>) -> Result<HttpAnswer, 
     enrolled(blocking(edge, move |parts| parts.enrollment.renew(&id, &call, from)).await?)
 }
 
+pub(super) async fn leave(edge: &Edge, asked: &Asked<'_>) -> Result<Accepted, Refusal> {
+    let (id, call, from) = (asked.id()?.clone(), asked.read::<on::Leave>()?, asked.from()?);
+    blocking(edge, move |parts| parts.fleet.leave(&id, &call, from)).await?;
+    Ok(Accepted { accepted: true })
+}
+
 /// 202 while the worker has not answered, then its answer as it signed it.
 fn enrolled(state: Enrolled) -> Result<HttpAnswer, Refusal> {
     match state {

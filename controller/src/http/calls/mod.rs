@@ -57,6 +57,7 @@ async fn machine(edge: &Edge, call: Endpoint, asked: &Asked<'_>) -> Result<HttpA
         Endpoint::Enroll => machines::enroll(edge, asked).await,
         Endpoint::Heartbeat => whole::<on::Heartbeat>(machines::heartbeat(edge, asked).await),
         Endpoint::Renew => machines::renew(edge, asked).await,
+        Endpoint::Leave => whole::<on::Leave>(machines::leave(edge, asked).await),
     }
 }
 

@@ -1,6 +1,6 @@
 //! What people are shown of machines that are no nodes yet, and of requests that wait for the worker.
 
-use lucia_people::host_api::{DeviceView, Message, NodeLine, OnboardingView, RenameStep, TaskView};
+use lucia_people::host_api::{DeviceView, MachineTwin, Message, NodeLine, OnboardingView, RenameStep, TaskView};
 use lucia_proto::base::limits::RENEW_UNDER;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{DeviceRow, Journal};
@@ -35,6 +35,7 @@ impl Enrollment {
                 task: task_view(&journal, device, || queue.asked(&device.device_id)),
                 message: device.message.as_ref().and_then(|text| Message::fitted(text.as_str())),
                 barred: self.fleet.bars(&device.fingerprint),
+                same_machine_id: twin(&journal, device),
             })
             .collect();
         devices.sort_by_key(|device| device.discovered_at);
@@ -65,6 +66,17 @@ impl Enrollment {
             line.refused = refused.filter(|_| is_for_new);
         }
     }
+}
+
+fn twin(journal: &Journal, device: &DeviceRow) -> Option<MachineTwin> {
+    let id = device.inventory.system.as_ref()?.machine_id?;
+    journal.devices.iter().find_map(|other| {
+        let system = other.inventory.system.as_ref()?;
+        (system.machine_id == Some(id) && other.device_id != device.device_id).then(|| MachineTwin {
+            hostname: other.hostname.as_ref().unwrap_or(&system.requested_name).clone(),
+            verification_code: other.verification_code.clone(),
+        })
+    })
 }
 
 fn task_view(journal: &Journal, device: &DeviceRow, asked: impl FnOnce() -> Option<QueuedRequest>) -> Option<TaskView> {

@@ -1,6 +1,7 @@
 //! Nodes in numbers.
 
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::DeviceRow;
 use lucia_proto::node::heartbeat::DirectoryState;
 use lucia_proto::node::state::SnapshotState;
 
@@ -17,6 +18,8 @@ pub struct NodeCounts {
     pub awaiting: u64,
     /// In the journal, and refused since the worker bars their keys; counted nowhere else.
     pub barred: u64,
+    /// Announced that they leave; counted nowhere else.
+    pub left: u64,
     /// Of all the others, seen twice and not decided about.
     pub frozen: u64,
     /// Of all of these, with a certificate that is over.
@@ -32,18 +35,19 @@ pub struct NodeCounts {
 }
 
 impl NodeCounts {
-    pub(super) fn add(&mut self, state: &NodeState, refused: bool, frozen: bool, now: UnixTime) {
-        if refused {
-            self.barred += 1;
-            return;
-        }
-        let record = state.record.as_ref();
-        match SnapshotState::of(record.and_then(|record| record.last_seen_at), now) {
+    pub(super) fn add(&mut self, state: &NodeState, device: &DeviceRow, refused: bool, now: UnixTime) {
+        let snapshot = state.snapshot(device, refused, now);
+        match snapshot {
             SnapshotState::Online => self.online += 1,
             SnapshotState::Stale => self.stale += 1,
             SnapshotState::Barred => self.barred += 1,
+            SnapshotState::Left => self.left += 1,
             SnapshotState::AwaitingHeartbeat => self.awaiting += 1,
         }
+        if matches!(snapshot, SnapshotState::Barred | SnapshotState::Left) {
+            return;
+        }
+        let (record, frozen) = (state.record.as_ref(), device.frozen.is_some());
         self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
         self.lapsed += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);

@@ -9,6 +9,7 @@ mod clones;
 mod counts;
 mod heartbeat;
 mod holders;
+mod leave;
 mod nodes;
 mod records;
 mod view;
@@ -129,7 +130,7 @@ impl Fleet {
         for device in journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed) {
             if let Some(known) = self.nodes.get(&device.device_id) {
                 let refused = self.refuses(&device.device_id);
-                counts.add(&lock(&known.state), refused, device.frozen.is_some(), now);
+                counts.add(&lock(&known.state), device, refused, now);
             }
         }
         counts

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -15,6 +16,7 @@ use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::{Proof, ProofError, Purpose, Report, Verified};
+use lucia_proto::node::state::SnapshotState;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, ChainError, Usage};
 use lucia_proto::pki::key::NodePublicKey;
@@ -24,6 +26,9 @@ use crate::lock::{lock, read, write};
 use crate::parts::verifier::Verifier;
 use crate::refusal::{self, Refusal};
 use crate::store::samples::Samples;
+
+/// How long after announcing that it leaves a node may still send heartbeats while it shuts down.
+const LEAVE_GRACE: Duration = Duration::from_secs(60);
 
 /// Every device of the journal, by id.
 pub(super) struct Nodes {
@@ -76,6 +81,26 @@ pub(super) enum Under {
 impl NodeState {
     pub(super) fn heartbeat(&self) -> Option<&Heartbeat> {
         self.record.as_ref()?.last_heartbeat.as_ref()
+    }
+
+    fn last_seen(&self) -> Option<UnixTime> {
+        self.record.as_ref()?.last_seen_at
+    }
+
+    /// A later heartbeat shows that the key is still in use, whatever was announced.
+    pub(super) fn has_left(&self, device: &DeviceRow) -> bool {
+        device.left_at.is_some_and(|left| self.last_seen().is_none_or(|seen| seen <= left.plus(LEAVE_GRACE)))
+    }
+
+    /// The state that people see; `refused` means that the worker bars its key.
+    pub(super) fn snapshot(&self, device: &DeviceRow, refused: bool, now: UnixTime) -> SnapshotState {
+        if refused {
+            SnapshotState::Barred
+        } else if self.has_left(device) {
+            SnapshotState::Left
+        } else {
+            SnapshotState::of(self.last_seen(), now)
+        }
     }
 
     pub(super) fn lineage(&self) -> Option<&Lineage> {

@@ -11,7 +11,6 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{DeviceRow, FrozenRow, Journal};
 use lucia_proto::node::heartbeat::DirectoryReport;
 use lucia_proto::node::phase::DevicePhase;
-use lucia_proto::node::state::SnapshotState;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 
@@ -184,7 +183,7 @@ fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> 
         refused: None,
         hostname: device.hostname.clone()?,
         verification_code: device.verification_code.clone(),
-        state: if refused { SnapshotState::Barred } else { SnapshotState::of(last_seen_at, now) },
+        state: state.snapshot(device, refused, now),
         address: record.and_then(|record| record.address),
         last_seen_at,
         certificate_expires_at: record.map(|record| record.certificate_expires_at),

@@ -86,6 +86,7 @@ fn appear(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: Uni
         task_id: None,
         frozen: None,
         kept: None,
+        left_at: None,
     });
     note(journal, now, Act::Discovered, DEVICE, Some(id), None)
 }
@@ -231,6 +232,16 @@ pub(crate) fn moved(journal: &mut Journal, id: &NodeId, address: IpAddr) -> Resu
         device.address = address;
     }
     Ok(())
+}
+
+/// A node announces that it leaves. It keeps its row and its name until somebody removes or replaces it.
+pub(crate) fn leave(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result<(), Refusal> {
+    let device = row(journal, id)?;
+    if device.phase != DevicePhase::Managed {
+        return Err(Refusal::new(Code::NotManaged, "This machine is not a node yet; an owner can remove its entry."));
+    }
+    device.left_at = Some(now);
+    note(journal, now, Act::Left, DEVICE, Some(id), None)
 }
 
 /// Removes a device in any phase, its tasks with it.

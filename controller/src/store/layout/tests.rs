@@ -1,4 +1,4 @@
-//! The directories of this file are the ones that lucia.tmpfiles lays.
+//! The directories of this file are the ones that systemd-tmpfiles creates.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,10 @@ use std::path::Path;
 use super::*;
 use crate::parts::tests::bench::World;
 
-const TMPFILES: &str = include_str!("../../../../systemd/lucia.tmpfiles");
+const TMPFILES: &str = concat!(
+    include_str!("../../../../systemd/lucia-controller.tmpfiles"),
+    include_str!("../../../../systemd/lucia-enrollment-worker.tmpfiles")
+);
 
 fn below(dir: &Path, at: &str, found: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {

@@ -52,8 +52,16 @@ impl Next {
         let task = device.task.as_ref();
         let until = task.and_then(|task| task.progress_expires_at).map(|until| until.since(now));
         let asked = task.is_some_and(|task| task.enrollment_pending_since.is_some() || task.refused.is_some());
+        let joins = device.running && device.inventory.system.is_some();
         match device.phase {
             _ if device.barred => Self::Barred,
+            DevicePhase::Discovered if joins && device.expires_at <= now => {
+                Self::Here("its request has expired: open the window and run lucia-node-agent join on it again")
+            }
+            DevicePhase::Approved | DevicePhase::Installing | DevicePhase::AwaitingEnrollment if joins && !asked => {
+                Self::Here("it is approved: lucia-node-agent join continues by itself; if it was stopped, run it again")
+            }
+            DevicePhase::Failed if joins => Self::Here("run lucia-node-agent join on it again, or dismiss it"),
             DevicePhase::Discovered if device.running && device.expires_at <= now => {
                 Self::Here("its discovery is over: open the window and run lucia-node-agent discover on it again")
             }

@@ -95,6 +95,7 @@ mod tests {
         node.frozen = Some(FrozenRow { at: late, holders: holders.clone() });
         let refused = vec![StartId::from_random([7; 16]); crate::base::limits::FORMER_STARTS_MAX];
         node.kept = Some(KeptRow { at: late, holder, refused });
+        node.left_at = Some(node.expires_at);
         assert!(size(&node) < DEVICE_ROW_MAX + size(&node.inventory), "{}", size(&node));
         task.hostname = "h".repeat(63).parse().unwrap();
         task.disk_id = Some("d".repeat(256).parse().unwrap());

@@ -36,6 +36,7 @@ fn device(number: u8, phase: DevicePhase) -> DeviceRow {
         task_id: None,
         frozen: None,
         kept: None,
+        left_at: None,
     }
 }
 

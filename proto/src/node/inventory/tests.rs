@@ -18,6 +18,7 @@ fn fields() -> InventoryFields {
         is_read_only: false,
     };
     InventoryFields {
+        system: None,
         architecture: "x86_64".parse().unwrap(),
         boot_mode: BootMode::Uefi,
         secure_boot: Some(true),
