@@ -6,12 +6,12 @@ DESTDIR ?=
 TARGET = $(or $(CARGO_TARGET_DIR),target)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
 
-.PHONY: help setup demo test lint build bench fuzz invert mutants lines install
+.PHONY: help setup demo test lint build bench fuzz invert mutants lines install uninstall packages check-packages
 
 help: ## list the commands
-	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-setup: ## install what is missing by Debian packages and make the file system of a test node; safe to repeat
+setup: ## for developers: install the tools of the tests and make the file systems of test nodes; safe to repeat
 	@qualification/setup.sh
 
 demo: ## one real node from discovery to Managed, and the page; ONCE=1 drives the page in a headless browser and ends
@@ -25,10 +25,12 @@ test: setup ## every test, container nodes included; ends with `N passed, N fail
 lint: ## formatting, clippy, shellcheck and the tests of the tree itself
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	shellcheck qualification/*.sh .ci/run
+	shellcheck qualification/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(CARGO) test --quiet -p lucia-tests --test tidy
 
 bench: build ## the figures, each with its goal
+	$(CARGO) build --release -p lucia-qualification
+	@install -t "$(TARGET)/programs" "$(TARGET)/release/lucia-qualification"
 	$(CARGO) bench --quiet -p lucia-worker --bench worker
 	$(CARGO) bench --quiet -p lucia-tests --bench figures -- $(if $(filter-out 0,$(QUICK)),--quick)
 
@@ -44,11 +46,21 @@ mutants: ## every mutant of some files: FILES="proto/src/csr.rs worker/src/decid
 lines: ## lines of code of the programs, by crate
 	@qualification/lines.sh
 
+build: ## the four programs as they are installed, into target/programs; needs only Rust and a C compiler
+	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl
+	$(CARGO) build --locked --profile agent -p lucia-agent
+	@install -D -t "$(TARGET)/programs" $(addprefix $(TARGET)/release/,lucia-controller lucia-enrollment-worker luciactl) "$(TARGET)/agent/lucia-node-agent"
 
-build: ## the programs as they are installed, into target/programs
-	$(CARGO) build --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-qualification
-	$(CARGO) build --profile agent -p lucia-agent
-	@install -D -t "$(TARGET)/programs" $(addprefix $(TARGET)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-qualification) "$(TARGET)/agent/lucia-node-agent"
-
-install: build ## lay binaries, units and default configurations: make install DESTDIR=/tmp/x PREFIX=/usr
+install: ## install what `make build` made, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@qualification/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"
+	@echo 'Next: systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload'
+	@echo 'On a node also: $(PREFIX)/lib/lucia/package/lucia-node-agent adopt $(PREFIX)/lib/lucia/package && systemctl enable lucia-node-agent'
+
+uninstall: ## take back `make install`; settings and state stay
+	@qualification/uninstall.sh "$(DESTDIR)" "$(PREFIX)"
+
+packages: ## Debian packages and a signed apt repository, into target/packages; KEY=ID signs with your own GnuPG key
+	@KEY="$(KEY)" qualification/packages.sh release
+
+check-packages: setup ## the slow checks of target/packages; CHECKS="size lintian lifecycle rebuild" picks some
+	@qualification/packages-check.sh $(CHECKS)

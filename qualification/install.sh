@@ -1,56 +1,67 @@
 #!/usr/bin/env bash
-# make install: lays the release binaries, units, users, directories and commented default configurations.
-# Usage: qualification/install.sh BINARIES DESTDIR PREFIX. A configuration that is already there is never touched.
+# The installed tree, for `make install` and debian/rules alike. Compiles nothing, and writes only below DESTDIR/PREFIX.
+# Usage: qualification/install.sh PROGRAMS DESTDIR PREFIX [PACKAGE...]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-built=$1 dest=$2 prefix=$3
+umask 022
+built=$1 prefix=${3%/} top=$2${3%/}
+shift 3
+[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl
+version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
-# Units name these paths, so they do not follow PREFIX.
-install -D -m 0755 "$built/lucia-node-agent" "$dest/usr/lib/lucia/agent/lucia-node-agent"
-install -d "$dest$prefix/bin"
-ln -sf /usr/lib/lucia/agent/lucia-node-agent "$dest$prefix/bin/lucia-node-agent" # for people: lucia-node-agent why
-for program in lucia-controller lucia-enrollment-worker luciactl; do
-  install -D -m 0755 "$built/$program" "$dest$prefix/bin/$program"
+put() { install -D -m 0644 /dev/stdin "$top/$1"; }
+
+unit() { sed -e "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" -e "s|/usr/share/doc/|$prefix/share/doc/|g" "systemd/$1"; }
+
+manual() {
+  mkdir -p "$top/share/man/man$1"
+  "$built/$package" man --into "$top/share/man/man$1"
+}
+
+# The reference of a settings file is its commented template, so the two cannot differ.
+settings_manual() { awk -v file="$1" -v program="$package" -f qualification/settings-manual.awk | put "share/man/man5/$1.5"; }
+
+daemon() {
+  local role=$1 document
+  unit "$package.service" | put "lib/systemd/system/$package.service"
+  put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
+  put "share/lucia/$role.toml" <"$role/$role.toml"
+  manual 8
+  settings_manual "$role.toml" <"$role/$role.toml"
+  # Under their paths in the source, by which units, settings and the documents themselves name them.
+  find README.md THREATS.md systemd/README.md docs -type f | while read -r document; do
+    put "share/doc/$package/$document" <"$document"
+  done
+}
+
+for package; do
+  [ -x "$built/$package" ] || { echo "install: $built/$package is missing. Run 'make build' first." >&2 && exit 1; }
 done
-# Manual and completions come from luciactl itself; one that was built for another machine cannot be asked here.
-ctl=$dest$prefix/bin/luciactl share=$dest$prefix/share
-man=$share/man/man1 man8=$share/man/man8 bash=$share/bash-completion/completions zsh=$share/zsh/vendor-completions fish=$share/fish/vendor_completions.d
-install -d "$man" "$man8" "$bash" "$zsh" "$fish"
-if ! "$ctl" man --into "$man" || ! "$ctl" completions bash >"$bash/luciactl" || ! "$ctl" completions zsh >"$zsh/_luciactl" ||
-  ! "$ctl" completions fish >"$fish/luciactl.fish"; then
-  echo "install: luciactl does not run here: no manual and no completions; on its machine: luciactl man --into /usr/share/man/man1"
-fi
-for program in /usr/lib/lucia/agent/lucia-node-agent "$prefix/bin/lucia-controller" "$prefix/bin/lucia-enrollment-worker"; do
-  "$dest$program" man --into "$man8" || echo "install: ${program##*/} does not run here: no manual; on its machine: ${program##*/} man --into /usr/share/man/man8"
+mkdir -p "$top/bin"
+for package; do
+  case $package in
+    lucia-node-agent)
+      install -D -t "$top/lib/lucia/package" "$built/$package"
+      "$built/$package" describe-release "$version" | put lib/lucia/package/release.json
+      # The command is the release that runs, which `adopt` keeps in one place whatever the prefix.
+      ln -sfn "$(realpath -sm --relative-to="$prefix/bin" "/usr/lib/lucia/agent/$package")" "$top/bin/$package"
+      daemon agent
+      "$built/$package" policy default | settings_manual agent-policy.toml
+      ;;
+    lucia-controller | lucia-enrollment-worker)
+      install -t "$top/bin" "$built/$package"
+      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
+      daemon "${package##*-}"
+      if [ -e "systemd/user/$package.service" ]; then
+        unit "user/$package.service" | put "lib/systemd/user/$package.service"
+      fi
+      ;;
+    luciactl)
+      install -t "$top/bin" "$built/$package"
+      manual 1
+      "$built/$package" completions bash | put share/bash-completion/completions/luciactl
+      "$built/$package" completions zsh | put share/zsh/vendor-completions/_luciactl
+      "$built/$package" completions fish | put share/fish/vendor_completions.d/luciactl.fish
+      ;;
+  esac
 done
-find "$man" "$man8" "$bash" "$zsh" "$fish" -maxdepth 1 -name '*luci*' -exec chmod 0644 {} +
-for unit in lucia-node-agent lucia-controller lucia-enrollment-worker; do
-  install -d "$dest/usr/lib/systemd/system"
-  sed "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" "systemd/$unit.service" >"$dest/usr/lib/systemd/system/$unit.service"
-  chmod 0644 "$dest/usr/lib/systemd/system/$unit.service"
-done
-# For a worker beside a controller in a user's own container; nothing starts it but that user.
-install -d "$dest/usr/lib/systemd/user"
-sed "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" systemd/user/lucia-enrollment-worker.service >"$dest/usr/lib/systemd/user/lucia-enrollment-worker.service"
-chmod 0644 "$dest/usr/lib/systemd/user/lucia-enrollment-worker.service"
-install -D -m 0644 systemd/lucia.sysusers "$dest/usr/lib/sysusers.d/lucia.conf"
-install -D -m 0644 systemd/lucia.tmpfiles "$dest/usr/lib/tmpfiles.d/lucia.conf"
-for file in agent/agent controller/controller worker/worker; do
-  name=${file#*/}.toml
-  if [ -e "$dest/etc/lucia/$name" ]; then
-    echo "install: kept $dest/etc/lucia/$name"
-  else
-    install -D -m 0644 "$file.toml" "$dest/etc/lucia/$name"
-  fi
-done
-policy=$dest/etc/lucia/agent-policy.toml
-if [ -e "$policy" ]; then
-  echo "install: kept $policy"
-elif "$dest/usr/lib/lucia/agent/lucia-node-agent" policy default >"$policy.new"; then
-  chmod 0644 "$policy.new"
-  mv "$policy.new" "$policy"
-else
-  rm -f "$policy.new"
-  echo "install: lucia-node-agent does not run here: no policy; on its machine: lucia-node-agent policy default >/etc/lucia/agent-policy.toml"
-fi
-echo "install: done. Next: systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload"

@@ -20,6 +20,12 @@ unshare util-linux nodes
 systemd-analyze systemd units
 shellcheck shellcheck units
 mmdebstrap mmdebstrap nodes
+dh debhelper nodes
+apt-ftparchive apt-utils nodes
+gpg gpg nodes
+gpg-agent gpg-agent nodes
+jq jq nodes
+strace strace nodes
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring nodes
 /usr/include/stdio.h libc6-dev build
 /usr/sbin/slapd slapd directory
@@ -33,7 +39,6 @@ certutil libnss3-tools page
 
 # The recipe of the node's file system. Whoever changes a line gets a new root at the next `make setup`.
 # sssd comes as Debian installs it: without a configuration it does not start and nothing is degraded.
-SUITE=trixie
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server
 recipe() {
   printf '%s\n' 2 "$SUITE" "$PACKAGES"
@@ -103,12 +108,8 @@ missing_for() {
   done <<<"$NEEDED" | sort -u
 }
 
-# The mirror this machine already uses for Debian, empty if it has none: then mmdebstrap's own default serves.
-debian_mirror() {
-  command -v apt-get >/dev/null || return 0
-  # shellcheck disable=SC2016  # apt-get expands these
-  apt-get indextargets --format '$(LABEL) $(REPO_URI)' 2>/dev/null | awk '$1 == "Debian" && $2 ~ /^https?:/ {print $2; exit}' || true
-}
+# shellcheck source=qualification/debian-root.sh
+. qualification/debian-root.sh
 
 bootstrap() {
   local out=$1 mirror=$2
@@ -125,12 +126,12 @@ bootstrap() {
     "$SUITE" "$out" $mirror >>target/setup.log 2>&1
 }
 
-# Makes target/node-root once: an extracted Debian that nodes use as the lower layer of an overlay, never written to.
+# node_root SUITE DIR makes DIR once: an extracted Debian that nodes use as the lower layer of an overlay, never written to.
 node_root() {
-  local want start
+  local SUITE=$1 root=$2 want start
   want=$(recipe | cksum)
-  if [ -d target/node-root ] && [ "$(cat target/node-root.recipe 2>/dev/null)" = "$want" ]; then
-    say "node file system is there (target/node-root)"
+  if [ -d "$root" ] && [ "$(cat "$root.recipe" 2>/dev/null)" = "$want" ]; then
+    say "node file system is there ($root)"
     return 0
   fi
   if ! as_root; then
@@ -139,20 +140,20 @@ node_root() {
     return 1
   fi
   command -v mmdebstrap >/dev/null || return 1
-  say "making the node file system: Debian $SUITE in target/node-root, about a minute, once"
+  say "making the node file system: Debian $SUITE in $root, about a minute, once"
   start=$SECONDS
   : >target/setup.log
-  if ! { mirror=$(debian_mirror) && bootstrap target/node-root.new "$mirror"; } && ! bootstrap target/node-root.new ''; then
-    rm -rf --one-file-system target/node-root.new
+  if ! { mirror=$(debian_mirror) && bootstrap "$root.new" "$mirror"; } && ! bootstrap "$root.new" ''; then
+    rm -rf --one-file-system "$root.new"
     say 'could not make it (target/setup.log has the words of mmdebstrap)'
     say 'cure: see that this machine reaches a Debian mirror and may mount and chroot, then run make setup again'
     return 1
   fi
-  rm -f target/node-root.recipe
-  rm -rf --one-file-system target/node-root
-  mv target/node-root.new target/node-root
-  printf '%s\n' "$want" >target/node-root.recipe
-  say "made it in $((SECONDS - start)) s, $(du -sm target/node-root | cut -f1) MB"
+  rm -f "$root.recipe"
+  rm -rf --one-file-system "$root"
+  mv "$root.new" "$root"
+  printf '%s\n' "$want" >"$root.recipe"
+  say "made it in $((SECONDS - start)) s, $(du -sm "$root" | cut -f1) MB"
 }
 
 # The exporter is what `make bench` compares the agent with. Unpacked, not installed: nothing of it runs on this machine.
@@ -257,7 +258,8 @@ fi
 if [ ${#packages[@]} -gt 0 ]; then
   install_packages "${packages[@]}" || nodes=no
 fi
-node_root || nodes=no
+node_root trixie target/node-root || nodes=no
+node_root bookworm target/node-root-bookworm || nodes=no
 directory=yes
 directory || directory=no
 # Only a test calls it: a demo does not wait for it.

@@ -7,6 +7,7 @@ pub mod demo;
 pub mod keeper;
 pub mod network;
 pub mod node;
+pub mod packages;
 pub mod possible;
 pub mod program;
 pub mod seat;

@@ -48,7 +48,9 @@ fn lay_host(root: &Path) {
         .unwrap();
     assert!(installed.status.success(), "{installed:?}");
     let settings = root.join("etc/lucia/worker.toml");
-    let text = fs::read_to_string(&settings).unwrap();
+    fs::create_dir_all(root.join("etc/lucia")).unwrap();
+    fs::copy(root.join("usr/share/lucia/controller.toml"), root.join("etc/lucia/controller.toml")).unwrap();
+    let text = fs::read_to_string(root.join("usr/share/lucia/worker.toml")).unwrap();
     let edited = text.replace("#endpoint-names = []", "endpoint-names = [\"controller.lucia.home.arpa\"]");
     assert_ne!(text, edited);
     fs::write(settings, edited).unwrap();

@@ -25,7 +25,7 @@ fn lay(root: &Path) {
             "usr/lib/systemd/system/lucia-node-agent.service",
             0o644,
         ),
-        (workspace().join("systemd/lucia-agent.tmpfiles"), "usr/lib/tmpfiles.d/lucia-agent.conf", 0o644),
+        (workspace().join("systemd/lucia-node-agent.tmpfiles"), "usr/lib/tmpfiles.d/lucia-node-agent.conf", 0o644),
         (workspace().join("tests/vectors/certificates-v1/root.pem"), "etc/lucia/root.pem", 0o644),
     ];
     for (from, to, mode) in files {

@@ -123,7 +123,9 @@ fn a_stolen_controller_does_not_stop_the_worker() {
     let installed = install.command().args([bin.parent().unwrap(), &root, Path::new("/usr")]).output().unwrap();
     assert!(installed.status.success(), "{installed:?}");
     let settings = root.join("etc/lucia/worker.toml");
-    let text = fs::read_to_string(&settings).unwrap();
+    fs::create_dir_all(root.join("etc/lucia")).unwrap();
+    fs::copy(root.join("usr/share/lucia/controller.toml"), root.join("etc/lucia/controller.toml")).unwrap();
+    let text = fs::read_to_string(root.join("usr/share/lucia/worker.toml")).unwrap();
     let named = text.replace("#endpoint-names = []", "endpoint-names = [\"controller.lucia.home.arpa\"]");
     fs::write(settings, named).unwrap();
     let mut node = Node::boot(spec.clone()).unwrap();

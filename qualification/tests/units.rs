@@ -165,8 +165,12 @@ fn lay(root: &Path, file: &str, from: &Path, mode: u32) {
 
 /// Puts units, users, directories and the three stand-ins into a node's files before its first boot.
 fn lay_units(root: &Path) {
-    lay(root, "usr/lib/sysusers.d/lucia.conf", &unit("lucia.sysusers"), 0o644);
-    lay(root, "usr/lib/tmpfiles.d/lucia.conf", &unit("lucia.tmpfiles"), 0o644);
+    for package in ["lucia-controller", "lucia-enrollment-worker"] {
+        lay(root, &format!("usr/lib/sysusers.d/{package}.conf"), &unit(&format!("{package}.sysusers")), 0o644);
+    }
+    for package in ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent"] {
+        lay(root, &format!("usr/lib/tmpfiles.d/{package}.conf"), &unit(&format!("{package}.tmpfiles")), 0o644);
+    }
     fs::create_dir_all(root.join("etc/lucia")).unwrap();
     let wants = root.join("etc/systemd/system/multi-user.target.wants");
     fs::create_dir_all(&wants).unwrap();

@@ -77,7 +77,7 @@ impl Place {
     }
 
     fn directories(&self) -> Result<(), DemoError> {
-        // As lucia.tmpfiles does on a host (design.md W6).
+        // As systemd-tmpfiles does on a host (design.md W6).
         for (path, mode, owner, group) in [
             ("bin", 0o755, 0, 0),
             ("etc", 0o755, 0, 0),

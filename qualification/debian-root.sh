@@ -1,0 +1,37 @@
+# shellcheck shell=bash
+# Sourced: Debian root file systems, made by mmdebstrap.
+
+# The mirror this machine already uses for Debian, empty if it has none: then mmdebstrap's own default serves.
+debian_mirror() {
+  command -v apt-get >/dev/null || return 0
+  # shellcheck disable=SC2016  # apt-get expands these
+  apt-get indextargets --format '$(LABEL) $(REPO_URI)' 2>/dev/null | awk '$1 == "Debian" && $2 ~ /^https?:/ {print $2; exit}' || true
+}
+
+# tool_root DIR SUITE PACKAGES: makes DIR unless it was made from the same arguments.
+tool_root() {
+  [ -d "$1" ] && [ "$(cat "$1.recipe" 2>/dev/null)" = "$2 $3" ] && return 0
+  echo "Making a Debian $2 root in $1, about a minute, once"
+  rm -rf --one-file-system "$1" "$1.recipe"
+  # shellcheck disable=SC2046  # an empty mirror is no argument
+  if ! mmdebstrap --variant=apt --mode=root --format=directory --include="$3" "$2" "$1" $(debian_mirror) >"$1.log" 2>&1; then
+    echo "mmdebstrap failed; see $1.log. It must reach a Debian mirror, and be allowed to mount and chroot." >&2
+    return 1
+  fi
+  echo "$2 $3" >"$1.recipe"
+}
+
+# in_root ROOT DIR RUST COMMAND...: runs COMMAND in ROOT without network or environment, with DIR at /build and the toolchain
+# RUST (or '') at /opt/rust. No path of this machine can reach the result, and the mounts end with the command.
+in_root() {
+  # shellcheck disable=SC2016  # the inner shell expands these
+  unshare --mount --net --pid --kill-child sh -ec '
+    root=$1
+    mkdir -p "$root/build" "$root/opt/rust"
+    mount -t proc proc "$root/proc"
+    mount --rbind /dev "$root/dev"
+    mount --bind "$2" "$root/build"
+    [ -z "$3" ] || mount --bind -o ro "$3" "$root/opt/rust"
+    shift 3
+    chroot "$root" env -i -C /build PATH=/opt/rust/bin:/usr/sbin:/usr/bin HOME=/build LC_ALL=C.UTF-8 "$@"' sh "$@"
+}

@@ -1,0 +1,94 @@
+#!/usr/bin/env bash
+# Debian packages and their flat, signed repository.
+#   packages.sh release                     make packages: compiles and packages in a bookworm root, into target/packages
+#   packages.sh from PROGRAMS OUT [VERSION] for tests: packages built programs on this machine, uncompressed, in seconds
+set -euo pipefail
+cd "$(dirname "$0")/.."
+umask 022
+# shellcheck source=qualification/debian-root.sh
+. qualification/debian-root.sh
+
+fail() { echo "packages: $*" >&2 && exit 1; }
+
+# Signs with KEY of the caller's keyring, or else with a key made once for this checkout.
+signer() {
+  if [ -n "${KEY:-}" ]; then
+    gpg --local-user "$KEY" "$@"
+    return
+  fi
+  # gpg-agent's socket needs a short path, so the keyring is temporary and only the key is kept.
+  (
+    umask 077
+    GNUPGHOME=$(mktemp -d)
+    export GNUPGHOME
+    trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
+    if [ -s "$key_file" ]; then
+      gpg --batch --quiet --import "$key_file"
+    else
+      gpg --batch --quiet --passphrase '' --quick-generate-key 'Lucia Nodes packages' ed25519 sign never
+      gpg --batch --armor --export-secret-keys >"$key_file"
+    fi
+    gpg --batch --quiet "$@"
+  )
+}
+
+# publish WORK OUT: OUT becomes the repository of what was built in WORK.
+publish() {
+  local new=$1/repository
+  rm -rf "$new" && mkdir "$new"
+  mv "$1"/lucia*_* "$new"
+  (cd "$new" && for deb in *.deb; do apt-ftparchive packages "$deb"; done >Packages)
+  apt-ftparchive -o APT::FTPArchive::Release::Origin='Lucia Nodes' release "$new" >"$1/Release"
+  signer --digest-algo SHA512 --clearsign <"$1/Release" >"$new/InRelease"
+  signer --armor --export ${KEY:+"$KEY"} | sed 's/^$/./; s/^/ /' >"$1/key"
+  sed -e "/^#KEY#$/{r $1/key" -e 'd}' debian/add-repository >"$new/add-repository"
+  rm -rf "$2" && mv "$new" "$2"
+}
+
+copy_source() {
+  rm -rf "$1/source" "$1"/lucia*_* && mkdir -p "$1/source"
+  tar -c --exclude=target --exclude='./.?*' --exclude=./tests/fuzz . | tar -x --no-same-owner -C "$1/source"
+}
+
+release() {
+  local work=target/packages-build tool rust
+  key_file=target/packages-key.asc
+  [ "$(id -u)" = 0 ] || fail "building in a Debian root needs root. Run 'sudo make packages'."
+  for tool in mmdebstrap apt-ftparchive gpg gpg-agent; do
+    command -v $tool >/dev/null || fail "$tool is missing. Run 'apt install mmdebstrap apt-utils gpg gpg-agent'."
+  done
+  # Under sudo, cargo runs as the owner of the checkout.
+  mkdir -p $work/.cargo && chown --reference=. target $work
+  exec 9<$work && flock 9
+  qualification/cargo.sh vendor --quiet --locked --respect-source-config $work/vendor >/dev/null
+  printf '[source.crates-io]\nreplace-with = "vendor"\n[source.vendor]\ndirectory = "vendor"\n' >$work/.cargo/config.toml
+  rust=$(qualification/cargo.sh sysroot)
+  # Linked against the older suite's libc, the programs run on both.
+  tool_root target/build-root bookworm build-essential,debhelper
+  copy_source $work
+  in_root target/build-root $work "$rust" env -C source CARGO_TARGET_DIR=/build/target dpkg-buildpackage --build=binary --no-sign
+  publish $work target/packages
+  echo "packages: done, signed with ${KEY:-$key_file (keep it secret)}. On each machine: sh PATH/TO/packages/add-repository"
+}
+
+from() {
+  local programs=$1 out=$2 version=${3:-} work=$2.build program
+  key_file=$(dirname "$out")/key.asc
+  copy_source "$work"
+  mkdir -p "$work/programs"
+  for program in lucia-node-agent lucia-controller lucia-enrollment-worker luciactl; do
+    strip -o "$work/programs/$program" "$programs/$program"
+    # Another version has other bytes, and so another release id.
+    printf %s "$version" >>"$work/programs/$program"
+  done
+  [ -z "$version" ] || sed -i "1s/(.*)/($version)/" "$work/source/debian/changelog"
+  env -C "$work/source" PROGRAMS=../programs DPKG_DEB_COMPRESSOR_TYPE=none DEB_RULES_REQUIRES_ROOT=no debian/rules binary
+  publish "$work" "$out"
+  rm -rf "$work"
+}
+
+case ${1:-} in
+  release) release ;;
+  from) from "${@:2}" ;;
+  *) fail 'usage: packages.sh release | from PROGRAMS OUT [VERSION]' ;;
+esac

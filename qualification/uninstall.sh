@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# make uninstall: takes back `make install`, as `apt remove` takes back the packages. Settings, state and users stay.
+# Usage: qualification/uninstall.sh DESTDIR PREFIX
+set -euo pipefail
+dest=$1 top=$1${2%/}
+daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker)
+runs_systemd() { [ -z "$dest" ] && [ -d /run/systemd/system ]; }
+
+for package in "${daemons[@]}" luciactl; do
+  if [ -z "$dest" ] && dpkg-query -S "/usr/bin/$package" >/dev/null 2>&1; then
+    echo "uninstall: $package is installed as a package. Run 'apt remove $package' first." >&2
+    exit 1
+  fi
+done
+for package in "${daemons[@]}"; do
+  if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
+done
+if [ -d "$top/lib/lucia/package" ]; then
+  [ -n "$dest" ] || "$top/lib/lucia/package/lucia-node-agent" withdraw-access
+  rm -rf "$dest/usr/lib/lucia" "$top/lib/lucia"
+fi
+for package in "${daemons[@]}" luciactl; do
+  rm -f "$top/bin/$package" "$top"/lib/systemd/{system,user}/"$package.service" "$top"/lib/{sysusers,tmpfiles}.d/"$package.conf" \
+    "$top"/share/man/man[18]/"$package"{,-*}.[18]
+  rm -rf "$top/share/doc/$package"
+done
+rm -f "$top"/share/man/man5/{agent,agent-policy,controller,worker}.toml.5 \
+  "$top"/share/{bash-completion/completions/luciactl,zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
+rm -rf "$top/share/lucia"
+if runs_systemd; then systemctl daemon-reload; fi
+echo 'uninstall: done. Settings (/etc/lucia), keys and state (/var/lib/lucia) and users were kept.'
