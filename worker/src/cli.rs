@@ -10,6 +10,7 @@ mod node;
 mod owner;
 mod roster;
 mod service;
+mod setup;
 mod state;
 mod user;
 
@@ -26,7 +27,8 @@ use crate::config::DEFAULT_PATH;
 
 const EXAMPLES: &str = "\
 Examples:
-  lucia-enrollment-worker init --names controller.lucia.home.arpa
+  lucia-enrollment-worker setup --name controller.example.org
+  lucia-enrollment-worker owner approve
   lucia-enrollment-worker check-config
   lucia-enrollment-worker status
   lucia-enrollment-worker pending
@@ -56,8 +58,8 @@ Exit codes:
   `status` and `once` give 1 while nodes cannot get certificates.
 
 As whom:
-As root or as the worker's user. Started by root, every command becomes the
-owner of state-dir by itself, and nothing in there becomes root's.";
+As root or as the worker's user. Started by root, every command but setup
+becomes the owner of state-dir, and nothing in there becomes root's.";
 
 /// Holds the CA of a fleet, and signs only what the controller's journal and its own ledger agree on.
 #[derive(Debug, Parser)]
@@ -72,6 +74,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Set up a site on this host: settings, CA and both services. Safe to repeat.
+    Setup(setup::SetupArgs),
     #[command(flatten)]
     Fleet(fleet::FleetVerb),
     #[command(flatten)]
@@ -113,6 +117,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// A noun that gets the path, not the settings, has verbs with something to do before they give up being root.
 fn act(command: Command, settings: &Path) -> VerbResult {
     match command {
+        Command::Setup(args) => setup::act(&args, settings),
         Command::Fleet(verb) => fleet::act(verb, settings),
         Command::Service(verb) => service::act(verb, settings),
         Command::Directory(verb) => directory::act(verb, settings),

@@ -130,7 +130,9 @@ impl Default for Settings {
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read {path}; copy the shipped worker.toml there, or name another file with --config")]
+    #[error(
+        "cannot read {path}; run `lucia-enrollment-worker setup --name NAME` for a new site, or name another file with --config"
+    )]
     Read { path: PathBuf, source: std::io::Error },
     /// Not TOML, an unknown key, or a value of the wrong kind.
     #[error("the settings are not readable; correct the line that is named")]
@@ -258,6 +260,11 @@ impl Settings {
             directory,
         })
     }
+}
+
+/// The shipped settings with these endpoint names.
+pub(crate) fn default_file_for(names: &[String]) -> String {
+    DEFAULT_FILE.replace("#endpoint-names = []", &format!("endpoint-names = {names:?}"))
 }
 
 /// The endpoint's names; none when the list is empty.

@@ -8,7 +8,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 /// Longest file of the worker's own besides receipts and ledger.
-const SMALL_FILE_MAX: u64 = 64 * 1024;
+pub(crate) const SMALL_FILE_MAX: u64 = 64 * 1024;
 
 /// Why a text of the worker's own cannot be had.
 #[derive(Debug, Error)]

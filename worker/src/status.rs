@@ -1,6 +1,7 @@
 //! What a person should know of the worker: whether it runs, what it holds, and one sentence for each thing that is wrong.
 
 use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lucia_proto::base::digest::Digest;
@@ -50,6 +51,9 @@ pub struct Status {
     pub admission: &'static str,
     /// SHA-256 of the root.
     pub fleet: Option<Digest>,
+    /// Where the root's key is, as long as it has not been taken offline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root_key: Option<PathBuf>,
     /// Who signs: `embedded`, or where step-ca is when it answers.
     pub ca: Option<String>,
     /// Last second of the issuing CA.
@@ -145,6 +149,8 @@ pub fn status(config: &Config, now: UnixTime) -> Status {
 }
 
 fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
+    let root_key = file("root.key");
+    status.root_key = home.ca.exists(&root_key).unwrap_or(false).then(|| home.ca.path_of(&root_key));
     let identity = or_problem(home.identity(config), &mut status.problems);
     if let Some(identity) = &identity {
         status.fleet = Some(identity.root.sha256());
@@ -357,7 +363,7 @@ impl Status {
         let mut rows = vec![
             ("ready", Some(if self.ready { "yes" } else { "no" }.to_owned())),
             ("last turn", Some(time(self.checked_at).unwrap_or_else(|| "none yet".to_owned()))),
-            ("fleet", self.fleet.map(|fleet| fleet.to_string())),
+            ("root SHA-256", self.fleet.map(|fleet| fleet.to_string())),
             ("certificates by", self.ca.clone()),
             ("issuing CA until", time(self.issuing_ca_not_after)),
             ("endpoint until", time(self.endpoint_not_after)),
@@ -383,7 +389,8 @@ impl Status {
         let rows = rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<width$}  {}\n", value?)));
         let acts = self.acts.iter().map(|act| format!("\n> {}\n", shown(act)));
         let problems = self.problems.iter().map(|problem| format!("\n! {}\n", shown(problem)));
-        rows.chain(acts).chain(problems).collect()
+        let reminder = self.root_key.as_deref().map(|path| format!("\n> {}\n", root_key_reminder(path)));
+        rows.chain(reminder).chain(acts).chain(problems).collect()
     }
 
     /// What the ledger has, which is more than the nodes that `luciactl nodes` lists: those that were admitted and have no
@@ -404,6 +411,14 @@ impl Status {
         }
         words
     }
+}
+
+pub(crate) fn root_key_reminder(path: &Path) -> String {
+    format!(
+        "The root key is still on this host: {}\n  Move it to a drive that you keep offline: lucia-enrollment-worker \
+         setup --root-key-to DIR",
+        path.display()
+    )
 }
 
 /// How far the audit was seen: an anchor is no count of the lines there are, for it is taken once an hour.
@@ -445,6 +460,7 @@ mod tests {
             checked_at: at(0),
             admission: "owner",
             fleet: Some(Digest::of(b"root")),
+            root_key: Some("/var/lib/lucia/worker/ca/root.key".into()),
             ca: Some("embedded".to_owned()),
             issuing_ca_not_after: at(1000),
             bundle_version: Some(2),

@@ -3,8 +3,15 @@
 
 use lucia_proto::base::acts::in_journal;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::shown;
 use lucia_proto::orders::OrderCode;
+
+/// The command that joins a running server to the fleet of `root`, whose controller is at `authority` (`HOST:PORT`).
+#[must_use]
+pub fn join_line(authority: &str, root: Digest) -> String {
+    format!("lucia-node-agent join https://{authority} --root-sha256 {root}")
+}
 
 /// Who did something, from the journal's name for them: `owner:alice` is alice. What is none of these is said as it stands.
 #[must_use]

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use super::console::{VerbResult, say};
 use super::state::hold;
 use super::user::{become_owner, enter};
-use crate::config::{Config, DEFAULT_FILE, endpoint_names};
+use crate::config::{Config, default_file_for, endpoint_names};
 use crate::home::Home;
 use crate::init::{self, Given};
 use crate::retire::retire;
@@ -80,7 +80,7 @@ fn begin(settings: &Path, names: &[String], given: &GivenFiles) -> VerbResult {
 }
 
 fn write_settings(path: &Path, names: &[String]) -> std::io::Result<()> {
-    let text = DEFAULT_FILE.replace("#endpoint-names = []", &format!("endpoint-names = {names:?}"));
+    let text = default_file_for(names);
     let mut file = std::fs::File::create_new(path)?;
     file.write_all(text.as_bytes())?;
     // The settings hold nothing secret, and the worker's user must read them whatever root's umask is.

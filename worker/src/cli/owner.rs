@@ -10,9 +10,10 @@ use lucia_proto::base::text::shown;
 use lucia_proto::orders::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
+use nix::sys::signal::SigSet;
 use serde::Serialize;
 
-use super::console::{Output, VerbResult, argument, fingerprint_from, say, typed};
+use super::console::{Output, VerbResult, argument, fingerprint_from, say, typed, verdict};
 use super::state::{edit_roster, read_roster};
 use crate::applications::{Applicant, Applications, applications, taken};
 use crate::config::Config;
@@ -30,12 +31,13 @@ pub(super) enum OwnerVerb {
     Pending(Output),
     /// Make somebody an owner, after comparing with what their own machine shows.
     Approve {
-        /// The code that `luciactl login` shows on their machine.
-        code: String,
+        /// The code that `luciactl login` shows on their machine. Without it, you are asked about each applicant in turn.
+        #[arg(requires = "fingerprint")]
+        code: Option<String>,
         /// The whole fingerprint of their key, as their machine shows it: 64 hex digits; both rows as they stand, in quotes,
         /// are as good.
-        #[arg(long, value_name = "HEX")]
-        fingerprint: String,
+        #[arg(long, value_name = "HEX", requires = "code")]
+        fingerprint: Option<String>,
         /// What they may do.
         #[arg(long, value_enum, default_value_t = RoleName::Owner)]
         role: RoleName,
@@ -85,7 +87,14 @@ const fn role_word(role: Role) -> &'static str {
 pub(super) fn act(verb: OwnerVerb, config: &Config) -> VerbResult {
     match verb {
         OwnerVerb::Pending(output) => output.of(&pending(config)?, pending_table),
-        OwnerVerb::Approve { code, fingerprint, role, further } => approve(config, &code, &fingerprint, role, further),
+        OwnerVerb::Approve { code, fingerprint, role, further } => {
+            let further = further.map(|name| argument("NAME", &name)).transpose()?;
+            let Some((code, fingerprint)) = code.zip(fingerprint) else {
+                return approve_each(config, role, further.as_ref());
+            };
+            let code = argument("CODE", &code)?;
+            approve(config, &code, fingerprint_from("the person's own machine", &fingerprint)?, role, further)
+        }
         OwnerVerb::Reject { code } => reject(config, argument("CODE", &code)?),
         OwnerVerb::List(output) => output.of(rows(read_roster(config)?.as_ref()).as_slice(), list_table),
         OwnerVerb::Remove { name, yes, last, key: None } => remove(config, &argument("NAME", &name)?, yes, last),
@@ -176,14 +185,65 @@ pub(super) fn list_table(rows: &[OwnerRow]) -> String {
     out
 }
 
-fn approve(config: &Config, code: &str, fingerprint: &str, role: RoleName, further: Option<String>) -> VerbResult {
-    let code = argument("CODE", code)?;
-    let key = fingerprint_from("the person's own machine", fingerprint)?;
-    let further = further.map(|name| argument("NAME", &name)).transpose()?;
+/// `owner approve` without a code. It never shows a fingerprint, so that none can be copied into the prompt.
+fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) -> VerbResult {
+    let mut found = pending(config)?;
+    found.open.retain(|applicant| further.is_none_or(|name| *name == applicant.name));
+    if found.open.is_empty() {
+        return Err(Exit::refused(pending_table(&found).trim_end()));
+    }
+    let (signals, mut approved, mut failed) = (SigSet::thread_get_mask()?, false, false);
+    for applicant in &found.open {
+        let what = match (&applicant.passkey_of, further, role) {
+            (Some(_), ..) => "add a passkey for orders",
+            (None, Some(_), _) => "add another key",
+            (None, None, RoleName::Owner) => "become an owner",
+            (None, None, RoleName::Viewer) => "become a viewer",
+        };
+        say(&format!("{} ({}) asks to {what}.\n", applicant.name, applicant.code));
+        let Some(key) = matching_fingerprint(applicant)? else { continue };
+        let outcome = approve(config, &applicant.code, key, role, further.cloned());
+        (approved, failed) = (approved || outcome.is_ok(), failed || outcome.is_err());
+        say(&outcome.unwrap_or_else(|exit| exit.message + "\n"));
+        // Taking the ledger blocks SIGINT, and Ctrl-C must work at the next prompt.
+        signals.thread_set_mask()?;
+    }
+    verdict(approved && !failed, if approved { "" } else { "Nobody was approved.\n" })
+}
+
+fn matching_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit> {
+    let Applicant { name, code, .. } = applicant;
+    loop {
+        let mut text = typed(&format!("Fingerprint from {name}'s own screen (Enter to skip): "))?;
+        if text.is_empty() {
+            return Ok(None);
+        }
+        // It is shown in two rows, so it may be typed as two lines.
+        if text.chars().filter(char::is_ascii_hexdigit).count() == 32 {
+            text.push_str(&typed("Its second row: ")?);
+        }
+        match Fingerprint::typed(&text) {
+            Ok(key) if key == applicant.fingerprint => return Ok(Some(key)),
+            Ok(_) => say(&format!(
+                "That is not this applicant's fingerprint. If you typed it correctly, someone is posing as {name}:\nskip, \
+                 then run lucia-enrollment-worker owner reject {code}\n"
+            )),
+            Err(_) => say("Try again: a fingerprint is 64 hex digits.\n"),
+        }
+    }
+}
+
+fn approve(
+    config: &Config,
+    code: &VerificationCode,
+    key: Fingerprint,
+    role: RoleName,
+    further: Option<OwnerName>,
+) -> VerbResult {
     edit_roster(config, |edit| match (further, role) {
-        (Some(name), _) => add_key(config, edit, &code, key, name),
-        (None, RoleName::Owner) => add_person(config, edit, &code, key, Role::Owner),
-        (None, RoleName::Viewer) => add_person(config, edit, &code, key, Role::Viewer),
+        (Some(name), _) => add_key(config, edit, code, key, name),
+        (None, RoleName::Owner) => add_person(config, edit, code, key, Role::Owner),
+        (None, RoleName::Viewer) => add_person(config, edit, code, key, Role::Viewer),
     })
 }
 
@@ -223,7 +283,9 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
     let next = edit.enter(applicant.entry(role), key)?;
     let mut said = format!("{named} is {} from roster version {} on\n", role_word(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
-        said.push_str("From now on a new node is let in by an owner's signed order: luciactl sign CODE\n");
+        said.push_str(
+            "From now on, an owner admits new nodes. On that owner's machine: luciactl onboarding --approve\n",
+        );
     }
     Ok(said)
 }

@@ -1,0 +1,75 @@
+//! `setup`: from installed packages to a running site.
+//!
+//! `plan` inspects the host and changes nothing; `steps` carries the plan out. The command stays root, so whatever writes
+//! into the worker's directory runs as a child process that gives up root.
+
+mod host;
+mod plan;
+mod steps;
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use lucia_daemon::exit::Exit;
+use lucia_daemon::process::protect;
+use lucia_people::words::join_line;
+use nix::unistd::Uid;
+
+use self::host::{ROOT_KEY, SiteHost};
+pub(super) use self::plan::SetupArgs;
+use super::console::{VerbResult, say};
+use crate::config::DEFAULT_PATH;
+use crate::status::root_key_reminder;
+
+pub(super) fn act(args: &SetupArgs, settings: &Path) -> VerbResult {
+    if settings == Path::new(DEFAULT_PATH) && !Uid::effective().is_root() {
+        return Err(Exit::refused("setup writes /etc/lucia and starts services; run it as root"));
+    }
+    // The root key passes through this process. A system that refuses the protection is no reason to stop.
+    let _ = protect();
+    let (host, steps) = plan::plan(args, &std::path::absolute(settings)?)
+        .map_err(|exit| Exit::said(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
+    for (step, number) in steps.iter().zip(1..) {
+        say(&format!("[{number}/{}] {step}\n", steps.len()));
+        if !args.dry_run {
+            step.run(&host).map_err(|exit| {
+                Exit::said(
+                    exit.code,
+                    format!("{}\nOnce that is fixed, run the same setup command again.", exit.message),
+                )
+            })?;
+        }
+    }
+    if args.dry_run { Ok("\nDry run: nothing was changed.\n".to_owned()) } else { next_steps(&host) }
+}
+
+fn next_steps(host: &SiteHost) -> VerbResult {
+    let (root, name, port) = (host.root()?.sha256(), &host.name, host.listen.port());
+    let mut out = if host.has_controller {
+        "\nThe site is running.\n".to_owned()
+    } else {
+        format!(
+            "\nThe worker is running. Start the controller's container as user {}, group {}, with\n{} (read-write) and {} \
+             (read-only) mounted.\nIts settings need names = [\"{name}\"], group = \"{1}\" and worker-user = \"{}\".\n",
+            host.config.controller_uid,
+            host.config.group,
+            host.config.controller_state.display(),
+            host.root_file.display(),
+            host.worker_uid
+        )
+    };
+    let _ = write!(
+        out,
+        "\nRoot SHA-256: {root}\n\nOwners and servers must be able to reach {name} on TCP port {port}.\n\n\
+         1. On your own computer:\n   \
+         luciactl login https://{name}:{port} --name \"$USER\" --root-sha256 {root}\n\
+         2. On this host:\n   lucia-enrollment-worker owner approve\n\
+         3. On your own computer:\n   luciactl onboarding --approve\n\
+         4. On each server, as root:\n   {}\n",
+        join_line(&format!("{name}:{port}"), root)
+    );
+    if host.ca_file(ROOT_KEY)?.is_some() {
+        let _ = writeln!(out, "\n{}", root_key_reminder(&host.config.state_dir.join("ca").join(ROOT_KEY)));
+    }
+    Ok(out)
+}

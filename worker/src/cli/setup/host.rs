@@ -1,0 +1,60 @@
+//! What `setup` knows about the host, and how root reads the worker's files: never through a link, and only the worker's own.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use lucia_daemon::exit::Exit;
+use lucia_durable::{DirRules, FileRules, Owner, PrivateDir};
+use lucia_proto::base::names::DnsName;
+use lucia_proto::pki::chain::Root;
+use zeroize::Zeroizing;
+
+use crate::config::Config;
+use crate::files::{SMALL_FILE_MAX, file};
+use crate::home::HomeError;
+
+pub(super) const ROOT_KEY: &str = "root.key";
+/// A directory that only we can write to.
+pub(super) const OURS: DirRules = DirRules { mode: 0o755, owner: Owner::Us, group: None };
+
+pub(super) type Secret = Zeroizing<Vec<u8>>;
+
+pub(super) struct SiteHost {
+    pub(super) settings: PathBuf,
+    pub(super) config: Config,
+    pub(super) worker_uid: u32,
+    pub(super) name: DnsName,
+    /// False if the controller runs in a container.
+    pub(super) has_controller: bool,
+    pub(super) listen: SocketAddr,
+    pub(super) root_file: PathBuf,
+}
+
+impl SiteHost {
+    pub(super) fn has_fleet(&self) -> bool {
+        self.config.state_dir.join("ledger.jsonl").exists()
+    }
+
+    pub(super) fn ca(&self) -> Result<PrivateDir, Exit> {
+        let rules = DirRules { owner: Owner::Uid(self.worker_uid), ..DirRules::private() };
+        Ok(PrivateDir::open(&self.config.state_dir, rules)?.subdir(&file("ca"), rules)?)
+    }
+
+    pub(super) fn ca_file(&self, name: &str) -> Result<Option<Secret>, Exit> {
+        read_secret(&self.ca()?, name, Owner::Uid(self.worker_uid))
+    }
+
+    pub(super) fn root(&self) -> Result<Root, Exit> {
+        let pem = self.ca_file("root.pem")?.unwrap_or_default();
+        Root::from_pem(&String::from_utf8_lossy(&pem)).map_err(|error| HomeError::Root(error).into())
+    }
+}
+
+pub(super) fn read_secret(dir: &PrivateDir, name: &str, owner: Owner) -> Result<Option<Secret>, Exit> {
+    Ok(dir.read(&file(name), SMALL_FILE_MAX, FileRules { owner, ..FileRules::private() })?.found().map(Zeroizing::new))
+}
+
+/// Opens a directory of ours, and creates it with `mode` if it is missing. An existing one keeps its mode.
+pub(super) fn directory(path: &Path, mode: u32) -> Result<PrivateDir, Exit> {
+    Ok(if path.exists() { PrivateDir::open(path, OURS) } else { PrivateDir::create(path, DirRules { mode, ..OURS }) }?)
+}

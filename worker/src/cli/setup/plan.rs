@@ -1,0 +1,199 @@
+//! What remains to be done on this host. Anything unexpected is refused here, before the first change.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use lucia_daemon::exit::{CONFIG, Exit};
+use lucia_durable::{Owner, PrivateDir};
+use lucia_proto::base::names::DnsName;
+use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::endpoint_names::EndpointName;
+use serde::Deserialize;
+
+use super::host::{OURS, ROOT_KEY, SiteHost, read_secret};
+use super::steps::{CONTROLLER, SetupStep, WORKER, run};
+use crate::config::{NameOrId, Settings, default_file_for, endpoint_names};
+
+const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SetupArgs {
+    /// The DNS name at which owners and servers reach this host. Required the first time.
+    #[arg(long, value_parser = dns_name)]
+    name: Option<DnsName>,
+    /// Move the root key into this directory, on a drive that you then keep offline.
+    #[arg(long, value_name = "DIR")]
+    root_key_to: Option<PathBuf>,
+    /// Set up the worker only, for a controller that runs in a container under this user id of the host.
+    #[arg(long, value_name = "UID", value_parser = clap::value_parser!(u32).range(1..))]
+    controller_uid: Option<u32>,
+    /// Show every step and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+fn dns_name(text: &str) -> Result<DnsName, &'static str> {
+    match EndpointName::parse(&text.to_ascii_lowercase()) {
+        Ok(EndpointName::Dns(name)) => Ok(name),
+        _ => Err("use a DNS name such as controller.example.org: no address, no https:// and no port"),
+    }
+}
+
+/// What `setup` needs of the controller's settings. The controller checks the rest itself.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct ControllerSettings {
+    names: Vec<String>,
+    listen: Option<SocketAddr>,
+    root_file: Option<PathBuf>,
+}
+
+pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<SetupStep>), Exit> {
+    let mut steps = Vec::new();
+    let (worker, name) = worker_settings(args, settings, &mut steps)?;
+    let is_installed = run(CONTROLLER, &[&"--version"]).is_ok();
+    if !is_installed && !matches!(worker.controller_user, NameOrId::Id(_)) {
+        return Err(Exit::refused(
+            "lucia-controller is not installed. Run apt install lucia-controller, or add --controller-uid UID if it runs \
+             in a container.",
+        ));
+    }
+    let controller_file = settings.with_file_name("controller.toml");
+    // A site that was set up with --controller-uid stays that way when the option is left out later.
+    let in_container = matches!(worker.controller_user, NameOrId::Id(_)) && !(is_installed && controller_file.exists());
+    let has_controller = args.controller_uid.is_none() && !in_container;
+    let controller = match has_controller {
+        true => controller_settings(&controller_file, &worker.endpoint_names, &mut steps)?,
+        false => ControllerSettings::default(),
+    };
+    let config = worker.resolve().map_err(Exit::config)?;
+    let state = fs::metadata(&config.state_dir).map_err(|error| {
+        Exit::refused(format!("cannot use {}: {error}. Run systemd-tmpfiles --create.", config.state_dir.display()))
+    })?;
+    if args.controller_uid == Some(state.uid()) {
+        return Err(Exit::usage("--controller-uid is the worker's own user, who can read the CA. Choose another."));
+    }
+    let host = SiteHost {
+        settings: settings.to_owned(),
+        config,
+        worker_uid: state.uid(),
+        name,
+        has_controller,
+        listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, 8443).into()),
+        root_file: controller.root_file.unwrap_or_else(|| settings.with_file_name("root.pem")),
+    };
+    if !has_controller && !host.config.controller_state.join("nodes/owner-requests").exists() {
+        steps.push(SetupStep::CreateExchange(host.config.controller_state.clone()));
+    }
+    if !host.has_fleet() {
+        steps.push(SetupStep::Init(host.config.state_dir.clone()));
+    }
+    steps.extend(root_certificate(&host)?);
+    if let Some(dir) = &args.root_key_to {
+        steps.extend(root_key(&host, &std::path::absolute(dir)?)?);
+    }
+    steps.push(SetupStep::Check(WORKER, settings.to_owned()));
+    if has_controller {
+        steps.extend([SetupStep::Check(CONTROLLER, controller_file), SetupStep::Start(CONTROLLER)]);
+    }
+    steps.push(SetupStep::Start(WORKER));
+    steps.extend(has_controller.then_some(SetupStep::Await));
+    Ok((host, steps))
+}
+
+fn existing(path: &Path) -> Result<Option<String>, Exit> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Exit::refused(format!("cannot read {}: {error}", path.display()))),
+    }
+}
+
+fn disagrees(path: &Path, line: &str) -> Exit {
+    let path = path.display();
+    Exit::said(CONFIG, format!("{path} has other settings, and setup never edits a file. To go on, set in it: {line}"))
+}
+
+fn worker_settings(args: &SetupArgs, path: &Path, steps: &mut Vec<SetupStep>) -> Result<(Settings, DnsName), Exit> {
+    let no_name = || Exit::usage("--name is required: the DNS name at which owners and servers reach this host");
+    let text = match existing(path)? {
+        Some(text) => text,
+        None => {
+            let mut text = default_file_for(&[args.name.as_ref().ok_or_else(no_name)?.to_string()]);
+            if let Some(uid) = args.controller_uid {
+                text = with_line(&text, "#controller-user =", &format!("controller-user = {uid}"));
+            }
+            steps.push(SetupStep::Write(path.to_owned(), text.clone()));
+            text
+        }
+    };
+    let settings = Settings::parse(&text).map_err(Exit::config)?;
+    let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| dns_name(name).ok()).collect();
+    let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
+    if !names.contains(name) {
+        return Err(disagrees(path, &format!("endpoint-names = [\"{name}\"]")));
+    }
+    if let Some(uid) = args.controller_uid.filter(|uid| settings.controller_user != NameOrId::Id(*uid)) {
+        return Err(disagrees(path, &format!("controller-user = {uid}")));
+    }
+    Ok((settings, name.clone()))
+}
+
+fn controller_settings(path: &Path, names: &[String], steps: &mut Vec<SetupStep>) -> Result<ControllerSettings, Exit> {
+    let line = format!("names = {names:?}");
+    let text = existing(path)?.unwrap_or_else(|| {
+        let text = with_line(CONTROLLER_TEMPLATE, "names =", &line);
+        steps.push(SetupStep::Write(path.to_owned(), text.clone()));
+        text
+    });
+    let settings: ControllerSettings =
+        toml::from_str(&text).map_err(|error| Exit::said(CONFIG, format!("correct {}: {error}", path.display())))?;
+    if endpoint_names(&settings.names).ok() != endpoint_names(names).ok() {
+        return Err(disagrees(path, &line));
+    }
+    Ok(settings)
+}
+
+fn with_line(template: &str, start: &str, new: &str) -> String {
+    template.lines().flat_map(|line| [if line.starts_with(start) { new } else { line }, "\n"]).collect()
+}
+
+fn root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
+    let Some(pem) = existing(&host.root_file)? else { return Ok(Some(SetupStep::CopyRoot(host.root_file.clone()))) };
+    if host.has_fleet() && Root::from_pem(&pem).ok() == Some(host.root()?) {
+        return Ok(None);
+    }
+    Err(Exit::refused(format!(
+        "{} belongs to a fleet whose CA is not in {}. To keep that fleet, restore the directory from a backup; otherwise \
+         move the file away.",
+        host.root_file.display(),
+        host.config.state_dir.display()
+    )))
+}
+
+fn root_key(host: &SiteHost, dir: &Path) -> Result<Option<SetupStep>, Exit> {
+    let key = if host.has_fleet() { host.ca_file(ROOT_KEY)? } else { None };
+    if host.has_fleet() && key.is_none() {
+        return Ok(None);
+    }
+    let refused = |why: &str| Exit::refused(format!("cannot move the root key to {}: {why}", dir.display()));
+    let nearest = dir.canonicalize().or_else(|_| dir.parent().unwrap_or(dir).canonicalize());
+    let nearest = nearest.map_err(|error| refused(&format!("{error}. Is the drive mounted?")))?;
+    if nearest.starts_with(host.config.state_dir.canonicalize()?) {
+        return Err(refused("that is inside the worker's own directory. Choose another drive."));
+    }
+    if dir.exists() {
+        let opened = PrivateDir::open(dir, OURS).map_err(|_| {
+            refused("it must be a directory that only root can write to. Name a new directory inside it.")
+        })?;
+        let held = read_secret(&opened, ROOT_KEY, Owner::Us)?;
+        if held.is_some() && held != key {
+            return Err(refused("it holds another root.key. Choose another directory."));
+        }
+    }
+    Ok(Some(SetupStep::MoveRootKey(dir.to_owned())))
+}

@@ -1,0 +1,151 @@
+//! Everything that `setup` can do to a host. No step overwrites a file.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::io::Write as _;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use lucia_daemon::exit::Exit;
+use lucia_daemon::reach::Reach;
+use lucia_daemon::tls::fetch_root;
+use lucia_durable::{FileName, Owner};
+use rustls::pki_types::ServerName;
+use tokio::time::{Instant, sleep};
+
+use super::host::{ROOT_KEY, SiteHost, directory, read_secret};
+use crate::files::file;
+
+/// Each names a program and its unit.
+pub(super) const CONTROLLER: &str = "lucia-controller";
+pub(super) const WORKER: &str = "lucia-enrollment-worker";
+
+const CONTROLLER_TMPFILES: &str = include_str!("../../../../systemd/lucia-controller.tmpfiles");
+const READY_WITHIN: Duration = Duration::from_secs(45);
+const HANDSHAKE: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(250);
+
+pub(super) enum SetupStep {
+    Write(PathBuf, String),
+    CreateExchange(PathBuf),
+    Init(PathBuf),
+    CopyRoot(PathBuf),
+    MoveRootKey(PathBuf),
+    Check(&'static str, PathBuf),
+    Start(&'static str),
+    Await,
+}
+
+impl fmt::Display for SetupStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Write(path, _) => write!(f, "Write {}", path.display()),
+            Self::CreateExchange(dir) => write!(f, "Create the controller's directories in {}", dir.display()),
+            Self::Init(dir) => write!(f, "Create the fleet's CA and ledger in {}", dir.display()),
+            Self::CopyRoot(path) => write!(f, "Copy the root certificate to {}", path.display()),
+            Self::MoveRootKey(dir) => write!(f, "Move the root key to {}", dir.join(ROOT_KEY).display()),
+            Self::Check(_, path) => write!(f, "Check {}", path.display()),
+            Self::Start(unit) => write!(f, "Enable and start {unit}"),
+            Self::Await => f.write_str("Wait until both services are ready"),
+        }
+    }
+}
+
+impl SetupStep {
+    pub(super) fn run(&self, host: &SiteHost) -> Result<(), Exit> {
+        match self {
+            Self::Write(path, text) => write_public(path, text),
+            Self::CreateExchange(dir) => create_exchange(host, dir),
+            Self::Init(_) => run(WORKER, &[&"init", &"--config", &host.settings]),
+            Self::CopyRoot(path) => write_public(path, &host.root()?.pem()),
+            Self::MoveRootKey(dir) => move_root_key(host, dir),
+            Self::Check(program, path) => run(program, &[&"check-config", path]),
+            Self::Start(unit) => run("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
+                Exit::refused(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
+            }),
+            Self::Await => tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ready(host)),
+        }
+    }
+}
+
+/// Runs a program; its output is shown only if it fails.
+pub(super) fn run(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(), Exit> {
+    run_with_input(program, args, "")
+}
+
+#[expect(clippy::disallowed_methods, reason = "setup is root's command at a terminal; the service starts no program")]
+fn run_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
+    let cannot = |error| Exit::refused(format!("cannot run {program}: {error}"));
+    let mut command = Command::new(if program == WORKER { std::env::current_exe()? } else { program.into() });
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(cannot)?;
+    child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes())).map_err(cannot)?;
+    let output = child.wait_with_output().map_err(cannot)?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = [output.stdout, output.stderr].concat();
+    Err(Exit::refused(format!("{program} failed:\n{}", String::from_utf8_lossy(&said).trim_end())))
+}
+
+fn write_public(path: &Path, text: &str) -> Result<(), Exit> {
+    let name = FileName::new(path.file_name().and_then(OsStr::to_str).unwrap_or_default())?;
+    Ok(directory(path.parent().unwrap_or(path), 0o755)?.create_new(&name, text.as_bytes(), 0o644)?)
+}
+
+/// Creates what the controller's package would, for the container's user.
+fn create_exchange(host: &SiteHost, dir: &Path) -> Result<(), Exit> {
+    let rule = |line: &str| {
+        let rest = line
+            .strip_prefix("d /var/lib/lucia/controller")?
+            .replace("lucia-controller", &host.config.controller_uid.to_string())
+            .replace("lucia-enrollment", &host.config.group.to_string());
+        Some(format!("d {}{rest}\n", dir.display()))
+    };
+    let rules: String = CONTROLLER_TMPFILES.lines().filter_map(rule).collect();
+    run_with_input("systemd-tmpfiles", &[&"--create", &"-"], &rules)
+}
+
+/// The original is deleted only after the copy was synced and read back.
+fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
+    let Some(key) = host.ca_file(ROOT_KEY)? else { return Ok(()) };
+    let (dir, name) = (directory(to, 0o700)?, file(ROOT_KEY));
+    if !dir.exists(&name)? {
+        dir.create_new(&name, &key, 0o600)?;
+    }
+    if read_secret(&dir, ROOT_KEY, Owner::Us)? != Some(key) {
+        let copy = dir.path_of(&name);
+        return Err(Exit::refused(format!(
+            "{} differs from the root key, which was kept. Use another drive.",
+            copy.display()
+        )));
+    }
+    // An interrupted run may have left the copy's name unsynced.
+    std::fs::File::open(to)?.sync_all()?;
+    host.ca()?.remove(&name)?;
+    Ok(())
+}
+
+/// Waits until the controller passes the same handshake that `login` and `join` begin with, and the worker is ready.
+async fn ready(host: &SiteHost) -> Result<(), Exit> {
+    let (root, name) = (host.root()?.sha256(), ServerName::try_from(host.name.to_string())?);
+    let address = if host.listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { host.listen.ip() };
+    let mut reach = Reach::new(address.to_string(), host.listen.port());
+    let deadline = Instant::now() + READY_WITHIN;
+    loop {
+        let served = reach.connect(HANDSHAKE, async |_, tcp| fetch_root(tcp, name.clone(), root).await).await;
+        let served = served.map(drop).map_err(|error| {
+            Exit::refused(format!(
+                "the controller does not serve this fleet at {address}: {error}. Check that its allowed-networks include \
+                 that address, and see: journalctl -u {CONTROLLER}"
+            ))
+        });
+        let outcome = run(WORKER, &[&"status", &"--config", &host.settings]).and(served);
+        if outcome.is_ok() || Instant::now() >= deadline {
+            return outcome;
+        }
+        sleep(POLL).await;
+    }
+}
