@@ -12,7 +12,8 @@ Examples:
   luciactl approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --disk ID
   luciactl nodes
   luciactl events --follow
-  luciactl login --controller https://controller.lucia.home.arpa:8443 --root root.pem --name alice
+  luciactl login https://controller.example.org:8443 --name alice
+  luciactl onboarding --approve
   luciactl drafts
   luciactl sign 1a2b-3c4d-5e6f
 

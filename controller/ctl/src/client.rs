@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
+use lucia_people::words;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
@@ -134,13 +135,18 @@ impl Me {
 
     async fn once(&self, call: &Call, proof: Option<String>) -> Result<Answer, CallError> {
         let stream = self.tls.connect().await?;
-        let closed = || self.tls.unreachable(std::io::ErrorKind::ConnectionAborted.into());
-        let answer = exchange(stream, call.message(&self.tls.authority(), proof)?, closed).await?;
+        let closed = || self.tls.address.unreachable(std::io::ErrorKind::ConnectionAborted.into());
+        let answer = exchange(stream, call.message(&self.tls.address.authority(), proof)?, closed).await?;
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
             *self.challenge.lock().await = Some(next.challenge());
         }
         Ok(answer)
+    }
+
+    /// What root types on a server to join this fleet.
+    pub(crate) fn join_line(&self) -> String {
+        words::join_line(&self.tls.address.authority(), self.fleet())
     }
 
     /// The challenge to sign over: the one that came with the last answer, or a new one.

@@ -32,6 +32,15 @@ fn digits(text: &str) -> String {
     text.chars().filter(|c| !c.is_whitespace() && !matches!(c, ':' | '-')).collect()
 }
 
+/// Asks for 64 digits. They are shown in two rows, so they may be typed as two lines.
+pub(crate) fn rows(question: &str, yes: bool) -> Result<Option<String>, Failure> {
+    let Some(mut text) = tell::typed(question, yes)? else { return Ok(None) };
+    if digits(&text).len() == FINGERPRINT_DIGITS / 2 {
+        text.extend(tell::typed("Its second row: ", yes)?);
+    }
+    Ok(Some(text))
+}
+
 /// Has the fingerprint typed that the machine's own screen shows, where it was not given. Nothing that could be copied is
 /// shown before.
 pub(crate) fn typed(given: Option<Fingerprint>, yes: bool) -> Result<Fingerprint, Failure> {
@@ -39,11 +48,7 @@ pub(crate) fn typed(given: Option<Fingerprint>, yes: bool) -> Result<Fingerprint
         return Ok(given);
     }
     let question = "The whole fingerprint, as the machine's own screen shows it: ";
-    let mut text = tell::typed(question, yes)?.ok_or(FingerprintError::Missing)?;
-    // It is shown in two rows, and who types them so types two lines.
-    if digits(&text).len() == FINGERPRINT_DIGITS / 2 {
-        text.extend(tell::typed("Its second row: ", yes)?);
-    }
+    let text = rows(question, yes)?.ok_or(FingerprintError::Missing)?;
     parse(&text).map_err(|_| FingerprintError::Malformed.into())
 }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_daemon::reach::{Reach, Unreached};
-use lucia_daemon::tls::{Failure, failure, trusting_for_http};
+use lucia_daemon::tls::{Failure, FetchRootError, failure, fetch_root, trusting_for_http};
+use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::owner::PageOrigin;
 use lucia_proto::pki::chain::Root;
 use rustls::pki_types::ServerName;
@@ -20,26 +21,19 @@ use crate::call::CallError;
 /// To have a connection and its handshake, over all addresses.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// One controller, by address, name and root.
-pub(crate) struct Tls {
+/// Where a controller is, and the name it must prove.
+pub(crate) struct Address {
     host: String,
     port: u16,
     name: ServerName<'static>,
-    connector: TlsConnector,
 }
 
-impl Tls {
-    /// Settings that believe `root` alone.
-    ///
-    /// # Errors
-    /// When rustls takes the root or the name for none.
-    pub(crate) fn new(controller: &PageOrigin, root: &Root) -> Result<Self, CallError> {
-        let unusable = |error: &dyn std::fmt::Display| CallError::Root(error.to_string());
+impl Address {
+    pub(crate) fn new(controller: &PageOrigin) -> Result<Self, CallError> {
         let host = controller.rp_id().to_owned();
         let port = controller.as_str().rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(443);
-        let config = trusting_for_http(root).map_err(|error| unusable(&error))?;
-        let name = ServerName::try_from(host.clone()).map_err(|error| unusable(&error))?;
-        Ok(Self { host, port, name, connector: TlsConnector::from(Arc::new(config)) })
+        let name = ServerName::try_from(host.clone()).map_err(|error| CallError::Root(error.to_string()))?;
+        Ok(Self { host, port, name })
     }
 
     /// The `Host` header.
@@ -47,13 +41,18 @@ impl Tls {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// A connection to whoever proved who they are.
-    ///
-    /// # Errors
-    /// When nobody answers, or somebody else does.
-    pub(crate) async fn connect(&self) -> Result<TlsStream<TcpStream>, CallError> {
-        let connect = async |_, tcp| self.connector.connect(self.name.clone(), tcp).await;
-        let connected = Reach::new(&self.host, self.port).connect(CONNECT, connect).await;
+    /// The controller's root, if it has this SHA-256.
+    pub(crate) async fn root(&self, expected: Digest) -> Result<Option<Root>, CallError> {
+        self.connect(async |tcp| match fetch_root(tcp, self.name.clone(), expected).await {
+            Ok(root) => Ok(Some(root)),
+            Err(FetchRootError::Mismatch) => Ok(None),
+            Err(FetchRootError::Handshake(error)) => Err(error),
+        })
+        .await
+    }
+
+    async fn connect<S>(&self, handshake: impl AsyncFn(TcpStream) -> io::Result<S>) -> Result<S, CallError> {
+        let connected = Reach::new(&self.host, self.port).connect(CONNECT, async |_, tcp| handshake(tcp).await).await;
         connected.map_err(|unreached| match unreached {
             Unreached::Late => self.unreachable(io::ErrorKind::TimedOut.into()),
             Unreached::Name(source) | Unreached::Closed { source, .. } => self.unreachable(source),
@@ -67,5 +66,24 @@ impl Tls {
 
     pub(crate) fn unreachable(&self, err: io::Error) -> CallError {
         CallError::Unreachable(self.authority(), err)
+    }
+}
+
+/// One controller, by address, name and root.
+pub(crate) struct Tls {
+    pub(crate) address: Address,
+    connector: TlsConnector,
+}
+
+impl Tls {
+    /// Settings that trust `root` alone.
+    pub(crate) fn new(controller: &PageOrigin, root: &Root) -> Result<Self, CallError> {
+        let config = trusting_for_http(root).map_err(|error| CallError::Root(error.to_string()))?;
+        Ok(Self { address: Address::new(controller)?, connector: TlsConnector::from(Arc::new(config)) })
+    }
+
+    /// A connection to the verified controller.
+    pub(crate) async fn connect(&self) -> Result<TlsStream<TcpStream>, CallError> {
+        self.address.connect(async |tcp| self.connector.connect(self.address.name.clone(), tcp).await).await
     }
 }

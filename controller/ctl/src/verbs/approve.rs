@@ -102,6 +102,9 @@ pub(super) async fn approve(session: &Session, asked: Approve) -> Result<(), Fai
     let device = of_code(seen, asked.code.clone())?;
     let fingerprint = fingerprint::typed(asked.fingerprint, asked.yes)?;
     same_key(&device, &fingerprint)?;
+    if let Some(twin) = &device.same_machine_id {
+        note(&twin.warning());
+    }
     let replaces = match &asked.replaces {
         Some(text) => Some(former(client, text).await?),
         None => None,
@@ -133,18 +136,29 @@ pub(super) async fn approve(session: &Session, asked: Approve) -> Result<(), Fai
     let view = client.post(PeopleCall::Approve, &device.device_id, &form).await;
     let view = view.map_err(|error| ended(error.into()))?;
     if let (Some(me), Some(draft)) = (client.me(), &admission) {
-        // What was approved waits for this order, so whoever reads why it failed reads how to give it.
-        let given = sign::give(client, me, draft).await.inspect_err(|failure| {
-            if failure.is_signed() {
-                note("The installation is approved, and waits for the order that admits the machine.");
-            } else {
-                note("The installation is approved, the order that admits the machine was not given. Give it with");
-                note(&format!("  luciactl admit {} --fingerprint {}", device.verification_code, fingerprint));
-            }
-        })?;
-        note(&sign::given(draft, &given));
+        note(&give(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
     }
     say(session.out, &view)
+}
+
+/// Signs the admission of an approved machine. The machine waits for it, so a failure says how to sign it later.
+pub(super) async fn give(
+    client: &Client,
+    me: &Me,
+    draft: &Draft,
+    key: Fingerprint,
+    replaces: Option<&NodeId>,
+) -> Result<String, Failure> {
+    let given = sign::give(client, me, draft).await.inspect_err(|failure| {
+        if failure.is_signed() {
+            note("The machine is approved, and waits for the order that admits it.");
+        } else {
+            let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
+            note("The machine is approved, but the order that admits it was not given. Give it with");
+            note(&format!("  luciactl admit {} --fingerprint {key}{replaces}", key.verification_code()));
+        }
+    })?;
+    Ok(sign::given(draft, &given))
 }
 
 /// Signs that a machine may become a node.
@@ -202,7 +216,12 @@ pub(super) async fn admit(session: &Session, asked: Admit) -> Result<(), Failure
 }
 
 /// Makes the machine with this key a node of this name.
-fn draft(me: &Me, fingerprint: Fingerprint, hostname: Hostname, replaces: Option<NodeId>) -> Result<Draft, Failure> {
+pub(super) fn draft(
+    me: &Me,
+    fingerprint: Fingerprint,
+    hostname: Hostname,
+    replaces: Option<NodeId>,
+) -> Result<Draft, Failure> {
     order::once(me, fingerprint.node_id(), &Body::Admit(orders::Admit { fingerprint, hostname, replaces }))
 }
 
@@ -246,7 +265,7 @@ async fn may_be_approved(
 
 /// The node whose place a device takes, and what becomes of it in words. One that was removed before still has its name at
 /// the worker: it is found among the controller's events, or else by its id.
-async fn former(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
+pub(super) async fn former(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
     match find(client, text).await {
         Ok((id, name)) => {
             let view = client.nodes().await?;
@@ -270,6 +289,7 @@ fn replacing(id: &NodeId, name: &str, node: Option<&NodeLine>, now: UnixTime) ->
         format!("It takes the place of {name} ({id}), which is removed for good with this: its key is refused");
     out.push_str(match node.map(|node| node.state) {
         Some(SnapshotState::Online) => ", though it still runs",
+        Some(SnapshotState::Left) => ", and it has left the fleet",
         _ => "",
     });
     let last = node.and_then(|node| node.last_seen_at).map(|at| format!("last heard from {} ago", span(now.since(at))));

@@ -12,6 +12,7 @@ use clap::Args;
 use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::APPLICATION_LIFETIME;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::application::Application;
@@ -26,18 +27,20 @@ use crate::call::CallError;
 use crate::client::{Client, Me};
 use crate::context::{Config, ContextError, ContextName, Entry, Place};
 use crate::files;
+use crate::fingerprint;
 use crate::owner_key::{self, OwnerKeyError};
 use crate::passphrase::Source;
-use crate::problem::{FAILED, Failure, problems};
+use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster::{self};
 use crate::session::{self, At, SessionError};
 use crate::tell::note;
 use crate::text::{compared, line};
+use crate::tls::Address;
 
 const ROOT: &str = "root.pem";
 const KEY: &str = "owner.key";
 /// Between two looks at the roster.
-const PAUSE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(2);
 
 problems! {
     /// Why somebody is no owner yet.
@@ -45,6 +48,12 @@ problems! {
         Name(controller: String) = "", FAILED, ["{controller} is no name for a context"], ["give one with --context NAME"];
         OtherRoot(file: String) = "root_mismatch", FAILED, ["{file} is another root than the one given, so nothing was sent"],
             ["give this fleet a context of its own with --context NAME"];
+        NoRootHash = "", USAGE, ["the SHA-256 of the fleet's root certificate is required, all 64 hex digits"],
+            ["Pass it with --root-sha256 HEX. On the site's host, lucia-enrollment-worker status shows it."];
+        RootMismatch(controller: PageOrigin) = "root_mismatch", FAILED,
+            ["{controller} did not present a root certificate with that SHA-256. Nothing was sent or written."],
+            ["Compare the address and the SHA-256 with lucia-enrollment-worker status on the site's host. If both are right, \
+              someone may be intercepting the connection."];
         OtherName(held: OwnerName, asked: OwnerName) = "name_mismatch", FAILED,
             ["the key that lies there is {held}'s and not {asked}'s: the one in the roster."],
             ["Give {asked} a key of their own: another --context NAME, or a --config FILE in a directory of its own"];
@@ -57,19 +66,24 @@ problems! {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
-  luciactl login --controller https://controller.lucia.home.arpa:8443 --root root.pem --name alice
-
-The root comes from whoever runs the worker, by a way you trust: it decides who is
-believed. The key never leaves this machine. Run the same command again to ask once
-more with the same key.")]
+  luciactl login https://controller.example.org:8443 --name alice --root-sha256 HEX
+HEX is the SHA-256 of the fleet's root certificate. Get it from the site's host, where
+lucia-enrollment-worker setup and status show it. Your key never leaves this machine.
+Run the same command again to reapply with the same key.")]
 pub(crate) struct Login {
     /// Where the controller is, by the name in its certificate: https://NAME or https://NAME:PORT.
-    #[arg(long, value_name = "URL", value_parser = origin)]
-    controller: PageOrigin,
-    /// The fleet's root certificate, PEM. It is copied beside the contexts.
-    #[arg(long, value_name = "FILE")]
-    root: PathBuf,
-    /// What people are to call you.
+    #[arg(value_name = "URL", value_parser = origin, required_unless_present = "controller")]
+    url: Option<PageOrigin>,
+    /// The same as URL, for scripts written for 0.2.
+    #[arg(long, value_name = "URL", value_parser = origin, hide = true, conflicts_with = "url")]
+    controller: Option<PageOrigin>,
+    /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.
+    #[arg(long, value_name = "HEX", value_parser = Digest::typed)]
+    root_sha256: Option<Digest>,
+    /// Read the root certificate from this PEM file instead.
+    #[arg(long, value_name = "FILE", conflicts_with = "root_sha256")]
+    root: Option<PathBuf>,
+    /// Your name in the roster.
     #[arg(long)]
     name: OwnerName,
     /// Keeps the key without a passphrase: whoever reads its file is you.
@@ -104,15 +118,19 @@ pub(super) async fn login(at: &At, args: Login) -> Result<(), Failure> {
     if place.socket.is_some() {
         return Err(SessionError::OwnersOnly("luciactl login, without --socket,").into());
     }
-    let root = session::root(&args.root)?;
+    let Some(controller) = args.url.or(args.controller) else { unreachable!("clap requires one of them") };
+    let root = match &args.root {
+        Some(file) => session::root(file)?,
+        None => fetch_root(&controller, args.root_sha256).await?,
+    };
     let mut config = Config::load(place)?;
     let name = match &place.context {
         Some(name) => name.clone(),
-        None => args.controller.rp_id().parse().map_err(|_| LoginError::Name(args.controller.to_string()))?,
+        None => controller.rp_id().parse().map_err(|_| LoginError::Name(controller.to_string()))?,
     };
     let entry = Entry {
         socket: None,
-        controller: Some(args.controller.clone()),
+        controller: Some(controller.clone()),
         root: Some(format!("{name}/{ROOT}").into()),
         name: Some(args.name.clone()),
         key: Some(format!("{name}/{KEY}").into()),
@@ -126,7 +144,7 @@ pub(super) async fn login(at: &At, args: Login) -> Result<(), Failure> {
     keep_root(&directory.join(ROOT), &root)?;
     let key_file = directory.join(KEY);
     let key = key(&key_file, place, args.no_passphrase)?;
-    let me = Me::new(&args.controller, root, key, &key_file)?;
+    let me = Me::new(&controller, root, key, &key_file)?;
 
     let application = Application::sign(args.name.clone(), me.fleet(), clock::now(), &me.key);
     let own = owner::code(me.key.public());
@@ -140,6 +158,17 @@ pub(super) async fn login(at: &At, args: Login) -> Result<(), Failure> {
     let asked = Asked { context: &name, verification_code: own.clone(), fingerprint, expires_at: applied.expires_at };
     out.say(&asked, || asked_for(&name, &args.name, &own, &fingerprint, applied.expires_at))?;
     if args.no_wait { Ok(()) } else { wait(Client::Owner(Box::new(me)), &args.name).await }
+}
+
+async fn fetch_root(controller: &PageOrigin, given: Option<Digest>) -> Result<Root, Failure> {
+    let expected = match given {
+        Some(given) => given,
+        None => fingerprint::rows("Root SHA-256, as shown on the site's host: ", false)?
+            .and_then(|text| Digest::typed(&text).ok())
+            .ok_or(LoginError::NoRootHash)?,
+    };
+    let root = Address::new(controller)?.root(expected).await?;
+    Ok(root.ok_or_else(|| LoginError::RootMismatch(controller.clone()))?)
 }
 
 /// Keeps the root beside the key: the file that was given may go.
@@ -235,7 +264,11 @@ fn asked_for(
 
 /// The end of the waiting.
 fn approved(owner: &Owner) -> String {
-    format!("You are in the roster as {}, {}. luciactl nodes shows what there is.", owner.name, role(owner.role))
+    format!(
+        "You are in the roster as {}, {}. To add servers: luciactl onboarding --approve",
+        owner.name,
+        role(owner.role)
+    )
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Every verb, one noun to a file: its arguments, its call, its text and its problems.
 
+mod admissions;
 mod agents;
 mod approve;
 mod audit;
@@ -42,7 +43,7 @@ macro_rules! verbs {
 }
 
 verbs! {
-    Onboarding(onboarding::Onboarding) = session onboarding::onboarding;
+    Onboarding(admissions::Onboarding) = session admissions::onboarding;
     #[command(subcommand)] Window(onboarding::Window) = session onboarding::window;
     Approve(approve::Approve) = session approve::approve;
     Admit(approve::Admit) = session approve::admit;

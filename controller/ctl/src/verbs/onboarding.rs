@@ -19,15 +19,6 @@ use crate::table::{Screen, Tone, paint};
 use crate::tell::Out;
 use crate::text::{compared, left, line};
 
-/// Shows the discovery window, the enrollment worker and every device that is no node yet.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl onboarding\n  luciactl --json onboarding")]
-pub(crate) struct Onboarding;
-
-pub(super) async fn onboarding(session: &Session, _: Onboarding) -> Result<(), Failure> {
-    say(session.out, &session.client.call(PeopleCall::Onboarding, &"").await?)
-}
-
 /// Opens or closes the discovery window.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  luciactl window open --minutes 30\n  luciactl window close")]
@@ -118,8 +109,8 @@ fn words(view: &OnboardingView, screen: Screen) -> String {
     if view.devices.is_empty() {
         out.push('\n');
         out.push_str(match view.window_expires_at {
-            None => "No devices. Open the window (luciactl window open), then start the installer on a machine.\n",
-            Some(_) => "No devices yet. Start the installer on a machine; it appears here when it has called.\n",
+            None => "No machines are waiting. To add running servers: luciactl onboarding --approve\nFor an installer: luciactl window open\n",
+            Some(_) => "No machines yet. Run lucia-node-agent join, or start the installer, on a machine.\n",
         });
     }
     for device in &view.devices {
@@ -143,14 +134,7 @@ fn machine(out: &mut String, device: &DeviceView, now: UnixTime, screen: Screen)
     // Whole and on its own: this is what is compared with the machine's screen.
     compared(out, "fingerprint", &device.fingerprint);
     let inventory = &device.inventory;
-    let texts = [&inventory.manufacturer, &inventory.model];
-    let mut machine: Vec<String> = texts.into_iter().flatten().map(|text| shown(text.as_str())).collect();
-    machine.push(counted(u64::from(inventory.logical_cpu_count), "CPU"));
-    machine.push(bytes(inventory.memory_bytes));
-    line(out, "machine", &machine.join(", "));
-    if let Some(address) = device.address {
-        line(out, "address", &address.to_string());
-    }
+    facts(out, device);
     if let Some(task) = &device.task {
         line(out, "hostname", task.hostname.as_str());
         line(out, "disk", task.disk_id.as_ref().map_or("none: it joins as it runs", DiskId::as_str));
@@ -177,10 +161,34 @@ fn machine(out: &mut String, device: &DeviceView, now: UnixTime, screen: Screen)
     line(out, "next", &next(device, now));
 }
 
+/// What a machine reports about itself. Its fingerprint is not among it, so that it cannot be copied into a prompt.
+pub(super) fn facts(out: &mut String, device: &DeviceView) {
+    let inventory = &device.inventory;
+    let texts = [&inventory.manufacturer, &inventory.model];
+    let mut machine: Vec<String> = texts.into_iter().flatten().map(|text| shown(text.as_str())).collect();
+    machine.push(counted(u64::from(inventory.logical_cpu_count), "CPU"));
+    machine.push(bytes(inventory.memory_bytes));
+    line(out, "machine", &machine.join(", "));
+    if let Some(address) = device.address {
+        line(out, "address", &address.to_string());
+    }
+    if let Some(system) = &inventory.system {
+        line(out, "system", &format!("{}, kernel {}", shown(system.os.as_str()), shown(system.kernel.as_str())));
+        line(out, "joins as", system.requested_name.as_str());
+        line(out, "directory", if system.wants_directory { "takes part" } else { "not used" });
+    }
+    if let Some(twin) = &device.same_machine_id {
+        line(out, "warning", &twin.warning());
+    }
+}
+
 /// What brings a device further, with what is typed for it.
 fn next(device: &DeviceView, now: UnixTime) -> String {
     let code = device.verification_code.as_str();
     match Next::of(device, now) {
+        Next::Compare(left) if device.running && device.inventory.system.is_some() => {
+            format!("approve it within {}: luciactl onboarding --approve", span(left))
+        }
         Next::Compare(left) => {
             let disks = device.inventory.disks.iter().find(|disk| !disk.is_removable && !disk.is_read_only);
             let disk = disks.map_or("DISK", |disk| disk.id.as_str());

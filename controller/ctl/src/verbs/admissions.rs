@@ -1,0 +1,237 @@
+//! `onboarding`, and with `--approve` the way through all waiting machines: show, compare, sign.
+//!
+//! Each machine gets an `admit` order of its own, made from the fingerprint that was typed. Only the confirmation is shared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal as _};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::{ApproveForm, DeviceView, Minutes, OnboardingView, OpenWindow};
+use lucia_people::why::Next;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::orders::{Draft, OrderKind, Rule};
+use lucia_proto::pki::key::Fingerprint;
+use tokio::time::{Instant, sleep};
+
+use super::approve::{draft, former, give};
+use super::onboarding::{facts, say};
+use crate::client::{Client, Me};
+use crate::find::FindError;
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::session::Session;
+use crate::tell::{AskError, note, typed, write_beside};
+use crate::text::left;
+use crate::{fingerprint, roster, sign};
+
+/// Admissions under one confirmation: as many as a person still reads.
+const BATCH_MAX: usize = 20;
+const POLL: Duration = Duration::from_secs(1);
+/// How long machines that the controller turned away get to try again.
+const STRAGGLERS: Duration = Duration::from_secs(15);
+
+problems! {
+    /// Why not every machine was admitted.
+    pub(crate) enum AdmissionsError {
+        NoTerminal = "", USAGE, ["--approve asks for fingerprints and needs a terminal"],
+            ["In a script, use: luciactl approve CODE --fingerprint HEX --hostname NAME --yes"];
+        NobodyCame = "window_closed", FAILED, ["the discovery window closed before any machine asked to join"],
+            ["run luciactl onboarding --approve again"];
+        Incomplete(count: usize) = "not_approved", FAILED, ["{count} of the admissions failed"], ["see the messages above"];
+    }
+}
+
+/// Show machines waiting to become nodes, or approve them one by one.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl onboarding\n  luciactl onboarding --approve\n  luciactl --json onboarding"
+)]
+pub(crate) struct Onboarding {
+    /// Open the discovery window, ask for the fingerprint of each server that runs lucia-node-agent join, and sign up to
+    /// 20 admissions at a time.
+    #[arg(long)]
+    approve: bool,
+    /// How long the window stays open, 1 to 60 minutes.
+    #[arg(long, value_name = "N", default_value = "30", requires = "approve")]
+    minutes: Minutes,
+}
+
+/// A machine whose fingerprint was compared.
+struct Compared {
+    fingerprint: Fingerprint,
+    form: ApproveForm,
+    order: Draft,
+}
+
+pub(super) async fn onboarding(session: &Session, asked: Onboarding) -> Result<(), Failure> {
+    let client = &session.client;
+    if !asked.approve {
+        return say(session.out, &client.call(PeopleCall::Onboarding, &"").await?);
+    }
+    let me = session.owner("luciactl onboarding --approve")?;
+    if !io::stdin().is_terminal() {
+        return Err(AdmissionsError::NoTerminal.into());
+    }
+    if roster::signer(client, me, &[OrderKind::Admit]).await?.policy().rule(OrderKind::Admit) == Rule::TwoOwners {
+        note("A second owner must sign each admission as well: luciactl drafts, then luciactl sign CODE.");
+    }
+    let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: asked.minutes }).await?;
+    note("The discovery window is open. On each server, run as root:");
+    // Not wrapped, so that it can be pasted.
+    write_beside(&[format!("\n  {}\n", me.join_line())])?;
+    note("Waiting for machines. Press Ctrl-C to stop.");
+    let view = go_through(client, me).await?;
+    session.out.say(&view, || {
+        let window = view.window_expires_at.map(|until| {
+            format!("The window stays open for {}. To close it: luciactl window close\n", left(view.server_time, until))
+        });
+        format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
+    })
+}
+
+async fn go_through(client: &Client, me: &Me) -> Result<OnboardingView, Failure> {
+    let (mut seen, mut batch) = (BTreeSet::new(), Vec::new());
+    let (mut failed, mut crowded, mut last_act) = (0, false, None);
+    loop {
+        let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
+        let waits = |device: &&DeviceView| matches!(Next::of(device, view.server_time), Next::Compare(_));
+        let waiting: Vec<_> = view.devices.iter().filter(waits).collect();
+        if !crowded && is_crowded(&waiting) {
+            crowded = true;
+            note("Many machines call from one address or network. More of them may appear once these are signed.");
+        }
+        let next = waiting.into_iter().find(|device| !seen.contains(&device.device_id));
+        if let Some(device) = next.filter(|_| batch.len() < BATCH_MAX) {
+            seen.insert(device.device_id.clone());
+            let Some(system) = device.inventory.system.as_ref().filter(|_| device.running) else {
+                let code = &device.verification_code;
+                note(&format!("Skipping {code}, which did not run join. luciactl onboarding shows how to approve it."));
+                continue;
+            };
+            batch.extend(compare(client, me, device, &system.requested_name, &batch).await?);
+            last_act = Some(Instant::now());
+        } else if !batch.is_empty() {
+            failed += sign_all(client, me, &std::mem::take(&mut batch)).await?;
+            last_act = Some(Instant::now());
+        } else if last_act.is_some_and(|at| !crowded || at.elapsed() >= STRAGGLERS) {
+            return if failed == 0 { Ok(view) } else { Err(AdmissionsError::Incomplete(failed).into()) };
+        } else if last_act.is_none() && view.window_expires_at.is_none() {
+            return Err(AdmissionsError::NobodyCame.into());
+        } else {
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Whether the controller turns further machines of some source (an IPv4 address or an IPv6 /64) away for now.
+fn is_crowded(waiting: &[&DeviceView]) -> bool {
+    let mut counts = BTreeMap::<u128, usize>::new();
+    for address in waiting.iter().filter_map(|device| device.address) {
+        let source = match address {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits() >> 64 << 64,
+        };
+        *counts.entry(source).or_default() += 1;
+    }
+    counts.values().any(|count| *count >= DISCOVERED_PER_SOURCE_MAX)
+}
+
+/// Shows one machine and asks for its fingerprint. Returns nothing if it is skipped.
+async fn compare(
+    client: &Client,
+    me: &Me,
+    device: &DeviceView,
+    name: &Hostname,
+    batch: &[Compared],
+) -> Result<Option<Compared>, Failure> {
+    let mut text = format!("\n{name} ({}) asks to join.\n", device.verification_code);
+    facts(&mut text, device);
+    note(text.trim_end());
+    let rename = "To give it another name, run lucia-node-agent join on it again with --name NAME.";
+    if batch.iter().any(|other| other.form.hostname == *name) {
+        note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
+        return Ok(None);
+    }
+    let Some(fingerprint) = matching_fingerprint(device, name)? else { return Ok(None) };
+    let holder = holder(client, name).await?.filter(|(id, _)| *id != device.device_id);
+    if let Some((_, consequence)) = &holder {
+        note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
+        if !answered(&format!("Type replace to replace {name} (Enter to skip): "), "replace", "")? {
+            note(&format!("Skipped. {rename}"));
+            return Ok(None);
+        }
+    }
+    let replaces = holder.map(|(id, _)| id);
+    let order = draft(me, fingerprint, name.clone(), replaces.clone())?;
+    let form = ApproveForm { hostname: name.clone(), disk_id: None, confirmation: None, replaces };
+    Ok(Some(Compared { fingerprint, form, order }))
+}
+
+fn matching_fingerprint(device: &DeviceView, name: &Hostname) -> Result<Option<Fingerprint>, Failure> {
+    loop {
+        let text = fingerprint::rows(&format!("Fingerprint from {name}'s own screen (Enter to skip): "), false)?;
+        let Some(text) = text.filter(|text| !text.trim().is_empty()) else { return Ok(None) };
+        match fingerprint::parse(&text) {
+            Ok(typed) if typed == device.fingerprint => return Ok(Some(typed)),
+            Ok(_) => note(&format!(
+                "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
+                 skip it, then run luciactl reject {}",
+                device.verification_code
+            )),
+            Err(why) => note(&format!("Try again: {why}.")),
+        }
+    }
+}
+
+/// Who holds `name` according to the controller, and what replacing it means. The worker refuses an admission that
+/// replaces a node of another name, so a false answer cannot bar an unrelated node.
+async fn holder(client: &Client, name: &Hostname) -> Result<Option<(NodeId, String)>, Failure> {
+    match former(client, name.as_str()).await {
+        Err(failure) if matches!(failure.as_a(), Some(FindError::NoNode(_))) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Asks until the answer is `yes` or `no`, so that a typo does not discard what was compared. End of input means no.
+fn answered(question: &str, yes: &str, no: &str) -> Result<bool, AskError> {
+    loop {
+        let line = typed(question, false)?.unwrap_or_default();
+        if line.is_empty() || [yes, no].contains(&line.trim()) {
+            return Ok(line.trim() == yes);
+        }
+    }
+}
+
+/// Shows every order, asks once, and returns how many admissions failed.
+async fn sign_all(client: &Client, me: &Me, batch: &[Compared]) -> Result<usize, Failure> {
+    for machine in batch {
+        note("");
+        sign::tell(client, me, &machine.order, &[], false).await?;
+    }
+    let name = |Compared { form, .. }: &Compared| {
+        format!("{}{}", form.hostname, if form.replaces.is_some() { " (replacing its old key)" } else { "" })
+    };
+    let names: Vec<_> = batch.iter().map(name).collect();
+    note(&format!("\nYou are signing exactly the text above. It admits {}. Nothing is erased.", names.join(", ")));
+    if !answered("Type yes to sign, or no to stop: ", "yes", "no")? {
+        return Err(AskError::NotConfirmed.into());
+    }
+    let mut failed = 0;
+    for machine in batch {
+        let outcome = admit(client, me, machine).await.unwrap_or_else(|failure| {
+            failed += 1;
+            failure.sentence()
+        });
+        note(&format!("{}: {outcome}", machine.form.hostname));
+    }
+    Ok(failed)
+}
+
+async fn admit(client: &Client, me: &Me, machine: &Compared) -> Result<String, Failure> {
+    let _: OnboardingView = client.post(PeopleCall::Approve, &machine.fingerprint.node_id(), &machine.form).await?;
+    give(client, me, &machine.order, machine.fingerprint, machine.form.replaces.as_ref()).await
+}
