@@ -14,9 +14,10 @@ help: ## list the commands
 setup: ## for developers: install the tools of the tests and make the file systems of test nodes; safe to repeat
 	@qualification/setup.sh
 
-demo: ## one real node from discovery to Managed, and the page; ONCE=1 drives the page in a headless browser and ends
+demo: ## the README's first block on real nodes, then a new server and the page; ONCE=1 drives the page in a headless browser and ends
 	@qualification/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(CARGO) build --workspace --bins
+	@$(QUALIFICATION) quickstart
 	@$(QUALIFICATION) demo $(if $(filter-out 0,$(ONCE)),--once)
 
 test: setup ## every test, container nodes included; ends with `N passed, N failed`
@@ -25,7 +26,8 @@ test: setup ## every test, container nodes included; ends with `N passed, N fail
 lint: ## formatting, clippy, shellcheck and the tests of the tree itself
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	shellcheck qualification/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	$(CARGO) clippy --workspace --test packages-slow -- -D warnings
+	shellcheck qualification/*.sh docs/examples/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(CARGO) test --quiet -p lucia-tests --test tidy
 
 bench: build ## the figures, each with its goal
@@ -62,5 +64,5 @@ uninstall: ## take back `make install`; settings and state stay
 packages: ## Debian packages and a signed apt repository, into target/packages; KEY=ID signs with your own GnuPG key
 	@KEY="$(KEY)" qualification/packages.sh release
 
-check-packages: setup ## the slow checks of target/packages; CHECKS="size lintian lifecycle rebuild" picks some
+check-packages: setup ## the slow checks of target/packages; CHECKS="size copyright lintian lifecycle power rebuild" picks some
 	@qualification/packages-check.sh $(CHECKS)

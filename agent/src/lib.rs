@@ -1,7 +1,7 @@
 //! The agent of Lucia Nodes: makes the key, proves it, and runs on every node.
 //!
 //! Reading order, each naming only those to its left:
-//! host < units < directory, keys < client < identity < owners < inventory, install < managed < cli
+//! host < units < directory, keys < client < identity < owners < inventory, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|
@@ -15,11 +15,12 @@
 //! | [`orders`] | what each kind of order does here, and what is in force |
 //! | [`inventory`] | what the machine is |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |
+//! | [`join`] | how a running server joins and leaves |
 //! | [`managed`] | `managed-run`: its four refusals and its loops |
 //! | [`cli`] | verbs, help, exit codes |
 //!
 //! Two rules hold everywhere. No answer of any kind makes the agent delete a key or a certificate (design.md I5).
-//! Nothing in here starts a program (design.md N1).
+//! The daemon starts no program (design.md N1); only `install -- COMMAND` does, as root typed it.
 
 pub mod cli;
 pub mod client;
@@ -28,6 +29,7 @@ pub mod host;
 pub mod identity;
 pub mod install;
 pub mod inventory;
+pub mod join;
 pub mod keys;
 pub mod managed;
 pub mod orders;

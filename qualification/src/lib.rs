@@ -10,6 +10,8 @@ pub mod node;
 pub mod packages;
 pub mod possible;
 pub mod program;
+pub mod quickstart;
 pub mod seat;
 pub mod skip;
+pub mod terminal;
 pub mod wait;

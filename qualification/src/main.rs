@@ -4,9 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use lucia_qualification::demo::screen::{Screen, Who};
 use lucia_qualification::demo::{self, Options};
 use lucia_qualification::keeper::{Plan, become_init, keep};
 use lucia_qualification::node::{Node, NodeSpec, node_root, possible};
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::quickstart::{Lab, Quickstart, QuickstartFigures};
 use lucia_qualification::seat::Seat;
 use lucia_qualification::{network, skip};
 
@@ -51,6 +54,18 @@ enum Verb {
         /// A built step-ca to be the fleet's CA [default: the worker's own CA]
         #[arg(long, value_name = "PROGRAM")]
         step_ca: Option<PathBuf>,
+    },
+    /// Type the README's first block on bare Debian machines, and show how long it takes
+    Quickstart {
+        /// The apt repository, such as target/packages [default: packages of the programs beside this one]
+        #[arg(long)]
+        repository: Option<PathBuf>,
+        /// Use Debian 12 instead of 13
+        #[arg(long)]
+        bookworm: bool,
+        /// How many servers join
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=200))]
+        servers: u8,
     },
     /// Measure the agent on a node over ten heartbeats; about five minutes, the timeline on standard error
     MeasureAgent {
@@ -101,6 +116,9 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Demo { once, dir, bin, late_directory, step_ca } => {
             demo::demo(&Options { once, dir, bin, late_directory, step_ca })?;
         }
+        Verb::Quickstart { repository, bookworm, servers } => {
+            quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers)?;
+        }
         Verb::MeasureAgent { json, dir, bin } => measure_agent(json, dir, bin)?,
         Verb::NodePossible => {
             possible()?;
@@ -114,6 +132,22 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<(), Failure> {
+    possible()?;
+    let (helper, screen) = (std::env::current_exe()?, Screen::stdout());
+    screen.say(Who::Demo, &format!("Preparing packages and bare {suite:?} machines for the README's first block."));
+    let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
+    let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
+    let figures = Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen))
+        .map(|fleet| fleet.figures);
+    let _ = std::fs::remove_dir_all(dir);
+    let QuickstartFigures { lines, setup, admission, total } = figures?;
+    screen.plain(&format!(
+        "quickstart: {lines} lines in {total:.1?}; the site took {setup:.1?}, signature to managed {admission:.1?}"
+    ));
+    Ok(())
 }
 
 fn measure_agent(json: bool, dir: Option<PathBuf>, bin: Option<PathBuf>) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use lucia_qualification::program::Program;
 
 /// Programs that a Debian host brings.
-const HOST: &[&str] = &["curl", "install", "openssl", "shred", "systemctl", "systemd-sysusers", "systemd-tmpfiles"];
+const HOST: &[&str] = &["apt", "sh", "pam-auth-update", "curl", "install", "openssl", "shred", "systemctl", "systemd-sysusers", "systemd-tmpfiles"];
 /// Programs of ours.
 const OURS: &[&str] = &["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
 
@@ -24,6 +24,7 @@ fn built(program: &str) -> PathBuf {
 fn commands() -> Vec<String> {
     let mut files = vec![root().join("README.md")];
     files.extend(std::fs::read_dir(root().join("docs")).unwrap().map(|entry| entry.unwrap().path()));
+    files.retain(|file| file.is_file());
     let text: String = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
     let blocks = text.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     blocks.flat_map(str::lines).map(str::to_owned).collect()
@@ -47,7 +48,7 @@ fn every_command_of_the_documents_exists() {
     for line in commands.iter().flat_map(parts) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let words = match words.as_slice() {
-            ["runuser", "-u", "lucia-worker" | "lucia-controller", "--", rest @ ..] => rest,
+            ["runuser", "-u", "lucia-worker" | "lucia-controller", "--", rest @ ..] | ["sudo", rest @ ..] => rest,
             all => all,
         };
         match words {

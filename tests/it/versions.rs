@@ -262,6 +262,8 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let mut state = State::hold(&Root::at(phase.story.jail.root()), "story").unwrap();
     key::store(&mut state, &machine.key).unwrap();
     let facts = InstalledFacts {
+        schema_version: None,
+        joined: None,
         node_id: fingerprint.node_id(),
         task_id,
         hostname: machine.hostname.clone(),

@@ -68,6 +68,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "inventory",
             "install",
             "managed",
+            "join",
             "cli",
         ],
     ),

@@ -257,9 +257,7 @@ impl<'a> Facts<'a> {
         match cause {
             Cause::NeverStarted => (
                 "The agent has not run on this machine yet".to_owned(),
-                cure(
-                    "run `lucia-node-agent discover` in the installer, or `systemctl start lucia-node-agent` on a node",
-                ),
+                cure("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
             ),
             Cause::NotRunning => self.not_running(),
             Cause::Restarting => self.restarting(),

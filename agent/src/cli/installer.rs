@@ -8,8 +8,9 @@ use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::process::protect;
 use lucia_proto::base::code::Code;
-use lucia_proto::base::names::DiskId;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock;
+use lucia_proto::node::inventory::DevicePath;
 use lucia_proto::pki::key::NodeKey;
 use serde_json::json;
 
@@ -36,17 +37,17 @@ use crate::inventory;
 use crate::owners::policy;
 
 /// What each of these verbs works with.
-struct Session {
+pub(super) struct Session {
     root: Root,
-    state: State,
-    trust: Trust,
-    key: Arc<NodeKey>,
-    client: Client<TlsTransport>,
+    pub(super) state: State,
+    pub(super) trust: Trust,
+    pub(super) key: Arc<NodeKey>,
+    pub(super) client: Client<TlsTransport>,
     backoff: Backoff,
 }
 
 impl Session {
-    fn open(root: &Root, verb: &str, make_key: bool) -> Result<Self, Exit> {
+    pub(super) fn open(root: &Root, verb: &str, make_key: bool) -> Result<Self, Exit> {
         protect()?;
         let trust = Trust::load(root).map_err(Failed::config)?;
         let mut state = State::hold(root, verb)?;
@@ -68,7 +69,7 @@ impl Session {
         boot::boot_id(&self.root).map_err(Exit::from)
     }
 
-    fn tell(&self, doing: Doing) {
+    pub(super) fn tell(&self, doing: Doing) {
         let fingerprint = self.key.public().fingerprint();
         let status = Status {
             doing,
@@ -81,7 +82,15 @@ impl Session {
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Exit> {
+pub(super) fn require_root(verb: &str) -> Result<(), Exit> {
+    if nix::unistd::geteuid().is_root() {
+        Ok(())
+    } else {
+        Err(Exit::refused(format!("{verb} needs root. Run it with sudo")))
+    }
+}
+
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Exit> {
     Ok(runtime()?.block_on(future))
 }
 
@@ -138,7 +147,7 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
     } else {
         print(&format!("The controller knows this machine; it can be approved until {}.", found.expires_at));
         if running::is_running(&session.state)? {
-            print("It runs, so nothing on it is erased. Next: lucia-node-agent wait-install");
+            print("It runs, so nothing on it is erased. Next: lucia-node-agent join");
         }
     }
     Ok(())
@@ -177,16 +186,17 @@ pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -
             "expiresAt": grant.expires_at,
         }))?;
     } else {
-        let what = grant.disk_id.as_ref().map_or_else(
-            || "no disk is erased; next: lucia-node-agent rekey --finish".to_owned(),
-            |disk| format!("disk {disk}"),
-        );
+        let what = grant
+            .disk_id
+            .as_ref()
+            .map_or_else(|| "no disk is erased; next: lucia-node-agent join".to_owned(), |disk| format!("disk {disk}"));
         print(&format!("hostname {}\n{what}\nuntil {}", grant.hostname, grant.expires_at));
     }
     Ok(())
 }
 
-pub(super) fn guard(root: &Root) -> Result<(), Exit> {
+/// Returns the approved name and the disk that may be erased now.
+pub(super) fn guard(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
     let mut session = Session::open(root, "installation-guard", false)?;
     let boot = session.boot()?;
     let installation = Installation::read(&session.state)?;
@@ -196,9 +206,10 @@ pub(super) fn guard(root: &Root) -> Result<(), Exit> {
     let running = running::is_running(&session.state)?;
     let grant = guard_rules::check(running, installation.as_ref(), &boot, &inventory, &device, now)
         .map_err(|refusal| Exit::with(refusal.exit_code(), &refusal))?;
-    let disk = grant.disk_id.as_ref().map_or("none", DiskId::as_str);
-    print(&format!("disk {disk} may be erased for {}", grant.hostname));
-    Ok(())
+    let disk = inventory.disks.iter().find(|disk| grant.disk_id.as_ref() == Some(&disk.id));
+    let disk = disk.ok_or_else(|| Exit::refused("no disk was approved"))?;
+    print(&format!("disk {} may be erased for {}", disk.id, grant.hostname));
+    Ok((grant.hostname.clone(), disk.path.clone()))
 }
 
 pub(super) fn stage_managed(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
@@ -221,7 +232,7 @@ pub(super) fn stage_managed(root: &Root, target: &Path, policy_file: Option<&Pat
 }
 
 /// The policy that was given, or the medium's: a stricter one there is meant for what it installs.
-fn given_policy(root: &Root, file: Option<&Path>) -> Result<Option<String>, Exit> {
+pub(super) fn given_policy(root: &Root, file: Option<&Path>) -> Result<Option<String>, Exit> {
     let failed = |path: &Path, error: &dyn std::error::Error| {
         Exit::said(CONFIG, format!("--policy {}: {}; nothing was staged", path.display(), chain(error)))
     };

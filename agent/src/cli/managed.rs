@@ -131,7 +131,7 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
     if fingerprint.node_id() != orders.node_id {
         return Err(Exit::refused(format!(
             "the key in {} is not the one that was installed (node {}); restore it from a backup, or install anew; after `rekey`, \
-             have this machine approved and run `lucia-node-agent rekey --finish`",
+             run `lucia-node-agent join`",
             state.path().display(),
             orders.node_id
         )));

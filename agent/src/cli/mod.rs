@@ -1,10 +1,14 @@
 //! Verbs, help and exit codes. Each verb is put together here and does its work elsewhere.
 
 mod health;
+mod install;
 mod installer;
+mod join;
+mod leave;
 mod managed;
 mod policy;
 mod rekey;
+mod releases;
 mod show;
 
 use std::ffi::OsString;
@@ -20,12 +24,15 @@ use crate::host::root::Root;
 
 /// Lines of 80 columns at most: longer ones are wrapped by a terminal of that width, and a table or command is torn.
 const AFTER_HELP: &str = "\
-On a machine to be installed, in this order:
+On a server that already runs:
+  lucia-node-agent join https://controller.example.org:8443 --root-sha256 HEX
+  lucia-node-agent leave
+
+On a machine to be installed, `install -- COMMAND` runs these in order:
   lucia-node-agent discover      shows it to the controller, and its code to you
   lucia-node-agent wait-install  waits for the approval, takes the one grant
   lucia-node-agent installation-guard && (erase the disk, install on /target)
   lucia-node-agent stage-managed --root /target
-  reboot
 
 On a node:
   lucia-node-agent why           one sentence: how it is now, and the cure
@@ -50,11 +57,11 @@ Exit codes:
   22  another boot
   23  disk missing or not erasable
   24  the controller does not agree
-  wait-install:
+  wait-install (30 also of join):
   30  not approved in time
   31  rejected
   32  cannot be installed as it stands
-  rekey:
+  rekey (41 also of leave):
   40  the daemon or another verb runs
   41  not confirmed
   42  no key to replace";
@@ -69,6 +76,22 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
+    /// Make this running server a managed node
+    Join(join::JoinArguments),
+    /// Leave the fleet: tell the controller, remove the fleet's access, destroy the node's key
+    Leave {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Leave even if the controller cannot be told
+        #[arg(long)]
+        force: bool,
+    },
+    /// Install a new server from a live system: wait for approval, run COMMAND, stage the agent
+    Install(install::InstallArguments),
+    /// Remove the fleet's SSH keys and sshd drop-in; run when the package is removed
+    #[command(hide = true)]
+    WithdrawAccess,
     /// Prints what this machine is made of
     Inspect {
         /// Prints JSON
@@ -130,6 +153,19 @@ enum Verb {
         #[arg(long, conflicts_with = "yes")]
         finish: bool,
     },
+    /// Make the package's agent the current release, unless a newer one is; the package runs this for you
+    Adopt {
+        /// The directory with the program and its release.json
+        #[arg(value_name = "DIR", default_value = "/usr/lib/lucia/package")]
+        package: PathBuf,
+    },
+    /// Print the release.json of this program
+    #[command(hide = true)]
+    DescribeRelease {
+        /// The package's version
+        #[arg(value_name = "VERSION")]
+        package_version: String,
+    },
     /// Prints the manual's page, or lays all of them into a directory
     #[command(hide = true)]
     Man {
@@ -165,16 +201,22 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
     match verb {
+        Verb::Join(arguments) => join::run(root, &arguments),
+        Verb::Leave { yes, force } => leave::run(root, yes, force),
+        Verb::Install(arguments) => install::run(root, &arguments),
+        Verb::WithdrawAccess => leave::withdraw_access(root),
         Verb::Inspect { json } => show::inspect(root, json),
         Verb::Status { json } => show::status(root, json),
         Verb::Why { json } => show::why(root, json),
         Verb::Discover { json, timeout } => installer::discover(root, json, Duration::from_secs(timeout)),
         Verb::WaitInstall { timeout, json } => installer::wait_install(root, json, timeout.map(Duration::from_secs)),
-        Verb::InstallationGuard => installer::guard(root),
+        Verb::InstallationGuard => installer::guard(root).map(drop),
         Verb::StageManaged { root: target, policy } => installer::stage_managed(root, &target, policy.as_deref()),
         Verb::Policy { verb } => policy::run(root, verb),
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
         Verb::Rekey { yes, .. } => rekey::run(root, yes),
+        Verb::Adopt { package } => releases::adopt(root, &package),
+        Verb::DescribeRelease { package_version } => releases::describe(root, &package_version),
         Verb::Man { into } => lucia_manual::run(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
     }

@@ -57,6 +57,8 @@ fn kinds() -> ValueParser {
 #[derive(Serialize)]
 struct Shown {
     rules: Vec<RuleInForce>,
+    #[serde(rename = "localAccounts")]
+    accounts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<String>,
 }
@@ -84,12 +86,16 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     }
     let rules: Vec<_> = policy.in_force().collect();
     let refused = policy.refused.as_ref().map(|error| chain(error));
+    let accounts: Vec<_> = policy.local_accounts.iter().map(ToString::to_string).collect();
     if json {
-        print(&json::to_string(&Shown { rules, refused })?);
+        print(&json::to_string(&Shown { rules, accounts, refused })?);
     } else {
         let line =
             |one: &RuleInForce| (one.kind.as_str(), Some(format!("{:<10}  {}", one.rule.as_str(), from(one.from))));
         print(&rows(&rules.iter().map(line).collect::<Vec<_>>()));
+        if !accounts.is_empty() {
+            print(&format!("Local accounts that may get SSH keys: {}", accounts.join(", ")));
+        }
     }
     match policy.refused {
         None => Ok(()),
@@ -152,7 +158,11 @@ mod tests {
     #[test]
     fn what_json_shows_names_each_kind_with_its_rule_and_where_that_is_from() {
         let rule = RuleInForce { kind: OrderKind::SshKey, rule: Rule::TwoOwners, from: RuleSource::BuiltIn };
-        let shown = json::to_string(&Shown { rules: vec![rule], refused: None }).unwrap();
-        assert_eq!(shown, r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}]}"#);
+        let shown =
+            json::to_string(&Shown { rules: vec![rule], accounts: vec!["admin".into()], refused: None }).unwrap();
+        assert_eq!(
+            shown,
+            r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}],"localAccounts":["admin"]}"#
+        );
     }
 }

@@ -34,8 +34,7 @@ pub(super) fn run(root: &Root, yes: bool) -> Result<(), Exit> {
     let of = former.map_or_else(String::new, |former| format!(" (it was the key of node {former})"));
     let [first, second] = fingerprint.rows();
     let text = format!(
-        "{kept}{of}.\nThis machine has a new key, fingerprint\n  {first}\n  {second}\nNext: lucia-node-agent discover, approve \
-         it, lucia-node-agent wait-install, lucia-node-agent rekey --finish"
+        "{kept}{of}.\nThis machine has a new key, fingerprint\n  {first}\n  {second}\nNext: lucia-node-agent join"
     );
     super::show::print(&text);
     Ok(())
@@ -93,7 +92,7 @@ fn word(former: &Former) -> &str {
 }
 
 /// Whether the next line is this word.
-fn confirmed(word: &str, input: &mut impl BufRead) -> Result<(), Exit> {
+pub(super) fn confirmed(word: &str, input: &mut impl BufRead) -> Result<(), Exit> {
     let mut line = String::new();
     input.read_line(&mut line)?;
     if line.trim_end_matches(['\r', '\n']) == word {
@@ -135,7 +134,7 @@ mod tests {
         });
         assert_eq!(done.unwrap().former, Some(former));
         let told = crate::host::status::read(&root).unwrap().unwrap();
-        assert!(told.line().contains("rekey --finish"), "{}", told.line());
+        assert!(told.line().contains("lucia-node-agent join"), "{}", told.line());
     }
 
     // spec: AO-100
@@ -160,7 +159,7 @@ mod tests {
         let removed = said(state);
         assert_ne!(none, removed);
         for text in [none, removed] {
-            assert!(text.contains("lucia-node-agent discover") && !text.contains("backup"), "{text}");
+            assert!(text.contains("lucia-node-agent join") && !text.contains("backup"), "{text}");
         }
         // A key that went otherwise is a loss, whatever the status says: a person's word makes another.
         state = State::hold(&root, "test").unwrap();

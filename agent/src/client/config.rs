@@ -15,6 +15,8 @@ use crate::host::root::Root;
 
 /// Longest settings file and longest root file.
 const MAX: u64 = 64 * 1024;
+/// Installed as `/usr/share/lucia/agent.toml`.
+const TEMPLATE: &str = include_str!("../../agent.toml");
 /// Where the root lies unless the settings say otherwise.
 pub const DEFAULT_ROOT_FILE: &str = "/etc/lucia/root.pem";
 /// Where a proxy's CA lies on a node that was staged.
@@ -88,6 +90,21 @@ pub struct Trust {
 }
 
 impl Config {
+    /// Reads this machine's settings.
+    ///
+    /// # Errors
+    /// [`Failed`], with the file and the cure.
+    pub fn load(root: &Root) -> Result<Self, Failed> {
+        let path = root.config();
+        let mut config = Self::parse(&read(&path)?, &path)?;
+        if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
+            let path = root.join(&ca.file.to_string_lossy());
+            ca.pem = read(&path)?;
+            certificates(&ca.pem).map_err(|rule| refused(&path, "proxy.ca-file", rule))?;
+        }
+        Ok(config)
+    }
+
     /// Reads the text of the settings; `path` is for messages.
     ///
     /// # Errors
@@ -108,16 +125,16 @@ impl Config {
         Ok(Self { host, port, name, root_file, proxy })
     }
 
-    /// The settings as text, as `stage-managed` writes them.
+    /// The settings as text, filled into the commented template.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut text = format!(
-            "# Written by `lucia-node-agent stage-managed`.\ncontroller-url = \"https://{}\"\n\
-             controller-name = \"{}\"\nroot-file = \"{}\"\n",
-            authority(&self.host, self.port),
-            self.name,
-            self.root_file.display()
-        );
+        let filled = |line: &str| match line.split_once(" = ") {
+            Some((key @ "controller-url", _)) => format!("{key} = \"https://{}\"\n", authority(&self.host, self.port)),
+            Some((key @ "controller-name", _)) => format!("{key} = \"{}\"\n", self.name),
+            Some((key @ "root-file", _)) => format!("{key} = \"{}\"\n", self.root_file.display()),
+            _ => format!("{line}\n"),
+        };
+        let mut text: String = TEMPLATE.lines().map(filled).collect();
         if let Some(proxy) = &self.proxy {
             // Writing to a String cannot fail.
             let _ = write!(text, "\n[proxy]\nurl = \"{}\"\n", proxy.url());
@@ -142,13 +159,7 @@ impl Trust {
     /// # Errors
     /// [`Failed`]; every text names the file and the cure.
     pub fn load(root: &Root) -> Result<Self, Failed> {
-        let path = root.config();
-        let mut config = Config::parse(&read(&path)?, &path)?;
-        if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
-            let path = root.join(&ca.file.to_string_lossy());
-            ca.pem = read(&path)?;
-            certificates(&ca.pem).map_err(|rule| refused(&path, "proxy.ca-file", rule))?;
-        }
+        let config = Config::load(root)?;
         let path = root.join(&config.root_file.to_string_lossy());
         let pem = read(&path)?;
         let root = chain::Root::from_pem(&pem).or_failed(format!(
@@ -160,7 +171,7 @@ impl Trust {
 }
 
 fn read(path: &Path) -> Result<String, Failed> {
-    let what = format!("cannot read {}; it comes with the installer medium or from `stage-managed`", path.display());
+    let what = format!("cannot read {}; `lucia-node-agent join URL --root-sha256 HEX` writes it", path.display());
     host::read_text(path, MAX).or_failed(what)
 }
 
@@ -170,7 +181,7 @@ fn refused(path: &Path, setting: &str, rule: impl Display) -> Failed {
 }
 
 /// Host and port of `https://host:port` (or another scheme), with or without a slash at its end. IPv6 addresses stand in brackets.
-fn split_url(url: &str, scheme: &str) -> Option<(String, u16)> {
+pub(crate) fn split_url(url: &str, scheme: &str) -> Option<(String, u16)> {
     let authority = url.strip_prefix(scheme)?;
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     let (host, port) = authority.rsplit_once(':')?;

@@ -40,7 +40,7 @@ const fn of_code(code: Code) -> &'static str {
              and `luciactl events` where the name is gone. Suspended by the worker: `lucia-enrollment-worker resume NAME`. A \
              controller that was put back to before it knew this node: bring its newer journal back. Only where the reason is that \
              an owner removed the node, split it off as a copy (`luciactl clone`) or had another machine replace it, this key never \
-             counts again: `lucia-node-agent rekey` and a new approval bring the machine back, and if it was meant to go stop the \
+             counts again: `lucia-node-agent leave` and `lucia-node-agent join` bring the machine back, and if it was meant to go stop the \
              agent"
         }
         Code::NetworkNotAllowed => "add this machine's network to allowed-networks of the controller",
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn a_refused_identity_names_each_reason_there_may_be_and_who_sees_which() {
         let cure = of_code(Code::NodeIdentityInvalid);
-        let rekey = "lucia-node-agent rekey";
+        let rekey = "lucia-node-agent join";
         let resume = "lucia-enrollment-worker resume";
         for part in ["luciactl why", "luciactl events", "luciactl clone", rekey, resume] {
             assert!(cure.contains(part), "{part}: {cure}");

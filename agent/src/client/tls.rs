@@ -14,7 +14,8 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap, RETRY_AFTER};
 use hyper_util::rt::TokioIo;
 use lucia_daemon::reach::{Reach, Unreached};
-use lucia_daemon::tls::{Failure, failure, trusting_for_http};
+use lucia_daemon::tls::{Failure, FetchRootError, failure, trusting_for_http};
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::node::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::node::report::PROOF_HEADER;
@@ -41,6 +42,7 @@ const BAD_TLS: &str =
 /// One kept connection to the controller.
 pub struct TlsTransport {
     server: Server,
+    tls: TlsConnector,
     /// To the controller, or to the proxy.
     reach: Reach,
     kept: Option<SendRequest<Full<Bytes>>>,
@@ -52,7 +54,6 @@ struct Server {
     host: String,
     port: u16,
     name: ServerName<'static>,
-    tls: TlsConnector,
     proxy: Option<Arc<Way>>,
 }
 
@@ -70,16 +71,11 @@ impl TlsTransport {
     /// # Errors
     /// When the name is no TLS name, which no checked name is.
     pub fn new(config: &Config, tls: &Arc<ClientConfig>) -> Result<Self, Failed> {
-        let name = ServerName::try_from(config.name.to_string()).or_failed(BAD_TLS)?;
-        let proxy = config.proxy.as_ref().map(Way::new).transpose().or_failed(BAD_TLS)?.map(Arc::new);
-        let tls = TlsConnector::from(Arc::clone(tls));
-        Ok(Self::to(Server { host: config.host.clone(), port: config.port, name, tls, proxy }))
+        Ok(Self::to(Server::new(config)?, TlsConnector::from(Arc::clone(tls))))
     }
 
-    fn to(server: Server) -> Self {
-        let (host, port) =
-            server.proxy.as_ref().map_or((&server.host, server.port), |way| (&way.proxy.host, way.proxy.port));
-        Self { reach: Reach::new(host, port), server, kept: None }
+    fn to(server: Server, tls: TlsConnector) -> Self {
+        Self { reach: server.reach(), server, tls, kept: None }
     }
 
     /// What makes one transport after the other, so that only the first can fail.
@@ -87,25 +83,80 @@ impl TlsTransport {
     /// # Errors
     /// As [`TlsTransport::new`].
     pub fn maker(config: &Config, tls: &Arc<ClientConfig>) -> Result<impl Fn() -> Self + use<>, Failed> {
-        let Self { server, .. } = Self::new(config, tls)?;
-        Ok(move || Self::to(server.clone()))
+        let Self { server, tls, .. } = Self::new(config, tls)?;
+        Ok(move || Self::to(server.clone(), tls.clone()))
     }
 
     async fn connect(&mut self) -> Result<SendRequest<Full<Bytes>>, TransportError> {
-        let Self { server, reach, .. } = self;
-        let connected = reach.connect(CONNECT, async |address, tcp| server.speak(address, tcp).await).await;
-        connected.map_err(|failure| match failure {
-            Unreached::Late => TransportError::Connect(server.to(), io::ErrorKind::TimedOut.into()),
-            Unreached::Name(source) => server.unconnected(server.to(), source, ProxyError::Name),
-            Unreached::Closed { address, source } => {
-                server.unconnected(server.to_address(address), source, ProxyError::Connect)
-            }
-            Unreached::Unusable { error, .. } => error,
-        })
+        let Self { server, reach, tls, .. } = self;
+        let connected = reach.connect(CONNECT, async |address, tcp| server.speak(tls, address, tcp).await).await;
+        connected.map_err(|failure| server.unreached(failure))
     }
 }
 
+/// Fetches the fleet's root from the controller, provided that it has this SHA-256.
+///
+/// # Errors
+/// [`Failed`], with its cure. It never shows what was fetched.
+pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root, Failed> {
+    let server = Server::new(config)?;
+    let fetch = async |address, tcp| match lucia_daemon::tls::fetch_root(
+        server.tunnel(tcp).await?,
+        server.name.clone(),
+        *sha256,
+    )
+    .await
+    {
+        Err(FetchRootError::Handshake(source)) => Err(server.tls_refused(server.to_address(address), source)),
+        fetched => Ok(fetched),
+    };
+    let text = match server.reach().connect(CONNECT, fetch).await.map_err(|failure| server.unreached(failure)) {
+        Ok(Ok(root)) => return Ok(root),
+        Ok(Err(mismatch)) => format!(
+            "{mismatch}. Compare --root-sha256 with `lucia-enrollment-worker status` on the site's host. If they are equal, \
+             somebody else is answering at {}",
+            server.to()
+        ),
+        Err(error @ TransportError::Clock(_)) => format!("{}; {}", crate::host::chain(&error), error.cure()),
+        Err(error) => format!(
+            "{}. Check the URL, that lucia-controller is running, and that firewalls allow outgoing TCP to port {}",
+            crate::host::chain(&error),
+            server.port
+        ),
+    };
+    Err(Failed::new(format!("{text}. Nothing was changed")))
+}
+
 impl Server {
+    fn new(config: &Config) -> Result<Self, Failed> {
+        let name = ServerName::try_from(config.name.to_string()).or_failed(BAD_TLS)?;
+        let proxy = config.proxy.as_ref().map(Way::new).transpose().or_failed(BAD_TLS)?.map(Arc::new);
+        Ok(Self { host: config.host.clone(), port: config.port, name, proxy })
+    }
+
+    fn reach(&self) -> Reach {
+        let (host, port) = self.proxy.as_ref().map_or((&self.host, self.port), |way| (&way.proxy.host, way.proxy.port));
+        Reach::new(host, port)
+    }
+
+    fn unreached(&self, failure: Unreached<TransportError>) -> TransportError {
+        match failure {
+            Unreached::Late => TransportError::Connect(self.to(), io::ErrorKind::TimedOut.into()),
+            Unreached::Name(source) => self.unconnected(self.to(), source, ProxyError::Name),
+            Unreached::Closed { address, source } => {
+                self.unconnected(self.to_address(address), source, ProxyError::Connect)
+            }
+            Unreached::Unusable { error, .. } => error,
+        }
+    }
+
+    async fn tunnel(&self, tcp: TcpStream) -> Result<Box<dyn Stream>, TransportError> {
+        let Some(way) = &self.proxy else { return Ok(Box::new(tcp)) };
+        way.tunnel(tcp, &authority(&self.host, self.port))
+            .await
+            .map_err(|source| TransportError::Proxy(way.proxy.url(), source))
+    }
+
     fn to(&self) -> String {
         let way = self.proxy.as_ref().map(|way| format!(" through the proxy {}", way.proxy.url())).unwrap_or_default();
         format!("{} port {}{way}", self.host, self.port)
@@ -124,15 +175,13 @@ impl Server {
     }
 
     /// Asks a proxy for a tunnel, has the controller prove itself, and begins HTTP.
-    async fn speak(&self, address: SocketAddr, tcp: TcpStream) -> Result<SendRequest<Full<Bytes>>, TransportError> {
-        let stream: Box<dyn Stream> = match &self.proxy {
-            None => Box::new(tcp),
-            Some(way) => {
-                let refused = |source| TransportError::Proxy(way.proxy.url(), source);
-                way.tunnel(tcp, &authority(&self.host, self.port)).await.map_err(refused)?
-            }
-        };
-        let tls = self.tls.connect(self.name.clone(), stream).await;
+    async fn speak(
+        &self,
+        tls: &TlsConnector,
+        address: SocketAddr,
+        tcp: TcpStream,
+    ) -> Result<SendRequest<Full<Bytes>>, TransportError> {
+        let tls = tls.connect(self.name.clone(), self.tunnel(tcp).await?).await;
         let tls = tls.map_err(|source| self.tls_refused(self.to_address(address), source))?;
         // Boxed: so one kind of HTTP connection serves the tunnel's CONNECT as well.
         let tls: Box<dyn Stream> = Box::new(tls);

@@ -128,10 +128,8 @@ impl ChangeError {
             }
             Self::Chosen { .. } => {
                 return format!(
-                    "in /etc/ssh/sshd_config and its drop-ins, take the line out, or make it the one that {} would have: \
-                 `{}`; nothing was changed, and it is tried again",
-                    sshd::NAME,
-                    sshd::DROP_IN.lines().last().unwrap_or_default()
+                    "add {} to the end of that line in /etc/ssh, then run `systemctl reload ssh`",
+                    sshd::KEYS
                 );
             }
             Self::NoPam => {
@@ -173,6 +171,17 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
         let owners = reader.map(|reader| &reader.access.owner_group);
         let kept = files::kept(self.state);
         let found = [self.find(SetUpFile::Sssd, wanted)?, self.find(SetUpFile::Sshd, wanted)?];
+        if let Some(reader) = reader {
+            self.ask(reader).await?;
+        }
+        let mut wanted = wanted.clone();
+        if wanted.sshd.is_some()
+            && found[1] == Found::Missing
+            && !needs_drop_in(self.runner, wanted.sssd.is_some()).await?
+        {
+            wanted.sshd = None;
+        }
+        let wanted = &wanted;
         let worked = kept.clone().or_else(|| (*wanted == Wanted::default()).then(Wanted::default));
         // What is on the disk may be of a start that died before it was proven.
         let stands = |found: &Found, file| {
@@ -180,9 +189,6 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
         };
         let [sssd, sshd] = &found;
         let todo = Todo { sssd: !stands(sssd, SetUpFile::Sssd), sshd: !stands(sshd, SetUpFile::Sshd) };
-        if let Some(reader) = reader {
-            self.ask(reader).await?;
-        }
         if !todo.sssd && !todo.sshd {
             // Another drop-in, or an edited sshd_config, may have come before ours since.
             self.check_in_force(wanted).await?;
@@ -231,7 +237,6 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
         told: &mut Todo,
     ) -> Result<(), ChangeError> {
         if todo.sshd {
-            self.check_chosen(wanted).await?;
             self.put(SetUpFile::Sshd, wanted)?;
             crash_point!("agent/directory-sshd", self.state.path())?;
             self.check_sshd(wanted).await?;
@@ -289,29 +294,11 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
         if wanted.sshd.is_none() {
             return Ok(());
         }
-        let shown = self.shown().await?;
-        if !sshd::asks_pam(&shown) {
+        let shown = shown(self.runner).await?;
+        if wanted.sssd.is_some() && !sshd::asks_pam(&shown) {
             return Err(ChangeError::NoPam);
         }
         if sshd::is_in_force(&shown) { Ok(()) } else { Err(ChangeError::NotInForce) }
-    }
-
-    /// Whether the first drop-in would take away what somebody chose.
-    async fn check_chosen(&self, wanted: &Wanted) -> Result<(), ChangeError> {
-        if wanted.sshd.is_none() || self.find(SetUpFile::Sshd, wanted)? != Found::Missing {
-            return Ok(());
-        }
-        let shown = self.shown().await?;
-        match sshd::chosen(&shown) {
-            Some(value) => Err(ChangeError::Chosen(words(value))),
-            None => Ok(()),
-        }
-    }
-
-    /// What sshd's configuration comes to.
-    async fn shown(&self) -> Result<String, ChangeError> {
-        let shown = self.runner.run(&Program::ShowSshd).await?;
-        if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(words(shown.last_line()))) }
     }
 
     /// Whether sssd answers with the group.
@@ -332,6 +319,26 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
         }
         Err(ChangeError::Silent { group: owners.group_name().to_owned(), said })
     }
+}
+
+/// Whether sshd needs the drop-in to find the fleet's keys: not if the administrator's own `AuthorizedKeysFile` lists them.
+///
+/// # Errors
+/// [`ChangeError::Chosen`] if the drop-in would override that setting, and when sshd cannot be asked.
+pub async fn needs_drop_in(runner: &impl Runner, with_sssd: bool) -> Result<bool, ChangeError> {
+    let shown = shown(runner).await?;
+    match sshd::chosen(&shown) {
+        None => Ok(true),
+        Some(value) if !sshd::is_in_force(&shown) => Err(ChangeError::Chosen(words(value))),
+        Some(_) if with_sssd && !sshd::asks_pam(&shown) => Err(ChangeError::NoPam),
+        Some(_) => Ok(false),
+    }
+}
+
+/// What sshd's configuration comes to.
+async fn shown(runner: &impl Runner) -> Result<String, ChangeError> {
+    let shown = runner.run(&Program::ShowSshd).await?;
+    if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(words(shown.last_line()))) }
 }
 
 /// What was there before anything ever worked: what is found, unless a start before this one wrote it and died.

@@ -187,6 +187,29 @@ pub fn put(root: &Root, file: SetUpFile, text: Option<&str>) -> Result<(), Files
     done.map_err(|source| FilesError::Write(file, source))
 }
 
+/// Takes the agent's part out of a file, and removes the file if nothing else is left. Returns whether it changed.
+///
+/// # Errors
+/// Any [`FilesError`].
+pub fn take_back(root: &Root, file: SetUpFile) -> Result<bool, FilesError> {
+    let (dir, name, _) = look(root, file)?;
+    let (mode, widest) = file.modes();
+    let bytes = etc::read(&dir, &name, MAX, widest).map_err(|source| FilesError::Read(file, source))?;
+    let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Zeroizing::new) else {
+        return Ok(false);
+    };
+    let rest = match file {
+        SetUpFile::Sssd => sssd::without_ours(&text),
+        SetUpFile::Sshd => sshd::without_ours(&text),
+    };
+    let done = match rest {
+        Some(rest) if rest == *text => return Ok(false),
+        Some(rest) => dir.replace(&name, rest.as_bytes(), mode),
+        None => dir.remove(&name).map(drop),
+    };
+    done.map(|()| true).map_err(|source| FilesError::Write(file, source))
+}
+
 /// `directory.json`: both files as they last worked. It has the reader's password, like the file it is a copy of.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]

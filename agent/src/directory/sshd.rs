@@ -7,7 +7,7 @@ pub const NAME: &str = "10-lucia.conf";
 pub const MARK: &str = "# Written by lucia-node-agent; do not edit, it is written anew.";
 
 /// Where sshd finds the keys of a directory user: `%u` is the name it was asked for.
-const KEYS: &str = "/etc/ssh/lucia-authorized-keys/%u";
+pub const KEYS: &str = "/etc/ssh/lucia-authorized-keys/%u";
 
 /// The whole file. The first two places are sshd's own default, so that local accounts log in as before.
 pub const DROP_IN: &str = "\
@@ -18,6 +18,13 @@ AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 /etc/ssh/lucia-aut
 
 /// Where sshd looks for keys when nobody says anything.
 const DEFAULT: &str = ".ssh/authorized_keys .ssh/authorized_keys2";
+
+/// What an administrator added to the drop-in, if anything.
+#[must_use]
+pub fn without_ours(text: &str) -> Option<String> {
+    let theirs = text.split_inclusive('\n').filter(|line| !DROP_IN.lines().any(|ours| ours == line.trim_end()));
+    Some(theirs.collect::<String>()).filter(|rest| !rest.trim().is_empty())
+}
 
 /// What `sshd -T` prints of one setting.
 fn setting<'a>(shown: &'a str, name: &str) -> Option<&'a str> {

@@ -154,5 +154,31 @@ fn parse(text: &str) -> Result<Sections, &'static str> {
     Ok(sections)
 }
 
+/// The configuration without the fleet's domain; nothing if that was its only one.
+#[must_use]
+pub fn without_ours(text: &str) -> Option<String> {
+    let header = format!("[{DOMAIN}]");
+    if !text.lines().any(|line| line.trim() == header || line == MARK) {
+        return Some(text.to_owned());
+    }
+    let (mut rest, mut in_ours, mut has_others) = (Vec::new(), false, false);
+    for line in text.lines().filter(|line| *line != MARK) {
+        if line.trim().starts_with('[') {
+            in_ours = line.trim() == header;
+            has_others |= !in_ours && line.trim().starts_with("[domain/");
+        }
+        match line.split_once('=') {
+            _ if in_ours => {}
+            Some((key, list)) if key.trim() == "domains" => {
+                let others: Vec<_> = list.split(',').map(str::trim).filter(|name| *name != "lucia").collect();
+                has_others |= !others.is_empty();
+                rest.push(format!("domains = {}", others.join(", ")));
+            }
+            _ => rest.push(line.to_owned()),
+        }
+    }
+    has_others.then(|| rest.join("\n") + "\n")
+}
+
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,7 @@ impl EtcDir {
                  lucia-node-agent`"
             }
             Self::SshdConfig => "see that openssh-server is installed, then `systemctl restart lucia-node-agent`",
-            Self::AuthorizedKeys => "run `systemd-tmpfiles --create`, then `systemctl restart lucia-node-agent`",
+            Self::AuthorizedKeys => "run `systemctl restart lucia-node-agent`",
         }
     }
 

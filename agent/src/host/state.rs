@@ -67,6 +67,8 @@ state_files! {
     Installation: "installation.json", 16 * 1024;
     /// That this is an installed system.
     System: "system.json", 1024;
+    /// That `leave` has begun to remove the identity.
+    Leaving: "leaving.json", 1024;
     /// The starts of the daemon.
     Starts: "starts.json", 4096;
     /// The directory's files as they last worked.
@@ -82,13 +84,13 @@ state_files! {
 impl StateFile {
     /// The newest format that this agent reads; a file without a number has the first.
     const fn format(self) -> Format {
-        Format::schema(if matches!(self, Self::Orders) { 2 } else { 1 })
+        Format::schema(if matches!(self, Self::Orders | Self::Installed) { 2 } else { 1 })
     }
 
     const fn cure(self) -> &'static str {
         match self {
             Self::Installation => "discover this machine and approve it again",
-            Self::Installed => "restore it from a backup, or install this machine again",
+            Self::Installed => "restore it from a backup, or run `lucia-node-agent leave --force` and join again",
             _ => "the agent writes it again",
         }
     }

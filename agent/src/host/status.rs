@@ -330,7 +330,7 @@ impl Status {
             Doing::Starting => "starting",
             Doing::AwaitingApproval => "waiting for an operator to approve this machine",
             Doing::Granted => "may install; the installer goes on",
-            Doing::Joining => "approved; run `lucia-node-agent rekey --finish`",
+            Doing::Joining => "approved; `lucia-node-agent join` finishes joining",
             Doing::Staged => "installed; waiting for the reboot into the installed system",
             Doing::AwaitingCertificate => "waiting for certificate",
             Doing::Certified => "has its certificate; the first heartbeat is on its way",
@@ -341,12 +341,9 @@ impl Status {
                 "stopped for good: an owner decided that another machine goes on as this node, or none; to make this one a node \
                  of its own: `lucia-node-agent rekey`, or install it anew"
             }
-            Doing::Removed => "removed by an owner; `lucia-node-agent discover` begins anew",
+            Doing::Removed => "left the fleet or was removed by an owner; to come back, run `lucia-node-agent join`",
             Doing::Lapsed => "certificate is over; waiting for a new one",
-            Doing::Rekeyed => {
-                "has a new key; run `lucia-node-agent discover`, have this machine approved, then `lucia-node-agent \
-                 wait-install` and `lucia-node-agent rekey --finish`"
-            }
+            Doing::Rekeyed => "has a new key; run `lucia-node-agent join`",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `installed.json`: what the installer leaves for the daemon, and the proof that it was an installer who did.
+//! `installed.json`: what the installer or `join` leaves for the daemon.
 
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::names::Hostname;
@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::host::boot::{BootId, MachineId};
 use crate::host::state::{State, StateError, StateFile};
 
-/// Written by `stage-managed`, read by `managed-run` (design.md N4).
+/// Written by `stage-managed` or `join`, read by `managed-run` (design.md N4).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct InstalledFacts {
+    /// 2 where there is [`Self::joined`], so that an older agent refuses the file by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_version: Option<u64>,
     /// The node whose key lies beside it.
     pub node_id: NodeId,
     /// The approved installation.
@@ -22,9 +25,46 @@ pub struct InstalledFacts {
     pub install_boot_id: Option<BootId>,
     /// The installed system's machine id.
     pub machine_id: MachineId,
+    /// Present on a machine that joined while it ran.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined: Option<Joined>,
+}
+
+/// What root chose when a running machine joined.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Joined {
+    /// The machine's own hostname, which `join` never changes.
+    pub machine_name: String,
+    /// The node name that this hostname stands for.
+    pub name: Hostname,
+    /// Whether the machine uses the fleet's directory.
+    pub directory: bool,
+}
+
+/// The first label of a hostname, in lower case.
+#[must_use]
+pub fn first_label(hostname: &str) -> String {
+    hostname.split('.').next().unwrap_or_default().to_ascii_lowercase()
 }
 
 impl InstalledFacts {
+    /// The node name that a machine with this hostname asks for.
+    #[must_use]
+    pub fn name_for(&self, hostname: &str) -> String {
+        match &self.joined {
+            None => hostname.to_owned(),
+            Some(joined) if joined.machine_name == hostname => joined.name.to_string(),
+            Some(_) => first_label(hostname),
+        }
+    }
+
+    /// Whether the machine uses the fleet's directory, if the fleet has one.
+    #[must_use]
+    pub fn uses_directory(&self) -> bool {
+        self.joined.as_ref().is_none_or(|joined| joined.directory)
+    }
+
     /// Reads the file; nothing when there is none.
     ///
     /// # Errors

@@ -22,12 +22,11 @@ pub enum KeyError {
     Lost(PathBuf),
     /// An owner removed it.
     #[error(
-        "an owner removed this machine's identity, and its key with it: there is nothing to go on with; to make it a node again \
-         begin anew with `lucia-node-agent discover`, which makes another key"
+        "this machine left its fleet or was removed, and has no key; to make it a node again, run `lucia-node-agent join`"
     )]
     Removed,
     /// There never was one.
-    #[error("this machine has no key yet: begin with `lucia-node-agent discover`, which makes it")]
+    #[error("this machine has no key yet: run `lucia-node-agent join`, or `lucia-node-agent discover` in an installer")]
     None,
     /// There is one that cannot be used.
     #[error(

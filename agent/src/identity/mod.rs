@@ -69,6 +69,7 @@ pub struct Identity {
     roster: Option<VerifiedRoster>,
     certificate: Option<Arc<Certificate>>,
     directory: Orders,
+    uses_directory: bool,
 }
 
 impl Identity {
@@ -102,6 +103,7 @@ impl Identity {
             roster: None,
             certificate: None,
             directory: Orders::Unknown,
+            uses_directory: true,
         };
         identity.load(state)?;
         if let Some(text) = rename::installed_as(state, identity.hostname())? {
@@ -161,7 +163,12 @@ impl Identity {
     /// What the last answer says of a directory.
     #[must_use]
     pub const fn directory(&self) -> &Orders {
-        &self.directory
+        if self.uses_directory { &self.directory } else { &Orders::None }
+    }
+
+    /// Ignores what answers say of a directory.
+    pub const fn decline_directory(&mut self) {
+        self.uses_directory = false;
     }
 
     /// Asks for its next certificate under this name, or under its own.

@@ -37,7 +37,7 @@ pub enum RekeyError {
     /// There is nothing of an installation.
     #[error(
         "this machine was approved for an installation, and there is none here (no installed.json); run `lucia-node-agent \
-         rekey`, then `lucia-node-agent discover`, and have it approved as it runs"
+         rekey`, then `lucia-node-agent join`"
     )]
     NotInstalled,
     /// The key is still the installed one.
@@ -144,7 +144,18 @@ pub fn finished(
         Err(error) => return Err(error.into()),
     };
     let (task_id, hostname) = (grant.task_id.clone(), grant.hostname.clone());
-    Ok(InstalledFacts { node_id, task_id, hostname, machine_id: machine_id.clone(), install_boot_id })
+    // A new key must not bring the directory to a machine that joined without it.
+    let former = state.find_json::<InstalledFacts>(StateFile::Installed);
+    let (schema_version, joined) = former.map(|former| (former.schema_version, former.joined)).unwrap_or_default();
+    Ok(InstalledFacts {
+        schema_version,
+        node_id,
+        task_id,
+        hostname,
+        machine_id: machine_id.clone(),
+        install_boot_id,
+        joined,
+    })
 }
 
 #[cfg(test)]
@@ -294,6 +305,8 @@ mod tests {
         let key = key::load(&state).unwrap();
         assert!(matches!(finished(&state, &key, &first, &machine), Err(RekeyError::NotInstalled)));
         let left = InstalledFacts {
+            schema_version: None,
+            joined: None,
             node_id: id(&state),
             task_id: first.task_id.clone(),
             hostname: "n1".parse().unwrap(),

@@ -34,7 +34,7 @@ pub fn console_box(fingerprint: &Fingerprint) -> String {
         format!("Fingerprint:        {first}"),
         format!("                    {second}"),
         String::new(),
-        "Compare both with `luciactl onboarding` on the controller before you approve.".to_owned(),
+        "Give this fingerprint to the owner who approves (`luciactl onboarding`).".to_owned(),
         "If a single digit differs, it is not this machine: reject it.".to_owned(),
     ];
     let width = lines.iter().map(|line| line.chars().count()).max().unwrap_or_default();

@@ -5,6 +5,7 @@
 
 pub mod discover;
 pub mod guard;
+pub mod releases;
 pub mod stage;
 pub mod target;
 pub mod wait;

@@ -11,11 +11,12 @@ use lucia_proto::node::report::{Progress, Purpose};
 use lucia_proto::pki::key::NodeKey;
 use thiserror::Error;
 
+use super::releases::{self, Release};
 use super::target::InstallTarget;
 use super::{Installation, device_state};
-use crate::client::Client;
 use crate::client::config::{DEFAULT_ROOT_FILE, STAGED_PROXY_CA, Trust};
 use crate::client::transport::Transport;
+use crate::client::{CallError, Client};
 use crate::host::boot::{BootId, MachineId};
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::random;
@@ -28,7 +29,7 @@ use crate::owners::policy;
 /// The unit, as it is shipped.
 pub const UNIT: &str = include_str!("../../../systemd/lucia-node-agent.service");
 /// The agent's directories, as they are shipped.
-pub const TMPFILES: &str = include_str!("../../../systemd/lucia-agent.tmpfiles");
+pub const TMPFILES: &str = include_str!("../../../systemd/lucia-node-agent.tmpfiles");
 /// Longest text of a progress report.
 const MESSAGE_MAX: usize = 400;
 
@@ -46,9 +47,7 @@ pub enum StageError {
     #[error("the grant was given in another boot of the installer; discover this machine and approve it again")]
     OtherBoot,
     /// The machine was approved as it runs.
-    #[error(
-        "this machine was approved to join as it runs, with no installation; run `lucia-node-agent rekey --finish`"
-    )]
+    #[error("this machine was approved to join as it runs, with no installation; run `lucia-node-agent join`")]
     Joins,
     /// Another node's key is there.
     #[error("the target has another node's key; take the disk that was approved, or empty it first")]
@@ -142,12 +141,21 @@ pub async fn reporting<T: Transport>(
 }
 
 async fn report<T: Transport>(client: &mut Client<T>, phase: DevicePhase, message: &str) -> Result<(), StageError> {
+    Ok(progress(client, phase, message).await.or_failed(UNTOLD)?)
+}
+
+/// Reports the phase that this machine has reached.
+pub(crate) async fn progress<T: Transport>(
+    client: &mut Client<T>,
+    phase: DevicePhase,
+    message: &str,
+) -> Result<(), CallError> {
     let node_id = client.node_id().clone();
     let message = lucia_proto::base::text::shown(message);
     let progress = Progress { node_id, purpose: Purpose::Progress, phase, message };
-    let answer = client.call(Endpoint::Progress, &progress, None).await.or_failed(UNTOLD)?;
+    let answer = client.call(Endpoint::Progress, &progress, None).await?;
     // Whoever answers something else is not the controller, and it was not told.
-    let Accepted { .. } = answer.json().or_failed(UNTOLD)?;
+    let Accepted { .. } = answer.json()?;
     Ok(())
 }
 
@@ -172,11 +180,15 @@ pub fn lay_policy(target: &InstallTarget, given: Option<&str>) -> Result<(), Sta
 /// # Errors
 /// [`StageError`] of the first file that could not be written; a second run goes on from there.
 pub fn stage(target: &InstallTarget, grant: &Grant, staged: Staged<'_>) -> Result<InstalledFacts, StageError> {
-    target.put("usr/lib/lucia/agent", "lucia-node-agent", staged.program, 0o755)?;
-    // So that a person on the node can say `lucia-node-agent why`.
-    target.link("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
-    target.put("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
-    target.put("usr/lib/tmpfiles.d", "lucia-agent.conf", TMPFILES.as_bytes(), 0o644)?;
+    // Where the installer put the package on the target, these files are dpkg's.
+    if !releases::is_packaged(target)? {
+        let release = Release::of(staged.program, env!("CARGO_PKG_VERSION"))?;
+        release.write(target, "usr/lib/lucia/agent", staged.program)?;
+        // So that a person on the node can say `lucia-node-agent why`.
+        target.link("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
+        target.put("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
+        target.put("usr/lib/tmpfiles.d", "lucia-node-agent.conf", TMPFILES.as_bytes(), 0o644)?;
+    }
     let mut config = staged.trust.config.clone();
     config.root_file = DEFAULT_ROOT_FILE.into();
     if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
@@ -201,6 +213,8 @@ pub fn stage(target: &InstallTarget, grant: &Grant, staged: Staged<'_>) -> Resul
         "/usr/lib/systemd/system/lucia-node-agent.service",
     )?;
     let facts = InstalledFacts {
+        schema_version: None,
+        joined: None,
         node_id: staged.key.public().fingerprint().node_id(),
         task_id: grant.task_id.clone(),
         hostname: grant.hostname.clone(),

@@ -363,9 +363,9 @@ fn staging_lays_every_file_and_may_be_repeated() {
         "/usr/lib/systemd/system/lucia-node-agent.service"
     );
     assert!(text("usr/lib/systemd/system/lucia-node-agent.service").contains("managed-run"));
-    let tmpfiles = text("usr/lib/tmpfiles.d/lucia-agent.conf");
+    let tmpfiles = text("usr/lib/tmpfiles.d/lucia-node-agent.conf");
     assert!(tmpfiles.contains("/var/lib/lucia/agent 0700"));
-    // Where a node is the controller's host as well, lucia.conf comes after it and has the last word on that directory.
+    // Where a node is the controller's host as well, lucia-controller.conf says whose that directory is.
     assert!(!tmpfiles.contains("d /run/lucia "));
     let config = Config::parse(&text("etc/lucia/agent.toml"), Path::new("agent.toml")).unwrap();
     assert_eq!(config.controller(), trust().config.controller());

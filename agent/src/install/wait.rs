@@ -97,7 +97,7 @@ enum WaitStep {
     Granted(Box<Grant>),
 }
 
-enum Failure {
+pub(crate) enum Failure {
     /// Tried again.
     Call(CallError),
     Final(WaitError),
@@ -158,7 +158,7 @@ async fn step<T: Transport>(client: &mut Client<T>, state: &State, boot: &BootId
 }
 
 /// The grant, from the file if it is there, else from the controller under the request id of the file.
-async fn take_grant<T: Transport>(
+pub(crate) async fn take_grant<T: Transport>(
     client: &mut Client<T>,
     state: &State,
     boot: &BootId,

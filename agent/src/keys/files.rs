@@ -97,8 +97,9 @@ impl Files {
         let mut wanted: BTreeMap<&AccountName, &Vec<SshKey>> = BTreeMap::new();
         for (account, keys) in &ordered.accounts {
             let why = match local {
+                Some(local) if local.allowed.contains(account.as_str()) => None,
+                Some(local) if local.refuses(account.as_str()) => Some(Why::Local),
                 _ if !has_directory => Some(Why::NoDirectory),
-                Some(local) if local.names.contains(account.as_str()) => Some(Why::Local),
                 _ => None,
             };
             match why {
@@ -134,6 +135,9 @@ impl Files {
                     let why =
                         Why::File("/etc/passwd cannot be read, so nobody gets keys for the first time".to_owned());
                     brought.dropped.push(Dropped::new(account.as_str(), why));
+                }
+                Ok(None) if local.is_some_and(|local| local.allowed.contains(account.as_str())) => {
+                    self.write(account, keys, &mut brought);
                 }
                 Ok(None) => drop(brought.new.insert(account.clone())),
                 Ok(Some(found)) if found == text(keys).as_bytes() => drop(brought.held.insert(account.clone())),
@@ -184,7 +188,7 @@ impl Files {
     pub fn without(&self, local: &Local) -> Result<u32, KeysError> {
         let mut gone = 0;
         for name in self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)? {
-            if local.names.contains(name.as_str()) && self.0.remove(&name).is_ok() {
+            if local.refuses(name.as_str()) && self.0.remove(&name).is_ok() {
                 gone += 1;
             }
         }

@@ -53,7 +53,7 @@ pub enum Why {
     #[error("no account of that name gets keys")]
     Name,
     /// The machine's own account.
-    #[error("it is an account of this machine itself")]
+    #[error("it is a local account, which root must allow first with `lucia-node-agent join --ssh-account NAME`")]
     Local,
     /// A directory account below 1000, or with the uid of a local account.
     #[error("its uid is below 1000 or that of an account of this machine")]
@@ -62,7 +62,7 @@ pub enum Why {
     #[error("the directory does not answer with it")]
     Unknown,
     /// The fleet has no directory.
-    #[error("the fleet has no directory")]
+    #[error("there is no such local account, and this node uses no directory")]
     NoDirectory,
     /// Its file is not a plain file of root's.
     #[error("{0}")]

@@ -21,18 +21,39 @@ pub struct Local {
     pub names: BTreeSet<String>,
     /// Their uids: a directory account of one of them would be that account to the kernel and to sudo.
     pub uids: BTreeSet<u32>,
+    /// Those that orders may give keys: named by the node's policy, and with a person's uid.
+    pub allowed: BTreeSet<String>,
 }
 
-/// The accounts in `/etc/passwd`; nothing where that cannot be read whole.
+impl Local {
+    /// Whether this is a local account that gets no keys.
+    #[must_use]
+    pub fn refuses(&self, name: &str) -> bool {
+        self.names.contains(name) && !self.allowed.contains(name)
+    }
+}
+
+const fn is_person(uid: u32) -> bool {
+    uid >= FIRST_UID && uid != NOBODY && uid != u32::MAX
+}
+
+/// The accounts in `/etc/passwd`; nothing where that cannot be read whole. `listed` are those that the node's policy names.
 #[must_use]
-pub fn local(root: &Root) -> Option<Local> {
+pub fn local(root: &Root, listed: &BTreeSet<AccountName>) -> Option<Local> {
     let text = whole(root, "etc/passwd")?;
     let mut local = Local::default();
     for line in text.lines() {
         let mut fields = line.split(':');
         if let (Some(name), Some(_)) = (fields.next().filter(|name| !name.is_empty()), fields.next()) {
-            local.names.insert(name.to_owned());
-            local.uids.extend(fields.next().and_then(|uid| uid.parse::<u32>().ok()));
+            let uid = fields.next().and_then(|uid| uid.parse::<u32>().ok());
+            let is_first = local.names.insert(name.to_owned());
+            if is_first && uid.is_some_and(is_person) && listed.iter().any(|account| account.as_str() == name) {
+                local.allowed.insert(name.to_owned());
+            } else {
+                // Of two lines with one name, libc may take either.
+                local.allowed.remove(name);
+            }
+            local.uids.extend(uid);
         }
     }
     Some(local)
@@ -59,8 +80,7 @@ pub fn looked_up(output: &str, local: &BTreeSet<u32>) -> BTreeMap<AccountName, b
         let name = fields.next()?.parse().ok()?;
         let uid: u32 = fields.nth(1)?.parse().ok()?;
         // Seven fields, or it is not a line of passwd.
-        let is_person = uid >= FIRST_UID && uid != NOBODY && uid != u32::MAX;
-        (fields.count() == 4).then_some((name, is_person && !local.contains(&uid)))
+        (fields.count() == 4).then_some((name, is_person(uid) && !local.contains(&uid)))
     };
     output.lines().filter_map(account).collect()
 }
@@ -87,13 +107,13 @@ mod tests {
     #[test]
     fn local_accounts_are_those_of_etc_passwd() {
         let scratch = Scratch::new();
-        assert_eq!(local(&scratch.root()), None);
+        assert_eq!(local(&scratch.root(), &BTreeSet::new()), None);
         scratch
             .put("etc/passwd", "root:x:0:0::/root:/bin/sh\nadmin:x:1000:1000::/home/admin:/bin/sh\n:x:1::\nno line\n");
-        let found = local(&scratch.root()).unwrap();
+        let found = local(&scratch.root(), &BTreeSet::new()).unwrap();
         assert_eq!(found.names.iter().collect::<Vec<_>>(), ["admin", "root"]);
         assert_eq!(found.uids, BTreeSet::from([0, 1000]));
         scratch.put("etc/passwd", &"a".repeat((1 << 20) + 1));
-        assert_eq!(local(&scratch.root()), None);
+        assert_eq!(local(&scratch.root(), &BTreeSet::new()), None);
     }
 }

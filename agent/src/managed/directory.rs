@@ -14,8 +14,9 @@ use crate::client::retry::{Backoff, Pace};
 use crate::directory::change::{ChangeError, Ground};
 use crate::directory::files::{self, Wanted};
 use crate::directory::ldap::Directory;
-use crate::directory::{Access, Orders};
+use crate::directory::{Access, Orders, sshd};
 use crate::keys::passwd;
+use crate::owners::policy;
 use crate::units::Runner;
 
 /// Time between two questions to a directory that works.
@@ -84,10 +85,12 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
 
     async fn without(&mut self) -> Result<Duration, ChangeError> {
         self.stand(true, None);
-        match self.ground.apply(&Wanted::default(), None).await {
+        let has_accounts = !policy::read(self.ground.root).local_accounts.is_empty();
+        let wanted = Wanted { sssd: None, sshd: has_accounts.then(|| sshd::DROP_IN.to_owned()) };
+        match self.ground.apply(&wanted, None).await {
             Ok(changed) => {
                 if changed {
-                    tracing::info!("directory: the fleet has none any more; its files were removed from this node");
+                    tracing::info!("directory: this node uses none; the settings of sssd and sshd were updated");
                 }
                 self.shared.succeeded("directory", |_| {});
                 self.backoff.reset();

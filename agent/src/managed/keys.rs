@@ -1,7 +1,7 @@
 //! The keys loop: brings the disk to what owners ordered, at the start and within each heartbeat, and tells when no reply
 //! comes any more that could withdraw a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::host::status::Status;
 use crate::keys::files::{Brought, Files, KeysError};
 use crate::keys::passwd::Local;
 use crate::keys::{Dropped, OrderedKeys, Why, passwd, told};
+use crate::owners::policy;
 use crate::units::program::LOOK_UP_MAX;
 use crate::units::{Program, Runner};
 
@@ -33,7 +34,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(120);
 const DROPPED_CURE: &str = "compare `luciactl keys list` with the accounts of the directory and of this machine; what is \
      right is used, and the rest is tried again with each heartbeat";
 /// What cures a directory of keys that cannot be used.
-const FILES_CURE: &str = "put /etc/ssh/lucia-authorized-keys right as the message says (`systemd-tmpfiles --create` makes \
+const FILES_CURE: &str = "put /etc/ssh/lucia-authorized-keys right as the message says (restarting the agent makes \
      it), then `systemctl restart lucia-node-agent`";
 /// What cures old keys.
 const AGE_CURE: &str = "look at the controller: whoever lost a key since then can still log in here; remove a file of \
@@ -54,6 +55,8 @@ pub struct KeysLoop<'a, R> {
     since: Instant,
     /// Accounts that got no file, why, and when the directory was asked.
     strangers: Option<(BTreeMap<AccountName, Why>, Instant)>,
+    /// The local accounts that the policy named when it was last read.
+    listed: BTreeSet<AccountName>,
 }
 
 impl<'a, R: Runner> KeysLoop<'a, R> {
@@ -61,7 +64,15 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
     #[must_use]
     pub fn new(runner: &'a R, root: &'a Root, shared: &'a Shared) -> Self {
         let ordered = shared.keys.subscribe();
-        Self { runner, root, shared, ordered, since: Instant::now(), strangers: None }
+        Self {
+            runner,
+            root,
+            shared,
+            ordered,
+            since: Instant::now(),
+            strangers: None,
+            listed: policy::read(root).local_accounts,
+        }
     }
 
     /// Brings the disk to what was ordered.
@@ -88,7 +99,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             // An answer that cannot be read locks nobody out: what it last came to is still set up.
             Orders::Unknown => kept(&self.shared.state).is_some_and(|files| files.sssd.is_some()),
         };
-        let local = if ordered.accounts.is_empty() { None } else { passwd::local(self.root) };
+        let local = if ordered.accounts.is_empty() { None } else { self.local() };
         let mut brought = files.bring(ordered, local.as_ref(), has_directory)?;
         if brought.new.is_empty() {
             self.strangers = None;
@@ -103,6 +114,16 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         brought.new.clear();
         brought.dropped.extend(strangers.into_iter().map(|(account, why)| Dropped::new(account.as_str(), why)));
         Ok(brought)
+    }
+
+    fn local(&mut self) -> Option<Local> {
+        let listed = policy::read(self.root).local_accounts;
+        if listed != self.listed {
+            // Wakes the directory loop, since sshd's drop-in depends on the list.
+            self.shared.orders.send_modify(|_| {});
+            self.listed = listed;
+        }
+        passwd::local(self.root, &self.listed)
     }
 
     /// Asks the directory for the new accounts, and writes the files of those it has. The others, and why not.
@@ -164,8 +185,8 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
 
     /// Takes keys away from accounts that became this machine's own, and tells of keys that no reply could withdraw for
     /// long. A frozen identity gets no orders, and says that itself.
-    fn look_at_age(&self) {
-        if let Some(local) = passwd::local(self.root) {
+    fn look_at_age(&mut self) {
+        if let Some(local) = self.local() {
             let gone = Files::open(self.root).and_then(|files| files.without(&local)).unwrap_or(0);
             if gone > 0 {
                 let count = counted(u64::from(gone), "file");

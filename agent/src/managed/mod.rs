@@ -82,10 +82,13 @@ pub struct Daemon<F, R, D> {
 
 /// Runs until a loop ends, which is why the daemon must: says which and why. The proof is what lets it start.
 pub async fn run<T: Transport>(
-    _installed: &Installed,
+    installed: &Installed,
     daemon: Daemon<impl Fn() -> T, impl Runner, impl Directory>,
 ) -> Ending {
     let Daemon { shared, key, mut identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
+    if !installed.facts().uses_directory() {
+        identity.decline_directory();
+    }
     let client = || Client::new(transport(), Arc::clone(&key), Arc::clone(&shared.clock), Arc::clone(&shared.server));
     let backoff = |factor, offset| Backoff::new(seed.wrapping_mul(factor).wrapping_add(offset));
     let (trust, node_id) = (identity.root().clone(), identity.node_id().clone());
@@ -111,7 +114,7 @@ pub async fn run<T: Transport>(
     // In this order, so that the first heartbeat has its readings. Once one loop ends, no other writes any more.
     let ending = tokio::select! {
         biased;
-        why = usage_loop(sampler, &shared) => broke("usage", why),
+        why = usage_loop(sampler, installed, &shared) => broke("usage", why),
         why = Box::pin(certificate.run()) => broke("certificate", why),
         why = Box::pin(directory.run()) => broke("directory", why),
         ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
@@ -129,9 +132,10 @@ pub async fn run<T: Transport>(
     ending
 }
 
-async fn usage_loop(mut sampler: Sampler, shared: &Shared) -> String {
+async fn usage_loop(mut sampler: Sampler, installed: &Installed, shared: &Shared) -> String {
     loop {
-        if let Some(readings) = sampler.sample() {
+        if let Some(mut readings) = sampler.sample() {
+            readings.machine_name = readings.machine_name.map(|name| installed.facts().name_for(&name));
             shared.readings.send_replace(Some(readings));
         }
         shared.expect_within("usage", SAMPLE_EVERY);

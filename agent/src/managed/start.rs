@@ -157,7 +157,7 @@ pub fn check(facts: &Facts, installed: Option<InstalledFacts>) -> Result<Install
     if installed.install_boot_id.as_ref() == Some(&facts.boot_id) {
         return Err(NotInstalled::InstallersBoot);
     }
-    if !facts.certified && facts.hostname != installed.hostname.as_str() {
+    if !facts.certified && installed.name_for(&facts.hostname) != installed.hostname.as_str() {
         let approved = installed.hostname.to_string();
         return Err(NotInstalled::Hostname { found: facts.hostname.clone(), approved });
     }
@@ -192,6 +192,8 @@ mod tests {
         scratch.put("proc/sys/kernel/random/boot_id", &format!("{BOOT}\n"));
         let key = lucia_proto::test_support::key(7);
         let installed = InstalledFacts {
+            schema_version: None,
+            joined: None,
             node_id: key.public().fingerprint().node_id(),
             task_id: lucia_proto::base::ids::TaskId::from_random([1; 16]),
             hostname: "n1".parse().unwrap(),

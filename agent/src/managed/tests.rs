@@ -103,6 +103,8 @@ impl World {
 
     fn installed(&self) -> InstalledFacts {
         InstalledFacts {
+            schema_version: None,
+            joined: None,
             node_id: self.node.node_id.clone(),
             task_id: self.node.task_id.clone(),
             hostname: self.node.hostname.clone(),

@@ -10,6 +10,7 @@ use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::{DISK_BYTES_MAX, LOAD_MAX, UPTIME_MAX};
 use nix::sys::statvfs::statvfs;
 
+pub(crate) use self::system::os_version;
 use crate::host::boot::{self, BootId};
 use crate::host::root::Root;
 use crate::inventory::{memory, read};
@@ -88,7 +89,7 @@ impl Sampler {
         let storage = storage(&self.root);
         let gpus = gpu::gpus(&self.root);
         Some(Readings {
-            os_version: system::os_version(&self.root)?,
+            os_version: os_version(&self.root)?,
             uptime_seconds: uptime(&line("proc/uptime")?)?,
             load_average: line("proc/loadavg").as_deref().and_then(load),
             memory_total_bytes: memory.total,

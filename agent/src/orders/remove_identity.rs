@@ -3,12 +3,12 @@
 //!
 //! | step | a crash before the next one |
 //! |---|---|
-//! | `orders.json` says that things go from here on | the next start goes on here, whatever else is left |
+//! | `orders.json`, or `leaving.json` of `leave`, says that things go from here on | the next start goes on here, whatever else is left |
 //! | `system.json` says that an installed system is left | as before |
 //! | key files, sshd's drop-in and sssd.conf are removed, both services told | as before |
-//! | all of the private directory but what is named here is removed, the key with it | as before |
+//! | all of the private directory but what is named here is removed, then the key | as before |
 //! | the lease forgets that there was a key, `installed.json` is removed | as before |
-//! | `orders.json` is removed | nothing is left to do |
+//! | `orders.json` and `leaving.json` are removed | nothing is left to do |
 
 use lucia_durable::DirError;
 use lucia_proto::orders::RemoveIdentity;
@@ -23,15 +23,16 @@ use crate::host::state::{State, StateFile};
 use crate::identity::running;
 use crate::keys::OrderedKeys;
 use crate::keys::files::{Files, KeysError};
-use crate::units::{Runner, ServiceAct};
+use crate::units::{Program, Runner, ServiceAct};
 
 /// What became of the node, for people.
-pub const REMOVED: &str = "an owner removed this node's identity: key, certificate, directory and SSH keys of the fleet are gone, \
-     accounts of this machine itself are as before; to bring it back begin with `lucia-node-agent discover`";
+pub const REMOVED: &str = "this node's identity was removed: key, certificate, directory and SSH keys of the fleet are gone, \
+     accounts of this machine itself are as before; to bring it back, run `lucia-node-agent join`";
 const NOT_ORDERED: &str = "no owner's order to remove the identity is under way; nothing is removed";
 const KEYS_STAY: &str = "SSH keys of the fleet cannot be removed";
 /// What stays to the end: what says that there is something to end, and what people read.
-const LAST: [StateFile; 4] = [StateFile::Orders, StateFile::Installed, StateFile::System, StateFile::Status];
+const LAST: [StateFile; 6] =
+    [StateFile::Key, StateFile::Leaving, StateFile::Orders, StateFile::Installed, StateFile::System, StateFile::Status];
 
 impl Carry for RemoveIdentity {
     fn plan(&self, _: &Facts<'_>) -> Result<Option<Act>, NotDone> {
@@ -43,7 +44,9 @@ impl Carry for RemoveIdentity {
 #[must_use]
 pub fn is_under_way(root: &Root) -> bool {
     let state = State::open(root);
-    state.is_ok_and(|state| matches!(Record::load(&state), Loaded::Held(record) if is_wiping(&record)))
+    state.is_ok_and(|state| {
+        is_leaving(&state) || matches!(Record::load(&state), Loaded::Held(record) if is_wiping(&record))
+    })
 }
 
 /// Removes everything of the fleet. The daemon's loops have ended.
@@ -51,37 +54,65 @@ pub fn is_under_way(root: &Root) -> bool {
 /// # Errors
 /// [`Failed`]; another call goes on from where this one ended.
 pub async fn remove<R: Runner>(root: &Root, state: &State, runner: &R) -> Result<(), Failed> {
-    let Loaded::Held(record) = Record::load(state) else { return Err(Failed::new(NOT_ORDERED)) };
-    let wiping = record.wiping().ok_or_else(|| Failed::new(NOT_ORDERED))?;
-    if !is_wiping(&record) {
-        wiping.write(state)?;
+    if !is_leaving(state) {
+        let Loaded::Held(record) = Record::load(state) else { return Err(Failed::new(NOT_ORDERED)) };
+        let wiping = record.wiping().ok_or_else(|| Failed::new(NOT_ORDERED))?;
+        if !is_wiping(&record) {
+            wiping.write(state)?;
+        }
     }
     // What is left is an installed system, and no installer: discovery says so, and no disk of it may be erased.
     running::note(state)?;
-    remove_keys(root)?;
-    let had = files::kept(state);
-    for file in SetUpFile::ALL {
-        match files::put(root, file, None) {
-            Ok(()) | Err(FilesError::Dir(_, DirError::Missing { .. })) => {}
-            // What the agent did not write is none of the fleet's.
-            Err(error @ (FilesError::Foreign { .. } | FilesError::Read { .. })) => tracing::warn!("{}", chain(&error)),
-            Err(error) => return Err(error).or_failed("the fleet's directory cannot be taken away"),
-        }
+    // After a crash the files may be gone while the services still go by them.
+    let had = files::kept(state).unwrap_or_default();
+    if withdraw_ssh(root)? || had.sshd.is_some() {
+        notify(runner, ServiceAct::ReloadSshd).await;
     }
-    if had.is_some_and(|had| had.sssd.is_some()) {
-        for act in [ServiceAct::ReloadSshd, ServiceAct::RestartSssd] {
-            if let Err(error) = runner.act(act).await {
-                tracing::warn!(
-                    "{}; its files are gone, and it goes by that at the next boot at the latest",
-                    chain(&error)
-                );
-            }
+    if take_back(root, SetUpFile::Sssd)? || had.sssd.is_some() {
+        if !runner.run(&Program::ClearSssdCache).await.is_ok_and(|ended| ended.succeeded()) {
+            tracing::warn!("cannot clear sssd's cache; run `rm /var/lib/sss/db/*_lucia.ldb`");
         }
+        notify(runner, ServiceAct::RestartSssd).await;
     }
     state.remove_all_but(&LAST)?;
+    state.remove(StateFile::Key)?;
     state.forget_key()?;
-    state.remove(StateFile::Installed)?;
-    Ok(state.remove(StateFile::Orders)?)
+    for file in [StateFile::Installed, StateFile::Orders, StateFile::Leaving] {
+        state.remove(file)?;
+    }
+    Ok(())
+}
+
+/// Removes the fleet's SSH keys and sshd's drop-in. Returns whether sshd's settings changed.
+///
+/// # Errors
+/// [`Failed`] when a file cannot be removed.
+pub fn withdraw_ssh(root: &Root) -> Result<bool, Failed> {
+    remove_keys(root)?;
+    take_back(root, SetUpFile::Sshd)
+}
+
+/// Has a service read its settings again. A failure is only logged, since the files are gone either way.
+pub async fn notify(runner: &impl Runner, act: ServiceAct) {
+    if let Err(error) = runner.act(act).await {
+        tracing::warn!("{}; the change takes effect when that service next starts", chain(&error));
+    }
+}
+
+fn take_back(root: &Root, file: SetUpFile) -> Result<bool, Failed> {
+    match files::take_back(root, file) {
+        Err(FilesError::Dir(_, DirError::Missing { .. })) => Ok(false),
+        // The agent writes only plain files in directories of root's, so this one is not the fleet's.
+        Err(error @ (FilesError::Read { .. } | FilesError::Dir { .. })) => {
+            tracing::warn!("{}", chain(&error));
+            Ok(false)
+        }
+        done => done.or_failed("the fleet's directory cannot be taken away"),
+    }
+}
+
+fn is_leaving(state: &State) -> bool {
+    state.exists(StateFile::Leaving).unwrap_or(false)
 }
 
 /// Whether there is no way back.

@@ -4,10 +4,13 @@
 
 pub mod edit;
 
+use std::collections::BTreeSet;
+
 use lucia_durable::{DirError, FileName};
+use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
 use lucia_proto::orders::{LaterKind, OpenPolicy, OrderKind, OrderPolicy, Rule};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::host::etc;
@@ -48,6 +51,8 @@ pub const CURE: &str = "make /etc/lucia/agent-policy.toml a plain file of root's
 pub struct Policy {
     /// What is asked of orders.
     pub rules: OrderPolicy,
+    /// The local accounts that orders may give SSH keys.
+    pub local_accounts: BTreeSet<AccountName>,
     /// Why it could not be read, or what of it is not known here.
     pub refused: Option<PolicyError>,
     /// Where rules for kinds that it does not name are from.
@@ -81,7 +86,12 @@ pub struct RuleInForce {
 
 impl Policy {
     fn unusable(error: PolicyError) -> Self {
-        Self { rules: OrderPolicy::forbid_all(), refused: Some(error), rest: RuleSource::Unusable }
+        Self {
+            rules: OrderPolicy::forbid_all(),
+            local_accounts: BTreeSet::new(),
+            refused: Some(error),
+            rest: RuleSource::Unusable,
+        }
     }
 
     /// The rule in force for each kind that a node carries out.
@@ -101,7 +111,9 @@ impl Policy {
 #[must_use]
 pub fn read(root: &Root) -> Policy {
     match text(root) {
-        Ok(None) => Policy { rules: built_in(), refused: None, rest: RuleSource::BuiltIn },
+        Ok(None) => {
+            Policy { rules: built_in(), local_accounts: BTreeSet::new(), refused: None, rest: RuleSource::BuiltIn }
+        }
         Ok(Some(text)) => parse(&text).map_or_else(Policy::unusable, known),
         Err(error) => Policy::unusable(error),
     }
@@ -129,21 +141,38 @@ pub fn text(root: &Root) -> Result<Option<String>, PolicyError> {
 }
 
 /// What counts of it here. The order that brings a later agent back must not be refused for a kind of that agent's.
-fn known(rules: OrderPolicy) -> Policy {
+fn known(PolicyFile { rules, local_accounts }: PolicyFile) -> Policy {
     let kinds: Vec<String> = rules.later().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::unusable(PolicyError::LaterByDefault(kinds));
     }
     let refused = (!kinds.is_empty()).then_some(PolicyError::Later(kinds));
-    Policy { rules, refused, rest: RuleSource::Default }
+    Policy { rules, local_accounts, refused, rest: RuleSource::Default }
 }
 
-fn parse(text: &str) -> Result<OrderPolicy, PolicyError> {
+/// What the file says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PolicyFile {
+    rules: OrderPolicy,
+    local_accounts: BTreeSet<AccountName>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+struct SshKeysTable {
+    local_accounts: BTreeSet<AccountName>,
+}
+
+fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     // What is longer is not read back.
     if text.len() as u64 > MAX {
         return Err(PolicyError::Form(format!("over {MAX} bytes")));
     }
-    toml::from_str(text).map(|OpenPolicy(rules)| rules).map_err(|error| PolicyError::Form(first_line(error.message())))
+    let invalid = |error: toml::de::Error| PolicyError::Form(first_line(error.message()));
+    let mut table: toml::Table = toml::from_str(text).map_err(invalid)?;
+    let ssh_keys = table.remove("ssh-keys").map(SshKeysTable::deserialize).transpose().map_err(invalid)?;
+    let OpenPolicy(rules) = table.try_into().map_err(invalid)?;
+    Ok(PolicyFile { rules, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
 }
 
 fn first_line(text: &str) -> String {

@@ -184,6 +184,7 @@ fn properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Vec<(&'static s
         ("TasksMax", Value::from(16_u64)),
         ("MemoryMax", Value::from(256_u64 << 20)),
     ];
+    properties.extend(run.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
     if run.needs_run_sshd {
         properties.extend([
             ("RuntimeDirectory", Value::from(vec!["sshd".to_owned()])),

@@ -8,6 +8,17 @@ use lucia_proto::node::directory::GroupDn;
 
 /// The configuration that sshd starts with.
 pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
+const SSSD_STATE: &str = "/var/lib/sss";
+/// The fleet's domain, and what sssd builds again at each start.
+const SSSD_CACHES: [&str; 7] = [
+    "db/cache_lucia.ldb",
+    "db/timestamps_lucia.ldb",
+    "db/config.ldb",
+    "mc/passwd",
+    "mc/group",
+    "mc/initgroups",
+    "mc/sid",
+];
 /// Names that one look-up asks for at most: an argument array has an end.
 pub const LOOK_UP_MAX: usize = 64;
 
@@ -22,6 +33,8 @@ pub enum Program {
     LookUpGroup(GroupDn),
     /// Which of these accounts sssd has; [`LOOK_UP_MAX`] of them at most, the rest is not asked for.
     LookUpAccounts(Vec<AccountName>),
+    /// Deletes what sssd cached of the fleet's directory, which includes password hashes and the reader's password.
+    ClearSssdCache,
 }
 
 /// One program as PID 1 is asked to run it.
@@ -39,6 +52,8 @@ pub struct Invocation {
     pub output_max: usize,
     /// Whether it needs `/run/sshd`, which is only there while sshd runs or after it ran.
     pub needs_run_sshd: bool,
+    /// The one directory that it may change.
+    pub writable: Option<&'static str>,
 }
 
 /// Environment of every program, on top of the fixed one that PID 1 gives: one language, and sssd's own answer rather
@@ -56,6 +71,7 @@ impl Program {
             limit: Duration::from_secs(20),
             output_max: 64 * 1024,
             needs_run_sshd: true,
+            writable: None,
         };
         let getent = |word, names: &[String]| Invocation {
             word,
@@ -64,9 +80,21 @@ impl Program {
             limit: Duration::from_secs(30),
             output_max: 64 * 1024,
             needs_run_sshd: false,
+            writable: None,
         };
         match self {
             Self::CheckSshd => Invocation { output_max: 4096, ..sshd("sshd-check", "-t") },
+            Self::ClearSssdCache => Invocation {
+                word: "sssd-clear",
+                path: "/usr/bin/rm",
+                arguments: iter::once("-f".to_owned())
+                    .chain(SSSD_CACHES.map(|file| format!("{SSSD_STATE}/{file}")))
+                    .collect(),
+                limit: Duration::from_secs(20),
+                output_max: 4096,
+                needs_run_sshd: false,
+                writable: Some(SSSD_STATE),
+            },
             Self::ShowSshd => sshd("sshd-show", "-T"),
             Self::LookUpGroup(group) => Invocation {
                 limit: Duration::from_secs(20),
@@ -88,6 +116,10 @@ pub enum ServiceAct {
     RestartSssd,
     /// sshd goes on with its connections; one that does not run stays as it is.
     ReloadSshd,
+    /// For `join` and `leave`, never for the daemon.
+    StartAgent,
+    /// For `join` and `leave`, never for the daemon.
+    StopAgent,
 }
 
 impl ServiceAct {
@@ -96,6 +128,8 @@ impl ServiceAct {
     pub const fn job(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::RestartSssd => ("sssd.service", "RestartUnit", "restart sssd.service"),
+            Self::StartAgent => ("lucia-node-agent.service", "StartUnit", "start lucia-node-agent.service"),
+            Self::StopAgent => ("lucia-node-agent.service", "StopUnit", "stop lucia-node-agent.service"),
             Self::ReloadSshd => ("ssh.service", "ReloadOrTryRestartUnit", "reload ssh.service"),
         }
     }

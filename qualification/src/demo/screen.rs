@@ -126,7 +126,7 @@ fn head(seconds: f64, who: Who, colours: bool) -> String {
     clippy::disallowed_methods,
     reason = "the one clock of this crate: seconds on the screen since the demo began"
 )]
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 

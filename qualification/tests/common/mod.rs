@@ -76,3 +76,17 @@ pub(crate) fn said(node: &Node, arguments: &[&str]) -> String {
     let output = node.exec(arguments).unwrap();
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
+
+/// Prints every file of a node outside Lucia's own directories, logs and caches, with type, mode, owner and checksum.
+#[allow(dead_code, reason = "not every test file compares trees")]
+pub(crate) const TREE: &str = "find /etc /home /root /opt /usr/local /usr/lib/systemd /var -xdev \
+    \\( -path /etc/lucia -o -path /var/lib/lucia -o -path /var/log -o -path /var/tmp -o -path /var/cache \\) -prune \
+    -o -printf '%p %y %m %U:%G %l\\n' -type f -exec cksum {} +";
+
+/// The lines that only one of two [`TREE`] listings has.
+#[allow(dead_code, reason = "not every test file compares trees")]
+pub(crate) fn difference<'a>(before: &'a str, after: &'a str) -> Vec<&'a str> {
+    let [before, after] = [before, after].map(|tree| tree.lines().collect::<std::collections::BTreeSet<_>>());
+    assert!(before.len() > 1000, "{before:?}");
+    before.symmetric_difference(&after).copied().collect()
+}

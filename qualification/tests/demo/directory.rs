@@ -10,7 +10,7 @@ use lucia_qualification::skip::{note, workspace};
 use lucia_qualification::wait::wait_every;
 
 use crate::Demo;
-use crate::common::{Scratch, page_skipped};
+use crate::common::{Scratch, TREE, difference, page_skipped};
 
 const SSSD_CONF: &str = "/etc/sssd/sssd.conf";
 
@@ -147,6 +147,30 @@ pub(crate) fn a_configuration_that_sssd_refuses_is_taken_back(demo: &Demo) {
     says(demo, DirectoryState::Ready);
     assert!(demo.on(&["cat", SSSD_CONF]).contains("/etc/lucia/other.pem"));
     assert_eq!(demo.on(&["systemctl", "is-system-running"]), "running", "{}", demo.on(&["systemctl", "--failed"]));
+}
+
+// spec: JN-610
+#[track_caller]
+pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
+    let sh = |line: &str| {
+        let output = demo.command("node", &["sh", "-c", line]);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    sh("lucia-node-agent leave --yes && ! grep -rli lucia /etc/sssd /etc/ssh /var/lib/sss");
+    assert_eq!(sh("find /var/lib/sss -type f"), "", "as before sssd first ran");
+    let before = sh(TREE);
+    for name in ["again-1", "again-2"] {
+        let join = format!("lucia-node-agent join --directory --name {name} --timeout");
+        let shown = sh(&format!("! {join} 5"));
+        let after = |label| shown.split(label).nth(1).unwrap();
+        let code = after("code:").split_whitespace().next().unwrap();
+        let hex: String = after("Fingerprint:").chars().filter(char::is_ascii_hexdigit).take(64).collect();
+        let approved = demo.command("alice", &["approve", code, "--fingerprint", &hex, "--hostname", name, "--yes"]);
+        assert!(approved.status.success(), "{approved:?}");
+        sh(&format!("{join} 120 && id alice && lucia-node-agent leave --yes && ! id alice"));
+        assert_eq!(difference(&before, &sh(TREE)), [""; 0]);
+    }
 }
 
 /// The fleet's CA in this one is a real step-ca, where `make setup` could build it, and Chromium trusts its root.

@@ -102,6 +102,7 @@ fn a_machine_nobody_knows_becomes_a_node_in_one_command() {
     directory::it_shows_a_login_and_its_end(&demo);
     directory::a_configuration_that_sssd_refuses_is_taken_back(&demo);
     managed_run_refuses(&demo);
+    directory::joining_with_it_and_leaving_leaves_no_trace(&demo);
 
     demo.interrupt();
     assert!(demo.ended().expect("an end").success());

@@ -64,6 +64,8 @@ impl Machine<'_> {
         let mut state = State::hold(&Root::at(jail.root()), "story").unwrap();
         key::store(&mut state, &node.key).unwrap();
         let facts = InstalledFacts {
+            schema_version: None,
+            joined: None,
             node_id: node.node_id.clone(),
             task_id: node.task_id.clone(),
             hostname: node.hostname.clone(),

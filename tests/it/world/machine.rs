@@ -1,6 +1,7 @@
 //! One machine: first the installer's boot, then the system it put on the disk, each with the real agent on a root of
 //! its own.
 
+mod join;
 mod new_key;
 
 use std::fs;

@@ -197,6 +197,8 @@ async fn a_failure_of_each_step_brings_back_what_was_there() {
             let mut expected: Vec<&str> = forth.iter().copied().chain(sorted_back(&back, before.is_some())).collect();
             expected.dedup();
             assert_eq!(asked, expected, "{step}");
+            // sshd may have got a setting of its own meanwhile, so the drop-in does not come back unless sshd was asked.
+            let former = Wanted { sshd: former.sshd.filter(|_| asked != ["sshd-show"]), ..former };
             assert_eq!(node.texts(), texts(&former), "{step} {before:?}");
             assert_eq!(files::kept(&node.state), before.map(wanted), "{step}");
             // Cured: the next try succeeds.

@@ -36,6 +36,8 @@ fn installed(ca: &TestCa) -> Scratch {
     let mut state = State::hold(&scratch.root(), "test").unwrap();
     key::store(&mut state, &node.key).unwrap();
     let facts = InstalledFacts {
+        schema_version: None,
+        joined: None,
         node_id: node.node_id.clone(),
         task_id: node.task_id.clone(),
         hostname: node.hostname.clone(),

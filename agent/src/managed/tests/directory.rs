@@ -36,7 +36,9 @@ pub(super) fn well(asked: &FakeQuestion) -> Said {
                 })
                 .collect(),
         ),
-        FakeQuestion::Run(Program::CheckSshd) | FakeQuestion::ServiceAct(_) => Said::Ends(0, ""),
+        FakeQuestion::Run(Program::CheckSshd | Program::ClearSssdCache) | FakeQuestion::ServiceAct(_) => {
+            Said::Ends(0, "")
+        }
     }
 }
 

@@ -406,9 +406,12 @@ async fn a_removed_identity_says_so_once_more_and_is_gone() {
         assert!(if hears { last.len() == 1 } else { (2..=6).contains(&last.len()) }, "{hears}: {}", last.len());
         assert_eq!(left(&world), ["/etc/ssh/sshd_config.d/50-mine.conf", "status.json", "system.json"], "{hears}");
         let asked = world.runner.take();
-        assert!(asked.ends_with(&["reload ssh.service".to_owned(), "restart sssd.service".to_owned()]), "{asked:?}");
+        assert!(
+            asked.ends_with(&["reload ssh.service", "sssd-clear", "restart sssd.service"].map(str::to_owned)),
+            "{asked:?}"
+        );
         assert_eq!((fs::read(world.root().join("etc/passwd")).unwrap(), ran.status.doing), (passwd, Doing::Removed));
-        assert!(ran.status.node_id.is_none() && ran.status.line().contains("discover"));
+        assert!(ran.status.node_id.is_none() && ran.status.line().contains("join"));
         // It begins anew as any machine does, with a key that nobody has seen.
         let mut state = State::hold(&world.root(), "test").unwrap();
         let new = crate::identity::key::load_or_make(&mut state).unwrap();

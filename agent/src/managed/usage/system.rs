@@ -15,7 +15,7 @@ const CPU_CHIPS: &[&str] = &["coretemp", "k10temp", "zenpower", "cpu_thermal", "
 const CPU_ZONES: &[&str] = &["x86_pkg_temp", "cpu-thermal", "cpu_thermal", "cpu0-thermal"];
 
 /// What os-release(5) says in `PRETTY_NAME`, else `Linux`.
-pub(super) fn os_version(root: &Root) -> Option<Text<1, 256>> {
+pub(crate) fn os_version(root: &Root) -> Option<Text<1, 256>> {
     let pretty = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|path| {
         let text = read::text(&root.join(path), OS_RELEASE_MAX)?;
         read::clean(&pretty_name(&text)?)

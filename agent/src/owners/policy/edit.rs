@@ -1,13 +1,15 @@
 //! Policies that are written: the one that staging lays, and one changed rule in a file that somebody wrote.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 
 use lucia_durable::FileName;
+use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
 use lucia_proto::orders::{OrderKind, Rule};
 use thiserror::Error;
 
-use super::{MODE, NAME, PolicyError, PolicyError::Later};
+use super::{MODE, NAME, PolicyError, PolicyError::Later, PolicyFile};
 use crate::host::etc;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
@@ -71,7 +73,7 @@ pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
             Some(error) => return Err(error.into()),
         }
         let edited = edit(&text, kind, rule);
-        if super::parse(&edited).ok() != Some(before.with(kind, rule)) {
+        if super::parse(&edited).ok() != Some(PolicyFile { rules: before.rules.with(kind, rule), ..before }) {
             let what = format!("/etc/lucia/{NAME} has no plain line for {}; edit it by hand", kind.as_str());
             return Err(Failed::new(what).into());
         }
@@ -85,6 +87,35 @@ pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
 /// Any [`EditError`]; nothing is laid then.
 pub fn lay(root: &Root) -> Result<(), EditError> {
     rewrite(root, |held| Ok(held.is_none().then(default_text)))
+}
+
+/// Lets orders give SSH keys to these local accounts as well.
+///
+/// # Errors
+/// Any [`EditError`]; the file is then as it was.
+pub fn allow_accounts(root: &Root, accounts: &BTreeSet<AccountName>) -> Result<(), EditError> {
+    rewrite(root, |held| {
+        let text = held.unwrap_or_else(|| allowing(BEFORE_FEATURES.into_iter()));
+        let mut wanted = super::parse(&text)?;
+        if accounts.is_subset(&wanted.local_accounts) {
+            return Ok(None);
+        }
+        wanted.local_accounts.extend(accounts.iter().cloned());
+        let new =
+            format!("local-accounts = {:?}", wanted.local_accounts.iter().map(AccountName::as_str).collect::<Vec<_>>());
+        let edited = match text.lines().find(|line| line.trim_start().starts_with("local-accounts")) {
+            Some(old) => text.replace(old, &new),
+            None => format!(
+                "{text}\n[ssh-keys]\n# Local accounts (uid 1000 or above) that owners may give SSH keys.\n{new}\n"
+            ),
+        };
+        if super::parse(&edited).ok() != Some(wanted) {
+            return Err(
+                Failed::new(format!("cannot edit /etc/lucia/{NAME}; write `{new}` under [ssh-keys] by hand")).into()
+            );
+        }
+        Ok(Some(edited))
+    })
 }
 
 /// Replaces the file by what `to` makes of it, while nobody else of the agent writes it.
@@ -107,7 +138,12 @@ fn edit(text: &str, kind: OrderKind, rule: Rule) -> String {
         value.split_once('#').map_or_else(|| format!("{new}\n"), |(_, comment)| format!("{new} #{comment}\n"))
     };
     let out: String = text.lines().map(edited).collect();
-    if found { out } else { format!("{out}{new}\n") }
+    if found {
+        return out;
+    }
+    // Below a table's header the line would belong to that table.
+    let (rules, tables) = out.split_at(format!("\n{out}").find("\n[").unwrap_or(out.len()));
+    format!("{rules}{new}\n{tables}")
 }
 
 fn line(kind: OrderKind, rule: Rule) -> String {

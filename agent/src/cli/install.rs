@@ -1,0 +1,78 @@
+//! `install -- COMMAND`: the installer's four verbs around the command that puts a system on the disk.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use lucia_daemon::exit::Exit;
+
+use super::installer::{self, block_on, require_root};
+use crate::host::root::Root;
+use crate::host::state::State;
+use crate::identity::running::is_running;
+use crate::install::Installation;
+use crate::join::trust::FleetAddress;
+
+const EXAMPLES: &str = "\
+Example, in a live system:
+  lucia-node-agent install https://controller.example.org:8443 \\
+    --root-sha256 HEX -- sh install-debian.sh
+
+COMMAND runs only while the approved disk may be erased. It gets LUCIA_DISK
+(such as /dev/sda), LUCIA_HOSTNAME and LUCIA_TARGET, and must leave the new
+system mounted at LUCIA_TARGET.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct InstallArguments {
+    #[command(flatten)]
+    fleet: FleetAddress,
+    /// Where COMMAND mounts the new system
+    #[arg(long, value_name = "DIR", default_value = "/target")]
+    root: PathBuf,
+    /// The node's policy [default: one owner may order every kind]
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+    /// The program that installs Debian, and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+pub(super) fn run(
+    root: &Root,
+    InstallArguments { fleet, root: target, policy, command }: &InstallArguments,
+) -> Result<(), Exit> {
+    require_root("install")?;
+    let (program, arguments) = command.split_first().ok_or_else(|| Exit::usage("name a command after --"))?;
+    if !target.is_absolute() || target.parent().is_none() {
+        return Err(Exit::usage("--root must be an absolute path other than /"));
+    }
+    installer::given_policy(root, policy.as_deref())?;
+    let state = State::open(root).ok();
+    if state.as_ref().map_or(Ok(false), is_running)? {
+        return Err(Exit::refused("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
+    }
+    block_on(fleet.pin(root))??;
+    let has_grant = state.as_ref().map_or(Ok(None), Installation::read)?.is_some();
+    // A second try keeps the approval of the first while that is valid.
+    if !has_grant || installer::wait_install(root, false, None).is_err() {
+        installer::discover(root, false, Duration::MAX)?;
+        installer::wait_install(root, false, None)?;
+    }
+    let (hostname, disk) = installer::guard(root)?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "root typed this command in an installer; the daemon never gets here"
+    )]
+    let mut child = std::process::Command::new(program);
+    child.args(arguments).env("LUCIA_DISK", disk.as_str()).env("LUCIA_HOSTNAME", hostname.as_str());
+    let failure = match child.env("LUCIA_TARGET", target).status() {
+        Ok(status) if status.success() => return installer::stage_managed(root, target, policy.as_deref()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(Exit::refused(format!(
+        "{} failed ({failure}), so the agent was not staged. Fix it and run this again",
+        program.display()
+    )))
+}

@@ -1,0 +1,147 @@
+//! `join`: from a running server to a managed node, with progress on the terminal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use lucia_daemon::exit::Exit;
+
+use super::installer::{Session, block_on, require_root};
+use super::show::print;
+use crate::directory::change::needs_drop_in;
+use crate::host::chain;
+use crate::host::root::Root;
+use crate::host::state::{State, StateFile};
+use crate::host::status::{self, Doing, Status};
+use crate::identity::installed::InstalledFacts;
+use crate::join::admission::Joining;
+use crate::join::leave;
+use crate::join::plan::{JoinChoices, JoinPlan};
+use crate::join::trust::FleetAddress;
+use crate::managed::start::installed_facts;
+use crate::orders::remove_identity;
+use crate::owners::policy;
+use crate::units::pid1::Pid1;
+use crate::units::{Runner as _, ServiceAct};
+
+const EXAMPLES: &str = "\
+Examples:
+  lucia-node-agent join https://controller.example.org:8443 --root-sha256 HEX
+  lucia-node-agent join --ssh-account admin    on a node: allow one more account
+
+Nothing is erased and no reboot is needed. After Ctrl-C, run the same command
+again to continue. `lucia-node-agent leave` undoes it.";
+const NOT_IN_TIME: u8 = 30;
+/// Long enough for sssd to start and answer.
+const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
+const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/lucia-node-agent.service";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct JoinArguments {
+    #[command(flatten)]
+    fleet: FleetAddress,
+    #[command(flatten)]
+    choices: JoinChoices,
+    /// Give up if the machine is not admitted in this time [default: keep waiting]
+    #[arg(long, value_name = "SECONDS")]
+    timeout: Option<u32>,
+}
+
+pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinArguments) -> Result<(), Exit> {
+    require_root("join")?;
+    let is_leaving = remove_identity::is_under_way(root);
+    let former = installed_facts(root)?.filter(|_| !is_leaving);
+    let plan = JoinPlan::new(root, choices, former.as_ref())?;
+    check_machine(root, &plan, choices)?;
+    block_on(fleet.pin(root))??;
+
+    // The daemon holds the private directory. Stopping it also shows early whether systemd answers.
+    service(ServiceAct::StopAgent)?;
+    if is_leaving {
+        block_on(leave::wipe(root, &State::hold(root, "join")?, &Pid1))??;
+    }
+    let admitted = admit(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
+    // Also after a failure, so that a node stays one. Without installed.json the unit does nothing.
+    let started = service(ServiceAct::StartAgent);
+    let facts = admitted?;
+    started?;
+    eprintln!("The agent is running. Waiting for its first heartbeat.");
+    let status = block_on(async { tokio::time::timeout(FIRST_HEARTBEAT, first_heartbeat(root)).await.ok().flatten() })?;
+    let status =
+        status.ok_or_else(|| Exit::refused("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
+    summarize(root, &facts, &status, choices);
+    Ok(())
+}
+
+/// Finds now what would otherwise fail after an owner has signed.
+fn check_machine(root: &Root, plan: &JoinPlan, choices: &JoinChoices) -> Result<(), Exit> {
+    policy::text(root)
+        .and_then(|text| text.as_deref().map_or(Ok(()), policy::edit::check))
+        .map_err(|error| Exit::said(lucia_daemon::exit::CONFIG, format!("{}; {}", chain(&error), policy::CURE)))?;
+    let with_sssd = choices.directory && plan.joined.directory;
+    if with_sssd || !plan.accounts.is_empty() {
+        let checked = block_on(needs_drop_in(&Pid1, with_sssd))?;
+        checked.map_err(|error| Exit::refused(format!("{}; {}", chain(&error), error.cure())))?;
+    }
+    Ok(())
+}
+
+pub(super) fn service(act: ServiceAct) -> Result<(), Exit> {
+    let cure = "See `systemctl status dbus lucia-node-agent`; both must be installed, and not masked";
+    block_on(Pid1.act(act))?.map_err(|error| Exit::refused(format!("{}. {cure}", chain(&error))))
+}
+
+fn admit(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts, Exit> {
+    let mut session = Session::open(root, "join", true)?;
+    if !session.state.exists(StateFile::Certificate)? {
+        let fingerprint = session.key.public().fingerprint();
+        let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.rows());
+        // No frame, so that both rows can be copied at once.
+        print(&format!(
+            "Joining as {}. The owner who approves needs the fingerprint from this screen.\n  \
+             Verification code:  {code}\n  Fingerprint:        {first}\n                      {second}",
+            plan.joined.name
+        ));
+        session.tell(Doing::AwaitingApproval);
+    }
+    let Session { state, client, trust, .. } = &mut session;
+    let joining = Joining { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
+    let joined = block_on(async { tokio::time::timeout(limit, joining).await })?;
+    Ok(joined
+        .map_err(|_| Exit::said(NOT_IN_TIME, "not admitted in time. Run the same command again to continue"))??)
+}
+
+/// The daemon's status once a heartbeat was accepted; nothing if the daemon ends first.
+async fn first_heartbeat(root: &Root) -> Option<Status> {
+    let mut shown = BTreeSet::new();
+    while State::holder(root).is_ok_and(|holder| holder.is_some()) {
+        let status = status::read(root).ok().flatten().unwrap_or_default();
+        for refusal in status.refusals.iter().filter(|refusal| shown.insert(refusal.call.clone())) {
+            eprintln!("{}: {}; {}", refusal.call, refusal.what, refusal.cure);
+        }
+        if status.heartbeats > 0 {
+            return Some(status);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    None
+}
+
+fn summarize(root: &Root, facts: &InstalledFacts, status: &Status, choices: &JoinChoices) {
+    print(match (facts.uses_directory(), status.directory.is_some(), choices.directory) {
+        (true, true, _) => "Directory: in use.",
+        (true, false, _) => "Directory: the fleet has none.",
+        (false, _, true) => "Directory: not used, because this machine has its own sssd configuration.",
+        (false, _, false) => "Directory: not used (see --directory).",
+    });
+    let accounts: Vec<_> = policy::read(root).local_accounts.iter().map(ToString::to_string).collect();
+    let accounts = if accounts.is_empty() { "none (see --ssh-account)".to_owned() } else { accounts.join(", ") };
+    print(&format!("Local accounts that owners may give SSH keys: {accounts}."));
+    if !root.join(ENABLED).exists() {
+        print("The agent will not start at boot until you run `systemctl enable lucia-node-agent`.");
+    }
+    if let Some(joined) = facts.joined.as_ref().filter(|joined| joined.name != facts.hostname) {
+        print(&format!("To finish renaming it, an owner runs `luciactl rename {} {}`.", facts.hostname, joined.name));
+    }
+    print(&format!("{} is managed", facts.hostname));
+}

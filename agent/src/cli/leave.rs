@@ -1,0 +1,92 @@
+//! `leave`, and `withdraw-access` for the package's removal.
+
+use std::io::IsTerminal as _;
+
+use lucia_daemon::exit::Exit;
+use nix::unistd::{Uid, User};
+
+use super::installer::{Session, block_on, require_root};
+use super::join::service;
+use super::rekey::confirmed;
+use super::show::print;
+use crate::host::etc::EtcDir;
+use crate::host::read_text;
+use crate::host::root::Root;
+use crate::host::state::{State, StateFile};
+use crate::join::leave;
+use crate::orders::remove_identity;
+use crate::units::ServiceAct;
+use crate::units::pid1::Pid1;
+
+pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
+    require_root("leave")?;
+    let is_under_way = remove_identity::is_under_way(root);
+    let has = |file: StateFile| root.state().join(file.as_str()).exists();
+    if !is_under_way && !has(StateFile::Key) && !has(StateFile::Installed) {
+        print("This machine is not part of a fleet.");
+        return Ok(());
+    }
+    warn(root);
+    if !yes && !is_under_way {
+        if !std::io::stdin().is_terminal() {
+            return Err(Exit::usage("there is no terminal to confirm on. Add --yes"));
+        }
+        eprint!("This destroys the node's key. Joining again needs an owner's approval.\nType leave to continue: ");
+        confirmed("leave", &mut std::io::stdin().lock())?;
+    }
+    // With no daemon to stop, leaving must work even where systemd does not answer.
+    let was_running = State::holder(root)?.is_some();
+    service(ServiceAct::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
+    let announced = match if is_under_way { Ok(false) } else { announce(root) } {
+        Err(Exit { message, .. }) if !force => {
+            if was_running {
+                service(ServiceAct::StartAgent)?;
+            }
+            return Err(Exit::refused(format!(
+                "{message}. Nothing was removed. To leave without telling the controller, add --force"
+            )));
+        }
+        announced => announced.unwrap_or(false),
+    };
+    block_on(leave::wipe(root, &State::hold(root, "leave")?, &Pid1))??;
+    if !announced {
+        print("The controller may still list this machine; an owner can check with `luciactl nodes`.");
+    }
+    print("This machine has left the fleet. Its settings remain in /etc/lucia.");
+    Ok(())
+}
+
+fn announce(root: &Root) -> Result<bool, Exit> {
+    let mut session = Session::open(root, "leave", false)?;
+    Ok(block_on(leave::announce(&mut session.client, &session.state))??)
+}
+
+/// Names the accounts that lose SSH keys, and says so if the caller's is one of them.
+fn warn(root: &Root) {
+    let files = std::fs::read_dir(root.join(EtcDir::AuthorizedKeys.path())).into_iter().flatten().flatten();
+    let mut accounts: Vec<_> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    accounts.sort();
+    if !accounts.is_empty() {
+        eprintln!("These accounts lose the SSH keys that the fleet gave them: {}.", accounts.join(", "));
+    }
+    // The login uid survives sudo and su, but a kernel without auditing has none.
+    let uid = read_text(&root.join("proc/self/loginuid"), 16).ok().and_then(|uid| uid.trim().parse().ok());
+    let login = uid.and_then(|uid| User::from_uid(Uid::from_raw(uid)).ok()?).map(|user| user.name);
+    let sudo = std::env::var_os("SUDO_USER").and_then(|name| name.into_string().ok());
+    if let Some(caller) = [login, sudo].into_iter().flatten().find(|name| accounts.contains(name)) {
+        eprintln!(
+            "WARNING: you are logged in as {caller}. Check that you have another way in before you close this session."
+        );
+    }
+}
+
+pub(super) fn withdraw_access(root: &Root) -> Result<(), Exit> {
+    require_root("withdraw-access")?;
+    warn(root);
+    if remove_identity::withdraw_ssh(root)? {
+        block_on(remove_identity::notify(&Pid1, ServiceAct::ReloadSshd))?;
+        print("Removed the fleet's SSH keys and its sshd drop-in, since nobody could revoke them without the agent.");
+    }
+    leave::remove_key_directory(root);
+    Ok(())
+}

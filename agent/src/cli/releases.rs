@@ -1,0 +1,30 @@
+//! `adopt` and `describe-release`: what packages call.
+
+use std::fs;
+use std::path::Path;
+
+use lucia_daemon::exit::Exit;
+
+use super::show::print;
+use crate::host::root::Root;
+use crate::install::releases::{self, Adoption, Release};
+
+pub(super) fn adopt(root: &Root, package: &Path) -> Result<(), Exit> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(Exit::refused("cannot change /usr/lib/lucia: permission denied. Run this as root."));
+    }
+    print(&match releases::adopt(root, package)? {
+        Adoption::Current(release) => format!("lucia-node-agent {} is the current release.", release.version),
+        Adoption::Superseded { offered, current } => format!(
+            "Keeping lucia-node-agent {}, which is newer than this package's {}. To go back, remove the package and \
+             install it again.",
+            current.version, offered.version
+        ),
+    });
+    Ok(())
+}
+
+pub(super) fn describe(root: &Root, version: &str) -> Result<(), Exit> {
+    print(&serde_json::to_string(&Release::of(&fs::read(root.running_binary())?, version)?)?);
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! Releases of the agent: `/usr/lib/lucia/releases/<id>/`, the link `agent` to the one that runs, and `former` to the one before.
+//!
+//! dpkg deletes a package's old files before the new postinst runs, so it owns none of this. A release is whole and on the disk
+//! before one rename makes it the agent: whenever the power fails, there is an agent to start.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use lucia_proto::base::digest::Digest;
+use lucia_proto::pki::release::release_id;
+use nix::fcntl::{RenameFlags, renameat2};
+use serde::{Deserialize, Serialize};
+
+use super::target::InstallTarget;
+use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::root::Root;
+
+const PROGRAM: &str = "lucia-node-agent";
+const MANIFEST: &str = "release.json";
+const CURRENT: &str = "agent";
+const FORMER: &str = "former";
+/// The new link before an exchange, and the old directory after it.
+const SPARE: &str = "agent.exchange";
+
+/// `release.json`. Unknown members are ignored: an older package must still read the number of a later release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Orders releases: version 1.2.3 has 1002003.
+    pub number: u64,
+    /// For people.
+    pub version: String,
+    /// The [`release_id`] of its files, `release.json` aside.
+    pub id: Digest,
+}
+
+/// What [`adopt`] did.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Adoption {
+    /// The package's release is the agent now.
+    Current(Release),
+    /// A newer release stays.
+    Superseded {
+        /// The package's release.
+        offered: Release,
+        /// The one that stays.
+        current: Release,
+    },
+}
+
+impl Release {
+    /// Describes a program.
+    ///
+    /// # Errors
+    /// For a version that does not begin with three numbers below 1000.
+    pub fn of(program: &[u8], version: &str) -> Result<Self, Failed> {
+        let mut parts = version.split(['.', '+', '~', '-']).map(|part| part.parse::<u64>().ok().filter(|n| *n < 1000));
+        let number = (0..3).try_fold(0, |number, _| Some(number * 1000 + parts.next()??));
+        let number = number.ok_or_else(|| Failed::new(format!("invalid version {version:?}; use one like 1.2.3")))?;
+        Ok(Self { number, version: version.to_owned(), id: id_of(program)? })
+    }
+
+    /// Writes program and `release.json` into a directory of the target.
+    pub(super) fn write(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failed> {
+        // An agent that is starting compares inodes, so an equal program is left in place.
+        if target.read(dir, PROGRAM)?.as_deref() != Some(program) {
+            target.put(dir, PROGRAM, program, 0o755)?;
+        }
+        target.put(dir, MANIFEST, &serde_json::to_vec(self)?, 0o644)
+    }
+
+    /// Relative, because the unit shows the agent this tree under `/run/lucia/boot` as well.
+    fn link(&self) -> String {
+        format!("releases/{}", self.id)
+    }
+
+    fn read(dir: &Path) -> Result<Self, Failed> {
+        Ok(serde_json::from_slice(&fs::read(dir.join(MANIFEST))?)?)
+    }
+}
+
+fn id_of(program: &[u8]) -> Result<Digest, Failed> {
+    Ok(release_id(&BTreeMap::from([(PROGRAM.parse()?, Digest::of(program))]))?)
+}
+
+/// Whether a package has given the target its agent.
+pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failed> {
+    let link = fs::read_link(target.dir("usr/lib/lucia")?.path().join(CURRENT));
+    Ok(link.is_ok_and(|to| to.starts_with("releases")))
+}
+
+/// Makes the release in `package` the agent, unless a newer one is. Safe to repeat after any interruption.
+///
+/// # Errors
+/// For a damaged package or a failed write. There is still a whole agent then, if there was one before.
+pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failed> {
+    let (offered, program) = read_package(package)
+        .or_failed(format!("{} is not a valid release; install lucia-node-agent again", package.display()))?;
+    let lib = InstallTarget::open(&root.join("usr/lib"))?;
+    let home = lib.dir("lucia")?.path().to_owned();
+    let _turn = take_turn(&home).or_failed(format!("cannot lock {}", home.display()))?;
+    let store = |release: &Release, program: &[u8]| release.write(&lib, &format!("lucia/{}", release.link()), program);
+
+    let agent = home.join(CURRENT);
+    discard(&home.join(SPARE))?;
+    if agent.is_dir() && !agent.is_symlink() {
+        if let Some((staged, program)) = read_staged(&agent)? {
+            store(&staged, &program)?;
+            lib.link("lucia", SPARE, &staged.link())?;
+            let dir = File::open(&home)?;
+            // A plain rename cannot put a link in the place of a directory.
+            renameat2(&dir, SPARE, &dir, CURRENT, RenameFlags::RENAME_EXCHANGE).or_failed(format!(
+                "cannot exchange {} for a link; move that directory away and try again",
+                agent.display()
+            ))?;
+            dir.sync_all()?;
+            discard(&home.join(SPARE))?;
+        } else {
+            discard(&agent)?;
+        }
+    }
+
+    let current = Release::read(&agent).ok().filter(|_| agent.join(PROGRAM).is_file());
+    if let Some(current) = current.clone().filter(|current| current.number > offered.number) {
+        return Ok(Adoption::Superseded { offered, current });
+    }
+    store(&offered, &program)?;
+    if let Some(former) = current.filter(|current| current.id != offered.id) {
+        lib.link("lucia", FORMER, &former.link())?;
+    }
+    lib.link("lucia", CURRENT, &offered.link())?;
+    prune(&home)?;
+    Ok(Adoption::Current(offered))
+}
+
+/// One `adopt` at a time, or one could prune what the other is about to link.
+fn take_turn(home: &Path) -> io::Result<File> {
+    let file = File::options().append(true).create(true).mode(0o600).open(home.join(".lock"))?;
+    file.lock()?;
+    Ok(file)
+}
+
+fn read_package(package: &Path) -> Result<(Release, Vec<u8>), Failed> {
+    let (release, program) = (Release::read(package)?, fs::read(package.join(PROGRAM))?);
+    if id_of(&program)? != release.id {
+        return Err(Failed::new("the program does not match the id in release.json"));
+    }
+    Ok((release, program))
+}
+
+/// What `stage-managed` left. Agents from before packages have no `release.json`, and count as older than any package.
+fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failed> {
+    let program = match fs::read(dir.join(PROGRAM)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.or_failed(format!("cannot read the agent in {}", dir.display()))?,
+    };
+    let version = Release::read(dir).map_or_else(|_| "0.0.0".to_owned(), |release| release.version);
+    Ok(Some((Release::of(&program, &version)?, program)))
+}
+
+/// Removes the releases that neither link names.
+fn prune(home: &Path) -> Result<(), Failed> {
+    let linked = [CURRENT, FORMER].map(|link| fs::read_link(home.join(link)).ok().map(|to| home.join(to)));
+    for entry in fs::read_dir(home.join("releases"))? {
+        let path = entry?.path();
+        if path.is_dir() && !linked.iter().flatten().any(|kept| *kept == path) {
+            discard(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a directory, or a link without following it.
+fn discard(path: &Path) -> Result<(), Failed> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.or_failed(format!("cannot remove {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests;

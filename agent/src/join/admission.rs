@@ -1,0 +1,192 @@
+//! From an unknown key to a certificate. Each step starts from the phase that the controller reports, so a second `join`
+//! continues where the first one stopped.
+
+use std::time::Duration;
+
+use lucia_proto::base::code::{AgentAction, Code};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::node::first_contact::Grant;
+use lucia_proto::node::inventory::{HardwareInventory, RunningSystem};
+use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::pki::chain;
+
+use super::plan::JoinPlan;
+use crate::client::transport::Transport;
+use crate::client::{CallError, Client, cure};
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+use crate::host::state::State;
+use crate::host::{boot, chain};
+use crate::identity::enroll::{self, EnrollError};
+use crate::identity::installed::{InstalledFacts, Joined};
+use crate::identity::{Identity, running};
+use crate::install::discover::discover;
+use crate::install::wait::{Failure, WaitError, take_grant};
+use crate::install::{Installation, device_state, stage};
+use crate::inventory::{self, read};
+use crate::managed::usage::os_version;
+use crate::owners::policy;
+
+/// Short, because a person is watching.
+const POLL: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(2);
+const START_OVER: &str = "To start over with a new key, run `lucia-node-agent leave`, then join again";
+
+/// One run of `join`.
+pub struct Joining<'a, T> {
+    /// Stands for `/`.
+    pub root: &'a Root,
+    /// The private directory, held, with a key in it.
+    pub state: &'a State,
+    /// The connection to the controller.
+    pub client: &'a mut Client<T>,
+    /// The fleet's root certificate.
+    pub trusted: &'a chain::Root,
+    /// What root chose.
+    pub plan: &'a JoinPlan,
+}
+
+enum JoinStep {
+    /// Waiting for a person or the worker.
+    Waiting(&'static str),
+    /// Something changed; look again at once.
+    Advanced,
+    Certified(Box<Grant>),
+}
+
+impl<T: Transport> Joining<'_, T> {
+    /// Waits until the worker has admitted this machine, then writes the policy and `installed.json`. On a node it only
+    /// applies the plan. `say` gets a line whenever the reason for waiting changes.
+    ///
+    /// # Errors
+    /// [`Failed`], when waiting cannot help.
+    pub async fn run(mut self, say: impl FnMut(&str)) -> Result<InstalledFacts, Failed> {
+        running::note(self.state)?;
+        let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
+        let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
+            InstalledFacts { schema_version: Some(2), joined: Some(joined), ..facts }
+        } else {
+            let Grant { task_id, hostname, .. } = self.wait(say).await?;
+            policy::edit::lay(self.root)?;
+            // The owner may have admitted it under another name than it asked for.
+            let joined = Some(Joined { name: hostname.clone(), ..joined });
+            let machine_id = self.plan.machine_id.clone();
+            InstalledFacts {
+                schema_version: Some(2),
+                node_id,
+                task_id,
+                hostname,
+                install_boot_id: None,
+                machine_id,
+                joined,
+            }
+        };
+        policy::edit::allow_accounts(self.root, &self.plan.accounts)?;
+        facts.write(self.state)?;
+        Ok(facts)
+    }
+
+    async fn wait(&mut self, mut say: impl FnMut(&str)) -> Result<Grant, Failed> {
+        let inventory = self.inventory()?;
+        let (mut said, mut announced) = (String::new(), false);
+        loop {
+            let (line, pause) = match self.step(&inventory, &mut announced).await {
+                Ok(JoinStep::Certified(grant)) => return Ok(*grant),
+                // Not zero: a controller that never moves on must not make this loop spin.
+                Ok(JoinStep::Advanced) => (said.clone(), POLL / 10),
+                Ok(JoinStep::Waiting(line)) => (line.to_owned(), POLL),
+                Err(Failure::Call(error)) => {
+                    (waiting_after(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
+                }
+                Err(Failure::Final(WaitError::Refused { source, .. })) => return Err(dead_end(&chain(&source))),
+                Err(Failure::Final(error)) => return Err(error.into()),
+            };
+            if line != said {
+                say(&line);
+                said = line;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn step(&mut self, inventory: &HardwareInventory, announced: &mut bool) -> Result<JoinStep, Failure> {
+        let grant = Installation::read(self.state).map_err(Failed::from)?.and_then(|kept| kept.grant);
+        let open = |grant: &Grant| {
+            Identity::open(self.state, &self.client.key(), &grant.hostname, &grant.task_id, self.trusted.clone())
+        };
+        let mut identity = grant.as_ref().map(open).transpose()?;
+        if let Some(grant) =
+            grant.filter(|_| identity.as_ref().is_some_and(|identity| identity.certificate().is_some()))
+        {
+            return Ok(JoinStep::Certified(Box::new(grant)));
+        }
+        let device = match device_state(self.client).await {
+            Err(error) if error.code() == Some(Code::NodeIdentityInvalid) => None,
+            device => Some(device?),
+        };
+        let expired = device.as_ref().is_some_and(|device| self.client.server_now() > Some(device.expires_at));
+        match (device.map(|device| device.phase), &mut identity) {
+            (Some(DevicePhase::Discovered), _) if *announced && !expired => Ok(JoinStep::Waiting(
+                "Waiting for an owner to approve this machine with `luciactl onboarding --approve`.",
+            )),
+            (None | Some(DevicePhase::Discovered | DevicePhase::Failed), _) => {
+                discover(self.client, inventory, true).await?;
+                *announced = true;
+                Ok(JoinStep::Advanced)
+            }
+            (Some(DevicePhase::Approved | DevicePhase::Installing), _) => {
+                if take_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
+                    return Ok(JoinStep::Waiting("Approved. Waiting for the controller."));
+                }
+                for phase in [DevicePhase::Installing, DevicePhase::AwaitingEnrollment] {
+                    stage::progress(self.client, phase, "joining").await?;
+                }
+                Ok(JoinStep::Advanced)
+            }
+            (Some(DevicePhase::AwaitingEnrollment), Some(identity)) => {
+                match enroll::turn(self.client, identity, self.state).await {
+                    Ok(enroll::Turn::Accepted) => Ok(JoinStep::Advanced),
+                    Ok(enroll::Turn::Pending) => {
+                        Ok(JoinStep::Waiting("Approved. Waiting for the signed admission and the certificate."))
+                    }
+                    Err(EnrollError::Call(error)) => Err(error.into()),
+                    Err(EnrollError::Accept(error)) => {
+                        Err(Failed::of("cannot use the certificate; run join again", error).into())
+                    }
+                }
+            }
+            (Some(DevicePhase::AwaitingEnrollment | DevicePhase::Managed), _) => {
+                Err(dead_end("the controller already approved this key, but this machine has no record of it").into())
+            }
+            (Some(DevicePhase::Rejected), _) => Err(Failure::Final(WaitError::Rejected)),
+        }
+    }
+
+    fn inventory(&self) -> Result<HardwareInventory, Failed> {
+        let text =
+            |found: Option<String>| found.and_then(|text| read::clean(&text)).map_or_else(|| "unknown".parse(), Ok);
+        let system = RunningSystem {
+            os: text(os_version(self.root).map(|os| os.to_string()))?,
+            kernel: text(read::attribute(&self.root.join("proc/sys/kernel/osrelease")))?,
+            // machine-id(5) asks that the id itself stay on the machine.
+            machine_id: Some(Digest::of(format!("lucia-machine-id\n{}", self.plan.machine_id).as_bytes())),
+            requested_name: self.plan.joined.name.clone(),
+            wants_directory: self.plan.joined.directory,
+        };
+        Ok(inventory::gather_running(self.root, system)?)
+    }
+}
+
+/// What to show while a failed call is retried; an error if retrying cannot help.
+fn waiting_after(error: &CallError) -> Result<String, Failed> {
+    let line = format!("{}; {}", chain(error), cure::of(error));
+    match error.code() {
+        Some(Code::AdmissionClosed) => Ok("Waiting for an owner to run `luciactl onboarding --approve`.".to_owned()),
+        Some(code) if code.agent_action() == AgentAction::Report => Err(Failed::new(line)),
+        _ => Ok(format!("Retrying: {line}")),
+    }
+}
+
+fn dead_end(why: &str) -> Failed {
+    Failed::new(format!("{}. {START_OVER}", why.trim_end_matches('.')))
+}

@@ -1,0 +1,49 @@
+//! `leave`: root on the machine ends its membership. The controller is told first, while there is a key to sign with.
+
+use lucia_proto::base::code::Code;
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::report::{Purpose, Question};
+
+use crate::client::transport::Transport;
+use crate::client::{Client, cure};
+use crate::host::chain;
+use crate::host::etc::EtcDir;
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+use crate::host::state::{State, StateFile};
+use crate::host::status::{Doing, Status, StatusFile};
+use crate::orders::remove_identity;
+use crate::units::Runner;
+
+/// Tells the controller that this node leaves. Returns false if the controller does not count it as a node anyway.
+///
+/// # Errors
+/// [`Failed`] when the controller cannot be reached, or refuses.
+pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Result<bool, Failed> {
+    let Some(certificate) = state.read(StateFile::Certificate)? else { return Ok(false) };
+    let report = Question { node_id: client.node_id().clone(), purpose: Purpose::Leave };
+    match client.call(Endpoint::Leave, &report, Some(&String::from_utf8_lossy(&certificate))).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Some(Code::NodeIdentityInvalid) => Ok(false),
+        Err(error) => Err(Failed::new(format!("{}; {}", chain(&error), cure::of(&error)))),
+    }
+}
+
+/// Removes what the fleet put on this machine, and the key last. After a crash `leave`, `join` or the daemon finishes it.
+///
+/// # Errors
+/// [`Failed`] when a file cannot be removed.
+pub async fn wipe(root: &Root, state: &State, runner: &impl Runner) -> Result<(), Failed> {
+    state.replace(StateFile::Leaving, b"{}")?;
+    remove_identity::remove(root, state, runner).await?;
+    remove_key_directory(root);
+    StatusFile::new(root).write(state, &Status { doing: Doing::Removed, ..Status::default() });
+    Ok(())
+}
+
+/// Removes the directories that the agent's unit made, if they are empty.
+pub fn remove_key_directory(root: &Root) {
+    for dir in root.join(EtcDir::AuthorizedKeys.path()).ancestors().take(2) {
+        let _ = std::fs::remove_dir(dir);
+    }
+}

@@ -1,0 +1,94 @@
+//! What root asked for, checked against the machine before anything is written.
+
+use std::collections::BTreeSet;
+
+use lucia_proto::base::names::{AccountName, Hostname};
+use thiserror::Error;
+
+use crate::directory::files::{self, Found, SetUpFile};
+use crate::host::boot::{self, MachineId};
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+use crate::identity::installed::{InstalledFacts, Joined, first_label};
+use crate::keys::passwd;
+
+/// The options of `join` that describe this machine.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct JoinChoices {
+    /// The node's name [default: the first label of the hostname, in lower case]
+    #[arg(long)]
+    pub name: Option<Hostname>,
+    /// Let accounts from the fleet's directory log in (needs sssd)
+    #[arg(long)]
+    pub directory: bool,
+    /// Let owners give SSH keys to this local account; may be repeated
+    #[arg(long, value_name = "ACCOUNT")]
+    pub ssh_account: Vec<AccountName>,
+}
+
+/// Choices that this machine can follow.
+#[derive(Clone, Debug)]
+pub struct JoinPlan {
+    /// What `installed.json` will say.
+    pub joined: Joined,
+    /// This system's machine id.
+    pub machine_id: MachineId,
+    /// Local accounts to add to the node's policy.
+    pub accounts: BTreeSet<AccountName>,
+}
+
+/// Why this machine cannot join as asked.
+#[derive(Debug, Error)]
+pub enum PlanError {
+    /// The hostname gives no node name.
+    #[error("the hostname {0:?} cannot name a node. Add --name NAME; the hostname stays as it is")]
+    Name(String),
+    /// The account is missing, or belongs to the system.
+    #[error("--ssh-account {0}: there is no such local account with a uid of 1000 or above. Create one with `adduser`")]
+    Account(AccountName),
+    /// A package is missing.
+    #[error("{0} needs more packages. Run `apt install {1}`, then join again")]
+    Packages(&'static str, &'static str),
+    /// The machine cannot be read.
+    #[error(transparent)]
+    Failed(#[from] Failed),
+}
+
+impl JoinPlan {
+    /// Checks the choices. What they leave open stays as in `former`.
+    ///
+    /// # Errors
+    /// Any [`PlanError`].
+    pub fn new(root: &Root, choices: &JoinChoices, former: Option<&InstalledFacts>) -> Result<Self, PlanError> {
+        let machine_name = boot::hostname(root)?;
+        let own = former.map_or_else(|| first_label(&machine_name), |former| former.name_for(&machine_name));
+        let name = choices.name.clone().or_else(|| own.parse().ok().filter(|_| own != "localhost"));
+        let name = name.ok_or_else(|| PlanError::Name(machine_name.clone()))?;
+
+        let accounts: BTreeSet<_> = choices.ssh_account.iter().cloned().collect();
+        let allowed = passwd::local(root, &accounts).unwrap_or_default().allowed;
+        if let Some(account) = accounts.iter().find(|account| !allowed.contains(account.as_str())) {
+            return Err(PlanError::Account(account.clone()));
+        }
+        let has = |program: &str| root.join("usr/sbin").join(program).exists();
+        if !accounts.is_empty() && !has("sshd") {
+            return Err(PlanError::Packages("--ssh-account", "openssh-server"));
+        }
+        if choices.directory && !(has("sshd") && has("sssd")) {
+            return Err(PlanError::Packages("--directory", "openssh-server sssd-ldap libnss-sss libpam-sss"));
+        }
+        let directory =
+            former.is_some_and(InstalledFacts::uses_directory) || (choices.directory && !has_own_sssd(root));
+        Ok(Self { joined: Joined { machine_name, name, directory }, machine_id: boot::machine_id(root)?, accounts })
+    }
+}
+
+/// Whether somebody else configured sssd, in its main file or in snippets.
+fn has_own_sssd(root: &Root) -> bool {
+    let mut snippets = std::fs::read_dir(root.join("etc/sssd/conf.d")).into_iter().flatten().flatten();
+    snippets.any(|entry| entry.path().extension().is_some_and(|ending| ending == "conf"))
+        || !matches!(files::find(root, SetUpFile::Sssd), Ok(Found::Missing | Found::Ours(_)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,101 @@
+use super::*;
+use crate::directory::{sshd, sssd};
+use crate::host::scratch::Scratch;
+use crate::owners::policy;
+
+const PASSWD: &str = "root:x:0:0:::\ntoor:x:0:0:::\nwww:x:999:999:::\nadmin:x:1000:1000:::\nnobody:x:65534:65534:::\n\
+    twice:x:0:0:::\ntwice:x:1001:1001:::\nagain:x:1002:1002:::\nagain:x:0:0:::\n";
+
+fn machine(hostname: &str) -> Scratch {
+    let scratch = Scratch::new();
+    for (path, text) in
+        [("etc/hostname", hostname), ("etc/machine-id", &"a".repeat(32)), ("etc/passwd", PASSWD), ("usr/sbin/sshd", "")]
+    {
+        scratch.put(path, text);
+    }
+    scratch
+}
+
+// spec: JN-602
+#[test]
+fn the_name_is_the_first_label_in_lower_case_or_the_one_given() {
+    for (hostname, given, want) in [
+        ("web-1", None, Some("web-1")),
+        ("DB1.Example.org", None, Some("db1")),
+        ("db1.example.org", Some("mail"), Some("mail")),
+        ("localhost", None, None),
+        ("LocalHost.localdomain", None, None),
+        ("localhost", Some("web-2"), Some("web-2")),
+        ("under_score", None, None),
+        ("", None, None),
+    ] {
+        let choices = JoinChoices { name: given.map(|name| name.parse().unwrap()), ..JoinChoices::default() };
+        let plan = JoinPlan::new(&machine(hostname).root(), &choices, None).ok();
+        assert_eq!(plan.as_ref().map(|plan| plan.joined.name.as_str()), want, "{hostname}");
+    }
+}
+
+// spec: JN-606
+#[test]
+fn only_a_persons_local_account_can_be_allowed() {
+    let scratch = machine("web-1");
+    for account in ["admin", "toor", "www", "nobody", "twice", "again", "missing"] {
+        let choices = JoinChoices { ssh_account: vec![account.parse().unwrap()], ..JoinChoices::default() };
+        assert_eq!(JoinPlan::new(&scratch.root(), &choices, None).is_ok(), account == "admin", "{account}");
+    }
+    assert!(passwd::local(&scratch.root(), &BTreeSet::new()).unwrap().refuses("admin"));
+}
+
+// spec: JN-606
+#[test]
+fn accounts_and_rules_are_edited_side_by_side_and_a_bad_list_allows_nothing() {
+    use lucia_proto::orders::{OrderKind, Rule};
+    let (scratch, file) = (machine("web-1"), "etc/lucia/agent-policy.toml");
+    scratch.put(file, "# mine\n");
+    let (root, kind) = (scratch.root(), OrderKind::of_word("ssh-key").unwrap());
+    for account in ["admin", "deploy", "admin"] {
+        policy::edit::allow_accounts(&root, &[account.parse().unwrap()].into()).unwrap();
+    }
+    policy::edit::set(&root, kind, Rule::TwoOwners).unwrap();
+    let read = policy::read(&root);
+    assert_eq!((read.local_accounts.len(), read.rules.rule(kind)), (2, Rule::TwoOwners));
+    for bad in ["local-accounts = [\"admin\", \"root\"]", "local-accounts = \"admin\"", "accounts = [\"admin\"]"] {
+        scratch.put(file, &format!("[ssh-keys]\n{bad}\n"));
+        let read = policy::read(&root);
+        assert!(read.refused.is_some() && read.local_accounts.is_empty(), "{bad}");
+    }
+}
+
+// spec: JN-605
+#[test]
+fn the_directory_is_used_only_when_asked_for_and_sssd_is_free() {
+    for (asked, files, want) in [
+        (false, &["usr/sbin/sssd", "etc/sssd/README"][..], Some(false)),
+        (true, &["usr/sbin/sssd", "etc/sssd/README"], Some(true)),
+        (true, &["usr/sbin/sssd", "etc/sssd/sssd.conf"], Some(false)),
+        (true, &["usr/sbin/sssd", "etc/sssd/conf.d/corp.conf"], Some(false)),
+        (true, &[], None),
+    ] {
+        let scratch = machine("web-1");
+        for file in files {
+            scratch.put(file, "[sssd]\n");
+        }
+        let plan = JoinPlan::new(&scratch.root(), &JoinChoices { directory: asked, ..JoinChoices::default() }, None);
+        assert_eq!(plan.ok().map(|plan| plan.joined.directory), want, "{files:?}");
+    }
+}
+
+// spec: JN-611
+#[test]
+fn only_our_part_is_taken_out_of_an_edited_file() {
+    assert_eq!(sshd::without_ours(sshd::DROP_IN), None);
+    assert_eq!(sshd::without_ours(&format!("{}MaxAuthTries 2\n", sshd::DROP_IN)).unwrap(), "MaxAuthTries 2\n");
+    let theirs = "[sssd]\ndomains = corp\n[domain/corp]\nid_provider = ad\n";
+    for (text, want) in [
+        ("[sssd]\ndomains = lucia\n[domain/lucia]\nsecret = x\n", None),
+        ("[sssd]\ndomains = lucia,corp\n[domain/lucia]\nsecret = x\n[domain/corp]\nid_provider = ad\n", Some(theirs)),
+        (theirs, Some(theirs)),
+    ] {
+        assert_eq!(sssd::without_ours(text).as_deref(), want);
+    }
+}

@@ -1,0 +1,83 @@
+//! The controller's address and the root certificate. The root comes from the controller, and is trusted only because
+//! its SHA-256 is the one that root typed.
+
+use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::names::DnsName;
+use lucia_proto::pki::chain;
+
+use crate::client::config::{Config, DEFAULT_ROOT_FILE, Trust, split_url};
+use crate::client::proxy::Proxy;
+use crate::client::tls;
+use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::root::Root;
+
+/// The options that say which fleet is meant.
+#[derive(Clone, Debug, clap::Args)]
+pub struct FleetAddress {
+    /// The controller's URL, with its port [default: the one in /etc/lucia/agent.toml]
+    #[arg(value_name = "URL", requires = "root_sha256", value_parser = controller_url)]
+    controller: Option<(String, u16)>,
+    /// The SHA-256 of the fleet's root certificate, from `lucia-enrollment-worker status`
+    #[arg(long, value_name = "HEX", requires = "controller", value_parser = Digest::typed)]
+    root_sha256: Option<Digest>,
+    /// The name in the controller's certificate [default: the host of URL]
+    #[arg(long, value_name = "NAME", requires = "controller")]
+    controller_name: Option<DnsName>,
+    /// Reach the controller through this HTTP proxy
+    #[arg(long, value_name = "URL", requires = "controller", value_parser = proxy_url)]
+    proxy: Option<Proxy>,
+}
+
+fn controller_url(text: &str) -> Result<(String, u16), &'static str> {
+    split_url(&text.to_ascii_lowercase(), "https://").ok_or("expected https://HOST:PORT")
+}
+
+fn proxy_url(text: &str) -> Result<Proxy, &'static str> {
+    split_url(text, "http://").map(|(host, port)| Proxy { host, port, ca: None }).ok_or("expected http://HOST:PORT")
+}
+
+impl FleetAddress {
+    /// Makes the settings name this fleet. Nothing is written until the controller has shown the right root.
+    ///
+    /// # Errors
+    /// [`Failed`], with its cure.
+    pub async fn pin(&self, root: &Root) -> Result<(), Failed> {
+        let has_settings = root.config().exists();
+        let (Some((host, port)), Some(sha256)) = (self.controller.clone(), &self.root_sha256) else {
+            let cure = "name the fleet: add https://HOST:PORT --root-sha256 HEX, as `lucia-enrollment-worker setup` printed them";
+            return if has_settings { Ok(()) } else { Err(Failed::new(cure)) };
+        };
+        let former = has_settings.then(|| Config::load(root)).transpose()?;
+        let root_file = former.as_ref().map_or_else(|| DEFAULT_ROOT_FILE.into(), |former| former.root_file.clone());
+        let pinned = std::fs::read_to_string(root.join(&root_file.to_string_lossy())).ok();
+        if pinned.as_ref().is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|held| held.sha256() == *sha256)) {
+            return Err(Failed::new(format!(
+                "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
+                 `lucia-node-agent leave` and `rm {0}` first",
+                root_file.display()
+            )));
+        }
+        let is_address = host.parse::<std::net::IpAddr>().is_ok();
+        let name = self.controller_name.clone().or_else(|| host.parse().ok().filter(|_| !is_address));
+        let name = name.ok_or_else(|| Failed::new(format!("{host} is not a DNS name. Add --controller-name NAME")))?;
+        let proxy = self.proxy.clone().or_else(|| former.as_ref()?.proxy.clone());
+        let config = Config { host, port, name, root_file, proxy };
+        if pinned.is_some() && former.as_ref() == Some(&config) {
+            return Ok(());
+        }
+        let fetched = tls::fetch_root(&config, sha256).await?;
+        save(root, &Trust { config: Config { root_file: DEFAULT_ROOT_FILE.into(), ..config }, root: fetched })
+    }
+}
+
+/// Writes the root certificate, then the settings.
+///
+/// # Errors
+/// [`Failed`] when `/etc/lucia` cannot be written.
+pub fn save(root: &Root, trust: &Trust) -> Result<(), Failed> {
+    let dir = PrivateDir::create(&root.join("etc/lucia"), DirRules { mode: 0o755, owner: Owner::Us, group: None })?;
+    let files =
+        [(FileName::new("root.pem")?, trust.root.pem()), (FileName::new("agent.toml")?, trust.config.to_text())];
+    dir.replace_all(&files, 0o644).or_failed("cannot write the agent's settings")
+}

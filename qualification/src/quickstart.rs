@@ -1,0 +1,208 @@
+//! Types the first block of README.md on bare Debian machines: a site's host, an owner's computer, and servers.
+//!
+//! Only `HEX` is filled in, and `sudo` is played by a root shell. The prompts that are answered: the owner's passphrase,
+//! the owner's fingerprint, each server's fingerprint, and `yes` to sign.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use crate::demo::screen::{Screen, Who, now};
+use crate::network::Network;
+use crate::node::{Node, NodeSpec};
+use crate::packages::{self, Suite};
+use crate::skip::workspace;
+use crate::terminal::Terminal;
+
+/// The controller's URL in the README.
+pub const URL: &str = "https://controller.example.org:8443";
+const OWNER: &str = "alice";
+const PASSPHRASE: &str = "correct horse battery";
+const ASKS_PASSPHRASE: &str = "Passphrase of ";
+const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
+const ASKS_REPLACE: &str = "Type replace to replace ";
+const ASKS_YES: &str = "Type yes to sign";
+
+/// Boots bare machines on one network.
+#[derive(Debug)]
+pub struct Lab {
+    helper: PathBuf,
+    dir: PathBuf,
+    repository: PathBuf,
+    network: Network,
+}
+
+impl Lab {
+    /// Machines keep their files in `dir`, and see `repository` where the README says.
+    pub fn new(helper: &Path, dir: &Path, repository: &Path) -> io::Result<Self> {
+        let network = Network::start(helper).map_err(io::Error::other)?;
+        Ok(Self { helper: helper.into(), dir: dir.into(), repository: fs::canonicalize(repository)?, network })
+    }
+
+    /// A machine that resolves the controller's name to machine number 1.
+    pub fn spec(&self, name: &str, number: u8, suite: Suite) -> io::Result<NodeSpec> {
+        let (upper, network) = (self.dir.join(name), Some(self.network.plug(number)));
+        let etc = upper.join("root/etc");
+        fs::create_dir_all(&etc)?;
+        fs::write(etc.join("hostname"), format!("{name}\n"))?;
+        fs::write(etc.join("machine-id"), format!("{number:032x}\n"))?;
+        fs::write(etc.join("hosts"), "127.0.0.1 localhost\n10.73.0.11 controller.example.org\n")?;
+        let (helper, name) = (self.helper.clone(), name.to_owned());
+        let spec = NodeSpec { helper, name, lower: suite.root(), upper, extra_bind: Vec::new(), network, target: None };
+        packages::bare(spec, suite, &self.repository)
+    }
+
+    /// Boots such a machine.
+    pub fn boot(&self, name: &str, number: u8, suite: Suite) -> io::Result<Node> {
+        Node::boot(self.spec(name, number, suite)?).map_err(io::Error::other)
+    }
+}
+
+/// The fleet that the README's lines made.
+#[derive(Debug)]
+pub struct Quickstart {
+    /// Runs the controller and the worker.
+    pub site: Node,
+    /// The owner's computer.
+    pub laptop: Node,
+    /// The servers, by name.
+    pub servers: BTreeMap<String, Node>,
+    /// As `setup` printed it.
+    pub root_sha256: String,
+    /// What it took.
+    pub figures: QuickstartFigures,
+}
+
+/// What the README's lines took.
+#[derive(Debug, Default)]
+pub struct QuickstartFigures {
+    /// Shell lines, with a server's counted once.
+    pub lines: usize,
+    /// From the first line to the end of `setup`.
+    pub setup: Duration,
+    /// From the last signature to the end of the last `join`.
+    pub admission: Duration,
+    /// All lines.
+    pub total: Duration,
+}
+
+/// Each line of the README's first block, and where the comment above it says to type it.
+fn readme_lines() -> io::Result<Vec<(Who, String)>> {
+    let readme = fs::read_to_string(workspace().join("README.md"))?;
+    let (mut lines, mut place) = (Vec::new(), None);
+    for line in readme.split("```").nth(1).unwrap_or_default().lines().skip(1).filter(|line| !line.is_empty()) {
+        if line.starts_with('#') {
+            let places = [("site's host", Who::Operator), ("your computer", Who::Person), ("each server", Who::Node)];
+            place = places.into_iter().find(|(words, _)| line.contains(words)).map(|(_, who)| who);
+        } else {
+            lines.push((
+                place.ok_or_else(|| io::Error::other(format!("README.md names no machine for: {line}")))?,
+                line.to_owned(),
+            ));
+        }
+    }
+    Ok(lines)
+}
+
+/// A command's screen; of apt, only the command.
+fn abridged(screen: &str) -> &str {
+    screen.lines().next().filter(|line| line.starts_with("$ apt ") || line.starts_with("$ sh ")).unwrap_or(screen)
+}
+
+impl Quickstart {
+    /// Boots the machines and types the lines. Each command appears on `screen` once it has ended.
+    pub fn run(lab: &Lab, suite: Suite, servers: u8, screen: Option<&Screen>) -> io::Result<Self> {
+        let server = |number: u8| {
+            let name = format!("web-{number}");
+            lab.boot(&name, number.saturating_add(2), suite).map(|node| (name, node))
+        };
+        let mut fleet = Self {
+            site: lab.boot("site", 1, suite)?,
+            laptop: lab.boot("laptop", 2, suite)?,
+            servers: (1..=servers).map(server).collect::<io::Result<_>>()?,
+            root_sha256: String::new(),
+            figures: QuickstartFigures::default(),
+        };
+        Terminal::open(&fleet.laptop, "root", &format!("useradd --create-home {OWNER}"))?.finish()?;
+        fleet.type_readme(screen)?;
+        Ok(fleet)
+    }
+
+    fn type_readme(&mut self, screen: Option<&Screen>) -> io::Result<()> {
+        let show = |who, terminal: Terminal| {
+            terminal.finish().map(|text| screen.map_or((), |screen| screen.say(who, abridged(&text))))
+        };
+        let out_of_order = || io::Error::other("the lines of README.md are out of order");
+        let (start, mut login, mut onboarding) = (now(), None, None);
+        for (who, line) in readme_lines()? {
+            self.figures.lines += 1;
+            let line = line.replace("HEX", &self.root_sha256);
+            let as_root = |node| Terminal::open(node, "root", line.trim_start_matches("sudo "));
+            match who {
+                Who::Person if line.starts_with("sudo ") => show(who, as_root(&self.laptop)?)?,
+                Who::Person if line.contains(" login ") => {
+                    let mut terminal = self.as_owner(&line)?;
+                    terminal.until(": ")?;
+                    terminal.answer(PASSPHRASE)?;
+                    login = Some((terminal.fingerprint("fingerprint ")?, terminal));
+                }
+                Who::Person if line.contains(" onboarding ") => onboarding = Some(self.as_owner(&line)?),
+                Who::Person => show(who, self.as_owner(&line)?)?,
+                Who::Node if line.contains(" join ") => {
+                    let (mut joins, mut screens) = (Vec::new(), BTreeMap::new());
+                    for (name, server) in &self.servers {
+                        let mut join = as_root(server)?;
+                        screens.insert(name.clone(), join.fingerprint("Fingerprint:")?);
+                        joins.push(join);
+                    }
+                    let mut terminal = onboarding.take().ok_or_else(out_of_order)?;
+                    let signed = approve(&mut terminal, &screens)?;
+                    show(Who::Person, terminal)?;
+                    joins.into_iter().try_for_each(|join| show(who, join))?;
+                    self.figures.admission = signed.elapsed();
+                }
+                Who::Node => self.servers.values().try_for_each(|server| show(who, as_root(server)?))?,
+                _ if line.contains(" setup ") => {
+                    let mut terminal = as_root(&self.site)?;
+                    self.root_sha256 = terminal.fingerprint("--root-sha256 ")?;
+                    show(who, terminal)?;
+                    self.figures.setup = start.elapsed();
+                }
+                _ if line.contains(" approve") => {
+                    let (fingerprint, waiting) = login.take().ok_or_else(out_of_order)?;
+                    let mut terminal = as_root(&self.site)?;
+                    approve(&mut terminal, &[(OWNER.to_owned(), fingerprint)].into())?;
+                    show(Who::Person, waiting)?;
+                    show(who, terminal)?;
+                }
+                _ => show(who, as_root(&self.site)?)?,
+            }
+        }
+        self.figures.total = start.elapsed();
+        Ok(())
+    }
+
+    /// Types a `luciactl` line on the owner's computer, and her passphrase.
+    pub fn as_owner(&self, line: &str) -> io::Result<Terminal> {
+        let mut terminal = Terminal::open(&self.laptop, OWNER, line)?;
+        terminal.until(ASKS_PASSPHRASE)?;
+        terminal.until(": ")?;
+        terminal.answer(PASSPHRASE)?;
+        Ok(terminal)
+    }
+}
+
+/// Answers a command that asks for fingerprints, from `screens` by name, until it ends. Returns when it last answered.
+pub fn approve(terminal: &mut Terminal, screens: &BTreeMap<String, String>) -> io::Result<Instant> {
+    let mut answered = now();
+    while let Some(shown) = terminal.until_any(&[ASKS_FINGERPRINT, ASKS_REPLACE, ASKS_YES])? {
+        terminal.answer(match shown.strip_suffix(ASKS_FINGERPRINT).and_then(|text| text.rsplit(' ').next()) {
+            Some(name) => screens.get(name).map_or("", String::as_str),
+            None if shown.ends_with(ASKS_REPLACE) => "replace",
+            None => "yes",
+        })?;
+        answered = now();
+    }
+    Ok(answered)
+}

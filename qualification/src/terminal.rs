@@ -1,0 +1,103 @@
+//! One shell line on a node, with a real terminal: read what it shows, answer what it asks.
+
+use std::io::{self, Read as _, Write as _};
+use std::process::{Child, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use crate::demo::screen::now;
+use crate::node::Node;
+
+/// Generous, since tests share the machine.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// A line that is running.
+#[derive(Debug)]
+pub struct Terminal {
+    child: Child,
+    output: Receiver<String>,
+    /// The line, then everything that it has shown.
+    screen: String,
+    /// How much of the screen was returned already.
+    read: usize,
+}
+
+impl Terminal {
+    /// Types `line` into a shell of `user`.
+    pub fn open(node: &Node, user: &str, line: &str) -> io::Result<Self> {
+        let mut command = node.command(&["runuser", "-u", user, "--", "script", "-qefc", line, "/dev/null"]);
+        command.env("TERM", "dumb").env("NO_COLOR", "1");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut shown = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let (sender, output) = channel();
+        std::thread::spawn(move || {
+            let mut chunk = [0; 8192];
+            while let Ok(length @ 1..) = shown.read(&mut chunk) {
+                let _ = sender.send(String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned());
+            }
+        });
+        let screen = format!("$ {line}\n");
+        Ok(Self { child, output, read: screen.len(), screen })
+    }
+
+    /// Reads up to and including the first of `texts`. Returns nothing if the line ends first.
+    pub fn until_any(&mut self, texts: &[&str]) -> io::Result<Option<String>> {
+        let start = now();
+        loop {
+            let unread = self.screen.get(self.read..).unwrap_or_default();
+            if let Some(end) = texts.iter().filter_map(|text| Some(unread.find(text)? + text.len())).min() {
+                self.read += end;
+                return Ok(unread.get(..end).map(str::to_owned));
+            }
+            match self.output.recv_timeout(PATIENCE.saturating_sub(start.elapsed())) {
+                Ok(more) => self.screen.push_str(&more),
+                Err(RecvTimeoutError::Disconnected) => return Ok(None),
+                Err(RecvTimeoutError::Timeout) => return Err(self.failure(&format!("timed out waiting for {texts:?}"))),
+            }
+        }
+    }
+
+    /// Reads up to and including `text`.
+    pub fn until(&mut self, text: &str) -> io::Result<String> {
+        self.until_any(&[text])?.ok_or_else(|| self.failure(&format!("ended without showing {text:?}")))
+    }
+
+    /// Reads the fingerprint that follows `label`, in one row or two.
+    pub fn fingerprint(&mut self, label: &str) -> io::Result<String> {
+        self.until(label)?;
+        let mut digits = String::new();
+        while digits.len() < 64 {
+            digits.extend(self.until("\n")?.chars().filter(char::is_ascii_hexdigit));
+        }
+        Ok(digits)
+    }
+
+    /// Types `text` and Enter.
+    pub fn answer(&mut self, text: &str) -> io::Result<()> {
+        self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(format!("{text}\n").as_bytes())
+    }
+
+    /// Waits for the line to succeed, and returns its whole screen.
+    pub fn finish(mut self) -> io::Result<String> {
+        self.until_any(&[])?;
+        let status = self.child.wait()?;
+        if status.success() { Ok(self.transcript()) } else { Err(self.failure(&status.to_string())) }
+    }
+
+    /// The screen without what a carriage return overwrote.
+    fn transcript(&self) -> String {
+        let last = |line: &str| line.trim_end().rsplit('\r').next().unwrap_or_default().to_owned();
+        self.screen.lines().map(last).collect::<Vec<_>>().join("\n")
+    }
+
+    fn failure(&self, what: &str) -> io::Error {
+        io::Error::other(format!("{what}:\n{}", self.transcript()))
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

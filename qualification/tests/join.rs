@@ -1,0 +1,186 @@
+//! The README's first block on bare machines of both suites, and then what else `join`, `leave` and `install` must handle.
+
+#![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
+
+use std::fs;
+use std::time::Duration;
+
+use common::{Scratch, TREE, built, difference};
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::quickstart::{Lab, Quickstart, URL, approve};
+use lucia_qualification::skip;
+use lucia_qualification::terminal::Terminal;
+use lucia_qualification::wait::wait_every;
+
+mod common;
+
+const INSTALL: &str = "sh /srv/lucia/add-repository && apt-get install -y lucia-node-agent";
+const SSH: &str = "ssh -i /tmp/id -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
+
+/// Like `unwrap`, but a terminal's screen stays readable.
+#[track_caller]
+fn ok<T>(result: std::io::Result<T>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[track_caller]
+fn exits(code: i32, node: &Node, line: &str) -> String {
+    let output = node.exec(&["sh", "-c", line]).unwrap();
+    let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {shown}");
+    shown
+}
+
+#[track_caller]
+fn sh(node: &Node, line: &str) -> String {
+    exits(0, node, line)
+}
+
+#[track_caller]
+fn eventually(node: &Node, line: &str) {
+    let succeeds = || node.exec(&["sh", "-c", line]).unwrap().status.success().then_some(());
+    wait_every(Duration::from_secs(1), Duration::from_secs(120), succeeds);
+    sh(node, line);
+}
+
+/// Types the README, then goes on with `story`.
+fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &Quickstart)) {
+    let helper = built("lucia-qualification");
+    let programs = helper.parent().unwrap();
+    if let Err(missing) = packages::possible(programs) {
+        return skip::note(test, &missing.to_string()).unwrap();
+    }
+    let scratch = Scratch::new(test);
+    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
+    let fleet = ok(Quickstart::run(&lab, suite, servers, None));
+    assert!(fleet.figures.lines <= 12);
+    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
+    for node in fleet.servers.values().chain([&fleet.site]) {
+        sh(node, "systemctl is-system-running || ! systemctl --failed");
+    }
+    story(&lab, &fleet);
+}
+
+/// Joins while the owner approves, and returns the owner's screen.
+fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
+    let mut join = ok(Terminal::open(server, "root", line));
+    let mut owner = ok(fleet.as_owner("luciactl onboarding --approve"));
+    ok(approve(&mut owner, &[(name.to_owned(), ok(join.fingerprint("Fingerprint:")))].into()));
+    let owner = ok(owner.finish());
+    assert!(ok(join.finish()).ends_with(&format!("{name} is managed")));
+    owner
+}
+
+/// Orders the key `/tmp/id` of the owner's computer for an account, and waits until it opens.
+fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
+    sh(&fleet.laptop, "ssh-keygen -q -t ed25519 -N '' -f /tmp/id");
+    let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --label test --node {name}")));
+    ok(approve(&mut owner, &[].into()));
+    ok(owner.finish());
+    eventually(&fleet.laptop, &format!("{SSH} {account}@{address} true"));
+}
+
+// spec: JN-601, JN-607, JN-610, JN-612, JN-620
+#[test]
+fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
+    after_the_readme("join-trixie", Suite::Trixie, 3, |lab, fleet| {
+        let server = ok(lab.boot("db1", 20, Suite::Bookworm));
+        sh(&server, &format!("{INSTALL} && useradd -m admin && echo DB1.example.org >/etc/hostname"));
+        let before = sh(&server, TREE);
+
+        // A controller with another root than the one that was typed.
+        let shown = exits(1, &server, &format!("lucia-node-agent join {URL} --root-sha256 {}", "ab".repeat(32)));
+        assert!(!shown.contains(fleet.root_sha256.get(..8).unwrap()), "{shown}");
+        assert_eq!(sh(&server, "find /etc /var/lib -path '*/lucia/*' -type f"), "");
+
+        let line = format!("lucia-node-agent join {URL} --root-sha256 {} --ssh-account admin", fleet.root_sha256);
+        exits(30, &server, &format!("{line} --timeout 2"));
+        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0], "before it is admitted");
+        assert!(!join(fleet, &server, "db1", &line).contains("replace"));
+        give_key(fleet, "admin", "db1", "10.73.0.30");
+        sh(&server, "lucia-node-agent why");
+
+        exits(64, &server, "lucia-node-agent leave");
+        assert!(sh(&server, "SUDO_USER=admin lucia-node-agent leave --yes").contains("WARNING"));
+        exits(255, &fleet.laptop, &format!("{SSH} admin@10.73.0.30 true"));
+        sh(&fleet.site, "luciactl nodes | grep 'db1.*Left'");
+        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+
+        assert!(join(fleet, &server, "db1", "lucia-node-agent join").contains("replace"));
+        sh(&fleet.site, "luciactl nodes | grep 'db1.*Online' && systemctl stop lucia-controller");
+        exits(1, &server, "lucia-node-agent leave --yes");
+        sh(&server, "systemctl is-active lucia-node-agent && lucia-node-agent leave --yes --force");
+        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+    });
+}
+
+// spec: JN-608, JN-620
+#[test]
+fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
+    after_the_readme("join-bookworm", Suite::Bookworm, 1, |lab, fleet| {
+        let server = ok(lab.boot("mail", 20, Suite::Trixie));
+        sh(&server, &format!("{INSTALL} && useradd -m admin && echo localhost >/etc/hostname"));
+        sh(
+            &server,
+            "umask 077; echo '[sssd]' >/etc/sssd/sssd.conf; echo 'AuthorizedKeysFile /etc/keys/%u' >>/etc/ssh/sshd_config",
+        );
+        sh(&server, "ip route add prohibit 10.73.0.11");
+        let unnamed =
+            format!("lucia-node-agent join {URL} --root-sha256 {} --directory --ssh-account admin", fleet.root_sha256);
+        let line = format!("{unnamed} --name mail");
+
+        // Each refusal names its cure, and the cure works.
+        assert!(exits(1, &server, &unnamed).contains("--name"));
+        assert!(exits(1, &server, &line).contains("/etc/ssh/lucia-authorized-keys/%u"));
+        sh(&server, "sed -i '$s,$, /etc/ssh/lucia-authorized-keys/%u,' /etc/ssh/sshd_config && systemctl reload ssh");
+        assert!(exits(1, &server, &line).contains("8443"));
+        sh(&server, "ip route del prohibit 10.73.0.11");
+
+        let before = sh(&server, TREE);
+        join(fleet, &server, "mail", &line);
+        give_key(fleet, "admin", "mail", "10.73.0.30");
+        sh(&server, &format!("sshd -T | grep -F /etc/keys/%u && {line} && lucia-node-agent leave --yes"));
+        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+
+        install_runs_its_command_only_after_approval(lab, fleet);
+    });
+}
+
+// spec: JN-630
+fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
+    let (mut live, new) = (ok(lab.spec("live", 21, Suite::Trixie)), ok(lab.spec("new-1", 21, Suite::Trixie)));
+    let disks = live.upper.join("disks");
+    fs::create_dir_all(disks.join("vda")).unwrap();
+    for (name, value) in [("size", "134217728"), ("removable", "0"), ("ro", "0"), ("serial", "TEST")] {
+        fs::write(disks.join("vda").join(name), value).unwrap();
+    }
+    live.extra_bind.push((disks, "/sys/block".into()));
+    live.target = Some(new.upper.clone());
+    let live = Node::boot(live).unwrap();
+    sh(&live, INSTALL);
+
+    let install = format!("lucia-node-agent install {URL} --root-sha256 {} --", fleet.root_sha256);
+    let mut failing = ok(Terminal::open(&live, "root", &format!("{install} sh -c 'env >/tmp/ran; false'")));
+    let (hex, _) = (ok(failing.fingerprint("Fingerprint:")), ok(failing.until("approval of ")));
+    let code = ok(failing.until("\n"));
+    let disk = sh(&fleet.site, "luciactl onboarding | awk '$1 == \"disk\" {print $2}'");
+    sh(&live, "test ! -e /tmp/ran");
+    let line =
+        format!("luciactl approve {} --fingerprint {hex} --hostname new-1 --disk {} --yes", code.trim(), disk.trim());
+    ok(ok(fleet.as_owner(&line)).finish());
+    assert!(failing.finish().is_err());
+    sh(
+        &live,
+        "grep -x LUCIA_DISK=/dev/vda /tmp/ran && grep -x LUCIA_HOSTNAME=new-1 /tmp/ran && test ! -e /target/etc/lucia",
+    );
+
+    sh(&live, &format!("timeout 60 {install} true"));
+    live.stop().unwrap();
+    let new = Node::boot(new).unwrap();
+    eventually(&fleet.site, "luciactl nodes | grep 'new-1.*Online'");
+    exits(1, &new, &format!("{install} true"));
+}

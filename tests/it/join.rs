@@ -1,0 +1,78 @@
+//! A server that already runs joins and leaves, however often either command is cut short.
+
+use std::time::Duration;
+
+use lucia_durable::crash_point::crash_at;
+use tokio::time::timeout;
+
+use crate::world::{Machine, SEEDS, World};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const DISK: &str = "machine-1/disk";
+
+fn server() -> (World, Machine) {
+    let world = World::new(SEEDS[0]);
+    world.calm();
+    let machine = Machine::running(&world, "DB1.example.org");
+    (world, machine)
+}
+
+async fn is_managed(world: &World, machine: &mut Machine) {
+    machine.run_until(MINUTE, |machine| machine.status().heartbeats > 0).await;
+    assert_eq!(world.journal().devices.len(), 1, "one key, whatever was repeated");
+    assert_eq!(world.controller().node(&machine.id()).unwrap().node.hostname.as_str(), "db1");
+    assert_eq!(machine.status().other_name, None);
+}
+
+// spec: JN-603
+#[tokio::test(start_paused = true)]
+async fn the_controllers_approval_alone_installs_nothing() {
+    let (world, mut machine) = server();
+    assert!(timeout(MINUTE, machine.join_once()).await.is_err());
+    let policy = world.path(DISK).join("etc/lucia/agent-policy.toml");
+    assert!(machine.file("installed.json").is_none() && !policy.exists());
+    assert!(world.admit(&machine.fingerprint()));
+    machine.join_once().await.unwrap();
+    assert!(policy.exists());
+    is_managed(&world, &mut machine).await;
+}
+
+// spec: JN-604
+#[tokio::test(start_paused = true)]
+async fn join_cut_at_any_crash_point_continues() {
+    for point in 0..500 {
+        let (world, mut machine) = server();
+        world.admit_by_journal();
+        let armed = crash_at(&world.path(DISK), point);
+        let first = machine.join_once().await;
+        let Some(crashed) = armed.crashed() else { return assert!(first.is_ok() && point > 30, "{point}: {first:?}") };
+        drop(armed);
+        assert_eq!(machine.join_once().await, Ok(()), "{point}: {crashed:?}");
+        is_managed(&world, &mut machine).await;
+    }
+    panic!("join has no last step");
+}
+
+// spec: JN-613
+#[tokio::test(start_paused = true)]
+async fn leave_cut_at_any_crash_point_tells_the_controller_first_and_destroys_the_key_last() {
+    for point in 0..500 {
+        let (world, mut machine) = server();
+        world.admit_by_journal();
+        machine.join_once().await.unwrap();
+        is_managed(&world, &mut machine).await;
+        let id = machine.id();
+        let armed = crash_at(&world.path(DISK), point);
+        let first = machine.leave_once().await;
+        let Some(crashed) = armed.crashed() else { return assert!(first.is_ok() && point > 10, "{point}: {first:?}") };
+        drop(armed);
+        let has_left = || world.journal().device(&id).unwrap().left_at.is_some();
+        assert!(machine.file("leaving.json").is_none() || has_left(), "{crashed:?}");
+        assert!(machine.file("node.key").is_some() || machine.file("certificate.pem").is_none(), "{crashed:?}");
+        assert_eq!(machine.leave_once().await, Ok(()), "{point}: {crashed:?}");
+        let names: Vec<_> = machine.files().into_iter().map(|(name, _)| name).collect();
+        assert!(names == ["system.json"] && has_left(), "{names:?}");
+        assert_ne!(machine.id(), id);
+    }
+    panic!("leave has no last step");
+}

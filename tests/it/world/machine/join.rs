@@ -1,0 +1,56 @@
+//! A server that already runs: `join` and `leave`, as `cli::join` and `cli::leave` put them together.
+
+use lucia_agent::client::config::Trust;
+use lucia_agent::host::chain;
+use lucia_agent::host::root::AGENT_BINARY;
+use lucia_agent::host::state::State;
+use lucia_agent::join::admission::Joining;
+use lucia_agent::join::plan::{JoinChoices, JoinPlan};
+use lucia_agent::join::{leave, trust};
+use lucia_agent::orders::remove_identity::is_under_way;
+
+use super::{Failed, Machine, Session, put};
+use crate::world::World;
+use crate::world::programs::NoPrograms;
+
+impl Machine {
+    /// A server with the agent's package and nothing else of Lucia's.
+    pub(crate) fn running(world: &World, hostname: &str) -> Self {
+        let mut machine = Self { rekeyed: true, ..Self::new(world, 1) };
+        let disk = machine.installed.path().to_owned();
+        for (path, text) in [
+            ("etc/hostname", hostname),
+            ("etc/machine-id", &"a".repeat(32)),
+            (AGENT_BINARY.trim_start_matches('/'), "the agent"),
+        ] {
+            put(&disk, path, text.as_bytes());
+        }
+        machine.link_program();
+        machine.boot(&disk);
+        machine
+    }
+
+    /// One run of `join`, while an operator approves.
+    pub(crate) async fn join_once(&self) -> Result<(), Failed> {
+        let root = &self.installed;
+        let plan = JoinPlan::new(root, &JoinChoices::default(), None).unwrap();
+        trust::save(root, &Trust::load(&self.installer).unwrap()).map_err(|error| chain(&*error))?;
+        let Session { state, trust, key, mut client, .. } = self.session()?;
+        let joining = Joining { root, state: &state, client: &mut client, trusted: &trust.root, plan: &plan };
+        tokio::select! {
+            () = self.world.approving(key.public().fingerprint(), plan.joined.name.as_str(), None) => unreachable!("an operator never ends"),
+            joined = tokio::time::timeout(super::INSTALL, joining.run(|_| {})) => joined.unwrap().map(drop).map_err(|error| chain(&*error)),
+        }
+    }
+
+    /// One run of `leave`.
+    pub(crate) async fn leave_once(&mut self) -> Result<(), Failed> {
+        self.kill();
+        if !is_under_way(&self.installed) && self.file("node.key").is_some() {
+            let Session { state, mut client, .. } = self.session()?;
+            leave::announce(&mut client, &state).await.map_err(|error| chain(&*error))?;
+        }
+        let state = State::hold(&self.installed, "leave").map_err(|error| chain(&error))?;
+        leave::wipe(&self.installed, &state, &NoPrograms).await.map_err(|error| chain(&*error))
+    }
+}
