@@ -5,7 +5,9 @@ use crate::tree;
 const DOCS: &[&str] = &[
     "README.md",
     "docs/deployment.md",
+    "docs/install.md",
     "docs/operation.md",
+    "docs/uninstall.md",
     "docs/join.md",
     "docs/accounts.md",
     "docs/new-server.md",

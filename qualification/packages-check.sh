@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# make check-packages: the checks of target/packages that are too slow for `make test`. Arguments pick some of them.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=qualification/debian-root.sh
+. qualification/debian-root.sh
+
+fail() { echo "check-packages: $*" >&2 && exit 1; }
+
+work=$PWD/target/packages-check
+[ "$(id -u)" = 0 ] || fail "this needs root. Run 'sudo make check-packages'."
+[ -e target/packages/InRelease ] || fail "there are no packages. Run 'make packages' first."
+rm -rf --one-file-system "$work" && mkdir "$work"
+
+# The slow tests, with the packages' own programs posing as a newer version.
+on_nodes() {
+  local deb
+  if ! [ -d "$work/newer" ]; then
+    for deb in target/packages/*.deb; do dpkg-deb -x "$deb" "$work"; done
+    mv "$work/usr/lib/lucia/package/lucia-node-agent" "$work/usr/bin"
+    qualification/packages.sh from "$work/usr/bin" "$work/newer" 999.0.0 >/dev/null
+  fi
+  # Private mounts and one test at a time: no other node may hold on to the disk whose power is cut.
+  PRESENT_PACKAGES=$PWD/target/packages NEWER_PACKAGES=$work/newer unshare --mount \
+    qualification/cargo.sh test --workspace --test packages-slow -- --test-threads=1 --nocapture "$@"
+}
+
+[ $# -gt 0 ] || set -- size copyright lintian lifecycle power rebuild
+for check; do
+  case $check in
+    size)
+      wc -c target/packages/*.deb
+      [ "$(stat -c %s target/packages/lucia-node-agent_*.deb)" -le 3000000 ] || fail "the agent's package is over 3 MB"
+      ;;
+    copyright)
+      qualification/copyright.sh | diff debian/copyright - || fail 'run qualification/copyright.sh >debian/copyright'
+      ;;
+    lintian)
+      for suite in bookworm trixie; do
+        tool_root target/lintian-$suite $suite lintian
+        in_root target/lintian-$suite target/packages '' sh -c 'lintian --allow-root --fail-on error,warning ./*.changes'
+      done
+      ;;
+    lifecycle) on_nodes --skip power:: ;;
+    power) on_nodes power:: ;;
+    rebuild)
+      # Another path, time, umask and time zone, with a build root of its own and nothing cached.
+      mkdir "$work/elsewhere"
+      (umask 027 && tar -c --exclude=target --exclude=.git . | tar -x --touch --no-same-permissions -C "$work/elsewhere")
+      (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/qualification/packages.sh" release)
+      (cd target/packages && sha256sum ./*.deb Packages) | (cd "$work/elsewhere/target/packages" && sha256sum --check)
+      ;;
+    *) fail "unknown check $check" ;;
+  esac
+  echo "check-packages: $check passed"
+done

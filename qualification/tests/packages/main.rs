@@ -1,0 +1,97 @@
+//! The Debian packages and `make install`, with the debug programs. slow.rs has what `make check-packages` adds.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests stop the test where it stands")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use common::{Scratch, built};
+use fleet::{NEWER, Versions};
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::program::Program;
+use lucia_qualification::skip::{self, workspace};
+
+#[path = "../common/mod.rs"]
+mod common;
+mod fleet;
+mod stories;
+
+fn programs() -> PathBuf {
+    built("luciactl").parent().unwrap().to_owned()
+}
+
+/// Nothing, and a note, where packages cannot be tested.
+fn versions(test: &str) -> Option<Versions> {
+    packages::possible(&programs()).map_err(|missing| skip::note(test, &missing.to_string()).unwrap()).ok()?;
+    let present = packages::repository(&programs()).unwrap();
+    Some(Versions { present, newer: packages::repository_as(&programs(), NEWER).unwrap() })
+}
+
+/// Runs bash in a scratch directory, with `$1` as given and the source at `$source`.
+#[track_caller]
+fn on_host(scratch: &Scratch, argument: &Path, script: &str) {
+    let mut bash = Program::Built("bash".into()).command();
+    bash.args(["-exo", "pipefail", "-c", script, "bash"]).arg(argument);
+    let output = bash.env("source", workspace()).current_dir(&scratch.0).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stderr, output.stdout].concat()));
+}
+
+// spec: PK-603, PK-604, PK-605
+#[test]
+fn a_fleet_survives_upgrade_removal_and_purge() {
+    let Some(versions) = versions("a_fleet_survives_upgrade_removal_and_purge") else { return };
+    stories::lifecycle(&versions, [Suite::Bookworm, Suite::Trixie]);
+}
+
+// spec: PK-606
+#[test]
+fn each_package_alone_is_inert_and_leaves_no_trace() {
+    let Some(versions) = versions("each_package_alone_is_inert_and_leaves_no_trace") else { return };
+    stories::no_trace(&versions, Suite::Trixie);
+}
+
+// spec: PK-607
+#[test]
+fn make_install_and_the_packages_lay_the_same_tree() {
+    let Some(versions) = versions("make_install_and_the_packages_lay_the_same_tree") else { return };
+    let script = r#"umask 022
+        for deb in "$1"/*.deb; do dpkg-deb -x "$deb" packaged; done
+        mkdir programs
+        cp packaged/usr/bin/lucia{ctl,-controller,-enrollment-worker} packaged/usr/lib/lucia/package/lucia-node-agent programs
+        "$source/qualification/install.sh" "$PWD/programs" "$PWD/made" /usr
+        # What Debian policy adds.
+        rm packaged/usr/share/doc/*/{copyright,changelog.gz,CHANGELOG.md}
+        rmdir packaged/usr/share/doc/luciactl
+        gunzip -r packaged/usr/share/man
+        diff -r --no-dereference packaged made
+        diff <(find packaged -printf '%P %M\n' | sort) <(find made -printf '%P %M\n' | sort)"#;
+    on_host(&Scratch::new("same-tree"), &versions.present, script);
+}
+
+// spec: SD-15, SD-94
+#[test]
+fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
+    let script = r#"
+        "$source/qualification/install.sh" "$1" "$PWD" /opt/lucia
+        test "$(echo */*)" = opt/lucia
+        test "$(realpath -m opt/lucia/bin/lucia-node-agent)" = "$PWD/usr/lib/lucia/agent/lucia-node-agent"
+        units=$(cat opt/lucia/lib/systemd/*/*.service)
+        named=$(grep -oE '[a-z/]*/(bin/lucia[a-z-]*|share/doc/.*\.md)' <<<"$units")
+        for path in $named; do test -s ".$path"; done
+        pages=$(grep -oP '^Documentation=man:\K[a-z-]+' <<<"$units")
+        for page in $pages; do test -s "opt/lucia/share/man/man8/$page.8"; done
+        for role in agent controller worker; do
+            cmp "$source/$role/$role.toml" opt/lucia/share/lucia/$role.toml
+            test -s opt/lucia/share/man/man5/$role.toml.5
+        done
+        touch opt/lucia/bin/another
+        "$source/qualification/uninstall.sh" "$PWD" /opt/lucia
+        test "$(find . ! -type d)" = ./opt/lucia/bin/another"#;
+    on_host(&Scratch::new("prefix"), &programs(), script);
+}
+
+#[test]
+fn the_packages_have_the_version_of_the_programs() {
+    let changelog = fs::read_to_string(workspace().join("debian/changelog")).unwrap();
+    assert!(changelog.starts_with(concat!("lucia-nodes (", env!("CARGO_PKG_VERSION"), ")")), "add to debian/changelog");
+}

@@ -1,0 +1,108 @@
+//! What must hold for any packages: those of the debug programs in `make test`, the real ones in `make check-packages`.
+
+use std::collections::BTreeSet;
+
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::{PACKAGES, Suite};
+
+use crate::common::Scratch;
+use crate::fleet::{AGENT, Fleet, NEWER, SETUP, SITE_UNITS, Versions, eventually, heartbeat, running_version, sh};
+
+/// Upgrade, downgrade, remove, purge and install again, on a fleet that runs.
+pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
+    let scratch = Scratch::new(&format!("lifecycle-{:?}", suites[0]));
+    let fleet = Fleet::start(&scratch, versions, suites);
+    let Fleet { site, server, join, .. } = &fleet;
+    let settings = || [site, server].map(|node| sh(node, "sha256sum /etc/lucia/*"));
+    let identities = || {
+        let ours = "cd /var/lib/lucia; sha256sum worker/ca/*; ls controller/nodes/identities; id lucia-worker lucia-controller";
+        [sh(site, ours), sh(server, "cd /var/lib/lucia/agent; sha256sum node.key certificate.pem")]
+    };
+    let processes = || sh(site, &format!("systemctl show -P MainPID {SITE_UNITS}"));
+    let (first_settings, first_identities, first_processes) = (settings(), identities(), processes());
+    let first_version = running_version(server);
+
+    for node in [site, server] {
+        sh(node, "sh /srv/newer/add-repository; apt-get upgrade -y");
+    }
+    let upgraded = processes();
+    assert!(
+        upgraded.split_whitespace().zip(first_processes.split_whitespace()).all(|(now, was)| now != was && now != "0")
+    );
+    heartbeat(server);
+    assert_eq!(running_version(server), NEWER);
+
+    for package in SITE_UNITS.split(' ') {
+        sh(site, &format!("! dpkg -i /srv/lucia/{package}_*.deb"));
+        let state = sh(site, &format!("dpkg-query -Wf '${{db:Status-Status}} ${{Version}}' {package}"));
+        assert_eq!(state, format!("installed {NEWER}"));
+    }
+    assert_eq!(processes(), upgraded);
+    let older = format!("--allow-downgrades lucia-controller={first_version}");
+    sh(site, &format!("sh /srv/lucia/add-repository; LUCIA_ALLOW_DOWNGRADE=1 apt install -y {older}"));
+    sh(server, &format!("sh /srv/lucia/add-repository; apt-get install -y --allow-downgrades {AGENT}={first_version}"));
+    assert_eq!(running_version(server), NEWER);
+
+    let access = || sh(server, "find /etc/ssh -path '*lucia*'");
+    heartbeat(server);
+    sh(server, "echo 'ssh-ed25519 AAAA' >/etc/ssh/lucia-authorized-keys/admin");
+    eventually(server, || access().contains("10-lucia.conf").then_some(()));
+    sh(server, &format!("apt-get remove -y {AGENT}; sshd -t; ! pgrep lucia"));
+    assert_eq!(access(), "");
+    assert_eq!(settings(), first_settings);
+    sh(server, &format!("apt-get install -y {AGENT}"));
+    heartbeat(server);
+    assert_eq!(running_version(server), first_version);
+    eventually(server, || access().contains("10-lucia.conf").then_some(()));
+
+    for (node, packages, roles) in [(server, AGENT, &["agent"][..]), (site, SITE_UNITS, &["controller", "worker"])] {
+        let printed = sh(node, &format!("apt-get purge -y {packages}; ! ls -A /etc/lucia"));
+        assert!(roles.iter().all(|role| printed.contains(&format!("rm -r /var/lib/lucia/{role}"))), "{printed}");
+        sh(node, &format!("apt-get install -y {packages}; systemctl is-system-running"));
+    }
+    // Nobody approves anything this time.
+    sh(site, SETUP);
+    sh(server, join);
+    assert_eq!((identities(), settings()), (first_identities, first_settings));
+    drop(fleet.server);
+    heartbeat(&Node::boot(fleet.server_spec).unwrap());
+    assert!(sh(&fleet.site, "luciactl nodes").contains("Online"));
+}
+
+/// Every name on the disk with its type, mode and owner, and for a file its size and time. Left out are what apt, dpkg and the
+/// journal keep, and the user database, since users are never deleted.
+pub(crate) fn tree(node: &Node) -> BTreeSet<String> {
+    let others = "/var/(log|cache|tmp|lib/(apt|dpkg|systemd/timers))|/etc/(passwd|group|g?shadow)-?";
+    let find = format!(
+        r"find / -xdev -regextype egrep -regex '{others}' -prune -o -type f -printf '%p %M %U:%G %s %T@\n' -o -printf '%p %M %U:%G %l\n'"
+    );
+    sh(node, &find).lines().map(str::to_owned).collect()
+}
+
+/// What piuparts checks, under a real systemd: each package alone is installed, upgraded and purged without a trace.
+pub(crate) fn no_trace(versions: &Versions, suite: Suite) {
+    let scratch = Scratch::new(&format!("no-trace-{suite:?}"));
+    let node = Node::boot(versions.bare(scratch.spec("bare"), suite)).unwrap();
+    sh(&node, "rm -r /etc/ssh /etc/sssd");
+    let before = tree(&node);
+    for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", ""]) {
+        sh(&node, &format!("dpkg -i /srv/lucia/{package}_*.deb; {package} --version; systemctl is-system-running"));
+        assert_eq!(sh(&node, "pgrep -l lucia || ls -d /etc/ssh /etc/sssd /etc/lucia 2>/dev/null || true"), "");
+        if package != "luciactl" {
+            assert_eq!(sh(&node, &format!("systemctl is-enabled {package}")), "enabled");
+            for (act, state) in [("disable", "disabled"), ("mask", "masked")] {
+                sh(&node, &format!("systemctl {act} {package}; dpkg -i /srv/newer/{package}_*.deb"));
+                assert_eq!(sh(&node, &format!("systemctl is-enabled {package} || true")), state);
+            }
+            sh(&node, &format!("systemctl unmask {package}; systemctl enable {package}"));
+        }
+        let printed = sh(&node, &format!("dpkg --purge {package}"));
+        assert!(!printed.contains("warning"), "{printed}");
+        let after = tree(&node);
+        assert_eq!(before.symmetric_difference(&after).collect::<Vec<_>>(), [""; 0], "{package}");
+        assert_eq!(
+            sh(&node, "for user in $(grep -o '^lucia[^:]*' /etc/passwd); do echo $user; userdel $user; done"),
+            user
+        );
+    }
+}
