@@ -3,8 +3,9 @@
 purge() {
   settings=$DPKG_ROOT/etc/lucia state=$DPKG_ROOT/var/lib/lucia
   rm -f "$settings/$1.toml"
-  # The roles on one host share the root certificate.
-  if ! [ -e "$settings/agent.toml" ] && ! [ -e "$settings/controller.toml" ] && ! [ -e "$settings/worker.toml" ]; then
+  # The roles on one host share the root certificate, and sssd verifies the directory with it.
+  if ! [ -e "$settings/agent.toml" ] && ! [ -e "$settings/controller.toml" ] && ! [ -e "$settings/worker.toml" ] &&
+    ! grep -qs /etc/lucia/root.pem "$DPKG_ROOT/etc/sssd/sssd.conf"; then
     rm -f "$settings/root.pem"
   fi
   if is_empty "$state/$1"; then

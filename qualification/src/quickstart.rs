@@ -22,7 +22,7 @@ const PASSPHRASE: &str = "correct horse battery";
 const ASKS_PASSPHRASE: &str = "Passphrase of ";
 const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
 const ASKS_REPLACE: &str = "Type replace to replace ";
-const ASKS_YES: &str = "Type yes to sign";
+const ASKS_YES: &str = "Type yes to ";
 
 /// Boots bare machines on one network.
 #[derive(Debug)]

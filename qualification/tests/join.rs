@@ -78,7 +78,7 @@ fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
 /// Orders the key `/tmp/id` of the owner's computer for an account, and waits until it opens.
 fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
     sh(&fleet.laptop, "ssh-keygen -q -t ed25519 -N '' -f /tmp/id");
-    let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --label test --node {name}")));
+    let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --label test --nodes {name}")));
     ok(approve(&mut owner, &[].into()));
     ok(owner.finish());
     eventually(&fleet.laptop, &format!("{SSH} {account}@{address} true"));
@@ -98,6 +98,9 @@ fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
         assert_eq!(sh(&server, "find /etc /var/lib -path '*/lucia/*' -type f"), "");
 
         let line = format!("lucia-node-agent join {URL} --root-sha256 {} --ssh-account admin", fleet.root_sha256);
+        sh(&server, "sed -i 's/^Include/#&/' /etc/ssh/sshd_config");
+        assert!(exits(1, &server, &line).contains("Include"));
+        sh(&server, "sed -i 's/^#Include/Include/' /etc/ssh/sshd_config");
         exits(30, &server, &format!("{line} --timeout 2"));
         assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0], "before it is admitted");
         assert!(!join(fleet, &server, "db1", &line).contains("replace"));
@@ -108,6 +111,7 @@ fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
         assert!(sh(&server, "SUDO_USER=admin lucia-node-agent leave --yes").contains("WARNING"));
         exits(255, &fleet.laptop, &format!("{SSH} admin@10.73.0.30 true"));
         sh(&fleet.site, "luciactl nodes | grep 'db1.*Left'");
+        assert!(!sh(&server, "lucia-node-agent policy show").contains("admin"));
         assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
 
         assert!(join(fleet, &server, "db1", "lucia-node-agent join").contains("replace"));
@@ -151,6 +155,7 @@ fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
 }
 
 // spec: JN-630
+#[track_caller]
 fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
     let (mut live, new) = (ok(lab.spec("live", 21, Suite::Trixie)), ok(lab.spec("new-1", 21, Suite::Trixie)));
     let disks = live.upper.join("disks");

@@ -76,3 +76,19 @@ async fn leave_cut_at_any_crash_point_tells_the_controller_first_and_destroys_th
     }
     panic!("leave has no last step");
 }
+
+// spec: JN-614
+#[tokio::test(start_paused = true)]
+async fn join_refuses_a_changed_machine_id_and_an_expired_approval_and_leave_still_works() {
+    let (world, mut machine) = server();
+    world.admit_by_journal();
+    machine.join_once().await.unwrap();
+    let set_id = |digit: &str| std::fs::write(world.path(DISK).join("etc/machine-id"), digit.repeat(32)).unwrap();
+    set_id("b");
+    assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent rekey"));
+    set_id("a");
+    world.sleep_through(180 * MINUTE).await;
+    world.settle();
+    assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent leave"));
+    machine.leave_once().await.unwrap();
+}

@@ -49,7 +49,8 @@ pub(super) fn run(
     }
     installer::given_policy(root, policy.as_deref())?;
     let state = State::open(root).ok();
-    if state.as_ref().map_or(Ok(false), is_running)? {
+    let mounts = std::fs::read_to_string(root.join("proc/self/mounts"))?;
+    if !is_live(&mounts) || state.as_ref().map_or(Ok(false), is_running)? {
         return Err(Exit::refused("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
     }
     block_on(fleet.pin(root))??;
@@ -75,4 +76,26 @@ pub(super) fn run(
         "{} failed ({failure}), so the agent was not staged. Fix it and run this again",
         program.display()
     )))
+}
+
+/// Whether `/` is in memory or on the network, so that none of the machine's disks holds the running system.
+fn is_live(mounts: &str) -> bool {
+    let kind = mounts.lines().rev().find_map(|line| line.split_once(' ')?.1.strip_prefix("/ ")?.split(' ').next());
+    matches!(kind, Some("overlay" | "tmpfs" | "rootfs" | "ramfs" | "squashfs" | "nfs" | "nfs4"))
+}
+
+#[cfg(test)]
+mod tests {
+    // spec: JN-630
+    #[test]
+    fn a_system_on_a_disk_is_no_live_system() {
+        for (mounts, live) in [
+            ("overlay / overlay rw 0 0\n/dev/sda1 /mnt ext4 rw 0 0", true),
+            ("rootfs / rootfs rw 0 0\n/dev/sda1 / ext4 rw 0 0\ntmpfs /run tmpfs rw 0 0", false),
+            ("rpool/ROOT / zfs rw 0 0", false),
+            ("", false),
+        ] {
+            assert_eq!(super::is_live(mounts), live, "{mounts}");
+        }
+    }
 }

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
+use lucia_proto::node::heartbeat::DirectoryState;
+use nix::sys::signal::{SigSet, Signal};
 
 use super::installer::{Session, block_on, require_root};
 use super::show::print;
-use crate::directory::change::needs_drop_in;
+use crate::directory::change::{ChangeError, needs_drop_in};
+use crate::directory::sshd;
 use crate::host::chain;
 use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
@@ -21,6 +24,7 @@ use crate::managed::start::installed_facts;
 use crate::orders::remove_identity;
 use crate::owners::policy;
 use crate::units::pid1::Pid1;
+use crate::units::program::SSHD_CONFIG;
 use crate::units::{Runner as _, ServiceAct};
 
 const EXAMPLES: &str = "\
@@ -56,6 +60,8 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     block_on(fleet.pin(root))??;
 
     // The daemon holds the private directory. Stopping it also shows early whether systemd answers.
+    let is_node = former.is_some() && State::holder(root)?.is_some();
+    let deferred = is_node.then(defer_interrupts).transpose()?;
     service(ServiceAct::StopAgent)?;
     if is_leaving {
         block_on(leave::wipe(root, &State::hold(root, "join")?, &Pid1))??;
@@ -63,6 +69,7 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     let admitted = admit(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
     // Also after a failure, so that a node stays one. Without installed.json the unit does nothing.
     let started = service(ServiceAct::StartAgent);
+    deferred.map_or(Ok(()), |signals| signals.thread_unblock())?;
     let facts = admitted?;
     started?;
     eprintln!("The agent is running. Waiting for its first heartbeat.");
@@ -80,10 +87,19 @@ fn check_machine(root: &Root, plan: &JoinPlan, choices: &JoinChoices) -> Result<
         .map_err(|error| Exit::said(lucia_daemon::exit::CONFIG, format!("{}; {}", chain(&error), policy::CURE)))?;
     let with_sssd = choices.directory && plan.joined.directory;
     if with_sssd || !plan.accounts.is_empty() {
-        let checked = block_on(needs_drop_in(&Pid1, with_sssd))?;
+        let checked = block_on(needs_drop_in(&Pid1, with_sssd))?.and_then(|needed| {
+            let config = std::fs::read_to_string(root.join(SSHD_CONFIG)).unwrap_or_default();
+            if needed && !sshd::includes_drop_ins(&config) { Err(ChangeError::NotInForce) } else { Ok(()) }
+        });
         checked.map_err(|error| Exit::refused(format!("{}; {}", chain(&error), error.cure())))?;
     }
     Ok(())
+}
+
+/// Holds back Ctrl-C and a hang-up, which would leave the agent stopped and its SSH keys beyond revocation.
+pub(super) fn defer_interrupts() -> nix::Result<SigSet> {
+    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGHUP]);
+    signals.thread_block().map(|()| signals)
 }
 
 pub(super) fn service(act: ServiceAct) -> Result<(), Exit> {
@@ -102,6 +118,9 @@ fn admit(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts
              Verification code:  {code}\n  Fingerprint:        {first}\n                      {second}",
             plan.joined.name
         ));
+        for account in policy::read(root).local_accounts.difference(&plan.accounts) {
+            print(&format!("/etc/lucia/agent-policy.toml already lets owners give SSH keys to {account}."));
+        }
         session.tell(Doing::AwaitingApproval);
     }
     let Session { state, client, trust, .. } = &mut session;
@@ -119,7 +138,8 @@ async fn first_heartbeat(root: &Root) -> Option<Status> {
         for refusal in status.refusals.iter().filter(|refusal| shown.insert(refusal.call.clone())) {
             eprintln!("{}: {}; {}", refusal.call, refusal.what, refusal.cure);
         }
-        if status.heartbeats > 0 {
+        let settled = status.directory.as_ref().is_none_or(|report| report.state != DirectoryState::Waiting);
+        if status.heartbeats > 0 && settled {
             return Some(status);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -128,9 +148,10 @@ async fn first_heartbeat(root: &Root) -> Option<Status> {
 }
 
 fn summarize(root: &Root, facts: &InstalledFacts, status: &Status, choices: &JoinChoices) {
-    print(match (facts.uses_directory(), status.directory.is_some(), choices.directory) {
-        (true, true, _) => "Directory: in use.",
-        (true, false, _) => "Directory: the fleet has none.",
+    print(match (facts.uses_directory(), status.directory.as_ref().map(|report| report.state), choices.directory) {
+        (true, Some(DirectoryState::Ready), _) => "Directory: in use.",
+        (true, Some(_), _) => "Directory: not working yet; the agent keeps trying. See `lucia-node-agent why`.",
+        (true, None, _) => "Directory: the fleet has none.",
         (false, _, true) => "Directory: not used, because this machine has its own sssd configuration.",
         (false, _, false) => "Directory: not used (see --directory).",
     });

@@ -6,14 +6,16 @@ use lucia_daemon::exit::Exit;
 use nix::unistd::{Uid, User};
 
 use super::installer::{Session, block_on, require_root};
-use super::join::service;
+use super::join::{defer_interrupts, service};
 use super::rekey::confirmed;
 use super::show::print;
+use crate::directory::files::{self, Found, SetUpFile};
 use crate::host::etc::EtcDir;
 use crate::host::read_text;
 use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
 use crate::join::leave;
+use crate::keys::passwd;
 use crate::orders::remove_identity;
 use crate::units::ServiceAct;
 use crate::units::pid1::Pid1;
@@ -34,8 +36,13 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
         eprint!("This destroys the node's key. Joining again needs an owner's approval.\nType leave to continue: ");
         confirmed("leave", &mut std::io::stdin().lock())?;
     }
+    let holder = State::holder(root)?;
+    if let Some(verb) = holder.as_ref().filter(|verb| *verb != "managed-run") {
+        return Err(Exit::refused(format!("`lucia-node-agent {verb}` is still running. Stop it first")));
+    }
+    defer_interrupts()?;
     // With no daemon to stop, leaving must work even where systemd does not answer.
-    let was_running = State::holder(root)?.is_some();
+    let was_running = holder.is_some();
     service(ServiceAct::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
     let announced = match if is_under_way { Ok(false) } else { announce(root) } {
         Err(Exit { message, .. }) if !force => {
@@ -72,8 +79,13 @@ fn warn(root: &Root) {
     // The login uid survives sudo and su, but a kernel without auditing has none.
     let uid = read_text(&root.join("proc/self/loginuid"), 16).ok().and_then(|uid| uid.trim().parse().ok());
     let login = uid.and_then(|uid| User::from_uid(Uid::from_raw(uid)).ok()?).map(|user| user.name);
+    let has_directory = matches!(files::find(root, SetUpFile::Sssd), Ok(Found::Ours(_)));
+    let local = passwd::local(root, &[].into()).unwrap_or_default();
+    let is_from_directory = |name: &String| has_directory && !local.names.contains(name);
     let sudo = std::env::var_os("SUDO_USER").and_then(|name| name.into_string().ok());
-    if let Some(caller) = [login, sudo].into_iter().flatten().find(|name| accounts.contains(name)) {
+    if let Some(caller) =
+        [login, sudo].into_iter().flatten().find(|name| accounts.contains(name) || is_from_directory(name))
+    {
         eprintln!(
             "WARNING: you are logged in as {caller}. Check that you have another way in before you close this session."
         );

@@ -195,6 +195,10 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
             self.answers(owners).await?;
             return Ok(false);
         }
+        if !todo.sshd && worked.is_none_or(|worked| worked.sssd.is_none()) {
+            // The drop-in was written for local accounts, which do not depend on PAM as the directory's do.
+            self.check_in_force(wanted).await?;
+        }
         let former = kept.unwrap_or_else(|| before(sssd, sshd, wanted));
         let mut told = Todo::default();
         let Err(error) = self.forward(wanted, owners, todo, &mut told).await else { return Ok(true) };
@@ -328,9 +332,9 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
 pub async fn needs_drop_in(runner: &impl Runner, with_sssd: bool) -> Result<bool, ChangeError> {
     let shown = shown(runner).await?;
     match sshd::chosen(&shown) {
+        _ if with_sssd && !sshd::asks_pam(&shown) => Err(ChangeError::NoPam),
         None => Ok(true),
         Some(value) if !sshd::is_in_force(&shown) => Err(ChangeError::Chosen(words(value))),
-        Some(_) if with_sssd && !sshd::asks_pam(&shown) => Err(ChangeError::NoPam),
         Some(_) => Ok(false),
     }
 }

@@ -19,6 +19,14 @@ AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 /etc/ssh/lucia-aut
 /// Where sshd looks for keys when nobody says anything.
 const DEFAULT: &str = ".ssh/authorized_keys .ssh/authorized_keys2";
 
+/// Whether this `sshd_config` reads drop-ins; one from before Debian 11, or from a template, may not.
+#[must_use]
+pub fn includes_drop_ins(config: &str) -> bool {
+    config
+        .lines()
+        .any(|line| line.trim_start().to_ascii_lowercase().starts_with("include") && line.contains("sshd_config.d/"))
+}
+
 /// What an administrator added to the drop-in, if anything.
 #[must_use]
 pub fn without_ours(text: &str) -> Option<String> {

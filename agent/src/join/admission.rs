@@ -64,13 +64,20 @@ impl<T: Transport> Joining<'_, T> {
         running::note(self.state)?;
         let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
         let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
+            if facts.machine_id != self.plan.machine_id {
+                // Not `leave`: on a copy, that would announce the departure of the original.
+                return Err(Failed::new(
+                    "/etc/machine-id has changed since this machine joined, so it may be a copy. Run `lucia-node-agent rekey`, then join again",
+                ));
+            }
             InstalledFacts { schema_version: Some(2), joined: Some(joined), ..facts }
         } else {
             let Grant { task_id, hostname, .. } = self.wait(say).await?;
             policy::edit::lay(self.root)?;
             // The owner may have admitted it under another name than it asked for.
             let joined = Some(Joined { name: hostname.clone(), ..joined });
-            let machine_id = self.plan.machine_id.clone();
+            // Read again, since the owner may have asked for a new id before approving.
+            let machine_id = boot::machine_id(self.root)?;
             InstalledFacts {
                 schema_version: Some(2),
                 node_id,
@@ -81,9 +88,23 @@ impl<T: Transport> Joining<'_, T> {
                 joined,
             }
         };
-        policy::edit::allow_accounts(self.root, &self.plan.accounts)?;
+        self.check_still_accepted().await?;
+        policy::edit::accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
         facts.write(self.state)?;
         Ok(facts)
+    }
+
+    /// A certificate from an earlier run may be worthless by now. A controller that is away is the daemon's to wait for.
+    async fn check_still_accepted(&mut self) -> Result<(), Failed> {
+        match tokio::time::timeout(RETRY, device_state(self.client)).await {
+            Ok(Ok(device)) if device.phase == DevicePhase::Failed => {
+                Err(dead_end("the approval of this machine has expired"))
+            }
+            Ok(Err(error)) if error.code() == Some(Code::NodeIdentityInvalid) => Err(dead_end(
+                "the controller does not accept this machine's key; `luciactl why NAME` shows an owner why",
+            )),
+            _ => Ok(()),
+        }
     }
 
     async fn wait(&mut self, mut say: impl FnMut(&str)) -> Result<Grant, Failed> {

@@ -1,5 +1,7 @@
 //! `leave`: root on the machine ends its membership. The controller is told first, while there is a key to sign with.
 
+use std::collections::BTreeSet;
+
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::report::{Purpose, Question};
@@ -13,6 +15,7 @@ use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
 use crate::host::status::{Doing, Status, StatusFile};
 use crate::orders::remove_identity;
+use crate::owners::policy;
 use crate::units::Runner;
 
 /// Tells the controller that this node leaves. Returns false if the controller does not count it as a node anyway.
@@ -24,7 +27,7 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Re
     let report = Question { node_id: client.node_id().clone(), purpose: Purpose::Leave };
     match client.call(Endpoint::Leave, &report, Some(&String::from_utf8_lossy(&certificate))).await {
         Ok(_) => Ok(true),
-        Err(error) if error.code() == Some(Code::NodeIdentityInvalid) => Ok(false),
+        Err(error) if matches!(error.code(), Some(Code::NodeIdentityInvalid | Code::NotManaged)) => Ok(false),
         Err(error) => Err(Failed::new(format!("{}; {}", chain(&error), cure::of(&error)))),
     }
 }
@@ -35,6 +38,12 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Re
 /// [`Failed`] when a file cannot be removed.
 pub async fn wipe(root: &Root, state: &State, runner: &impl Runner) -> Result<(), Failed> {
     state.replace(StateFile::Leaving, b"{}")?;
+    // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
+    if !policy::read(root).local_accounts.is_empty()
+        && let Err(error) = policy::edit::accounts(root, BTreeSet::clear)
+    {
+        tracing::warn!("{}", chain(&error));
+    }
     remove_identity::remove(root, state, runner).await?;
     remove_key_directory(root);
     StatusFile::new(root).write(state, &Status { doing: Doing::Removed, ..Status::default() });

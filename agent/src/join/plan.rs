@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::directory::files::{self, Found, SetUpFile};
 use crate::host::boot::{self, MachineId};
-use crate::host::failed::Failed;
+use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 use crate::identity::installed::{InstalledFacts, Joined, first_label};
 use crate::keys::passwd;
@@ -21,6 +21,9 @@ pub struct JoinChoices {
     /// Let accounts from the fleet's directory log in (needs sssd)
     #[arg(long)]
     pub directory: bool,
+    /// Stop using the fleet's directory
+    #[arg(long, conflicts_with = "directory")]
+    pub no_directory: bool,
     /// Let owners give SSH keys to this local account; may be repeated
     #[arg(long, value_name = "ACCOUNT")]
     pub ssh_account: Vec<AccountName>,
@@ -60,7 +63,8 @@ impl JoinPlan {
     /// # Errors
     /// Any [`PlanError`].
     pub fn new(root: &Root, choices: &JoinChoices, former: Option<&InstalledFacts>) -> Result<Self, PlanError> {
-        let machine_name = boot::hostname(root)?;
+        let machine_name =
+            boot::hostname(root).or_failed("the agent needs /etc/hostname; `hostname >/etc/hostname` creates it")?;
         let own = former.map_or_else(|| first_label(&machine_name), |former| former.name_for(&machine_name));
         let name = choices.name.clone().or_else(|| own.parse().ok().filter(|_| own != "localhost"));
         let name = name.ok_or_else(|| PlanError::Name(machine_name.clone()))?;
@@ -77,8 +81,8 @@ impl JoinPlan {
         if choices.directory && !(has("sshd") && has("sssd")) {
             return Err(PlanError::Packages("--directory", "openssh-server sssd-ldap libnss-sss libpam-sss"));
         }
-        let directory =
-            former.is_some_and(InstalledFacts::uses_directory) || (choices.directory && !has_own_sssd(root));
+        let directory = (former.is_some_and(InstalledFacts::uses_directory) && !choices.no_directory)
+            || (choices.directory && !has_own_sssd(root));
         Ok(Self { joined: Joined { machine_name, name, directory }, machine_id: boot::machine_id(root)?, accounts })
     }
 }

@@ -103,6 +103,10 @@ pub async fn run<T: Transport>(
     let certificate = CertificateLoop::new(client(), identity, backoff(3, 0), &shared, &owners);
     let ground = Ground { root: &root, state: &shared.state, runner: &runner, directory: &directory };
     let directory = DirectoryLoop::new(ground, &root_file, &key, backoff(7, 2), &shared);
+    if installed.facts().joined.is_some() {
+        // A joined server was usable before, so it is managed whether or not the directory works.
+        shared.standing.send_modify(|standing| standing.open = true);
+    }
     let keys = KeysLoop::new(&runner, &root, &shared);
     // What owners signed holds whether or not the controller answers, and so does that they signed nothing.
     shared.keys.send_replace(owners.borrow().keys());

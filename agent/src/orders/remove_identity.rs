@@ -10,6 +10,9 @@
 //! | the lease forgets that there was a key, `installed.json` is removed | as before |
 //! | `orders.json` and `leaving.json` are removed | nothing is left to do |
 
+use std::io::ErrorKind;
+use std::path::Path;
+
 use lucia_durable::DirError;
 use lucia_proto::orders::RemoveIdentity;
 
@@ -17,6 +20,7 @@ use super::carry::{Act, Carry, Facts, NotDone};
 use super::record::{Loaded, OpenOrder, Record};
 use crate::directory::files::{self, FilesError, SetUpFile};
 use crate::host::chain;
+use crate::host::etc::EtcDir;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
@@ -120,10 +124,16 @@ fn is_wiping(record: &Record) -> bool {
     matches!(record.ending(), Some(OpenOrder { act: Act::Wipe, .. }))
 }
 
+fn is_empty(dir: &Path) -> bool {
+    std::fs::read_dir(dir)
+        .map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut entries| entries.next().is_none())
+}
+
 fn remove_keys(root: &Root) -> Result<(), Failed> {
     let files = match Files::open(root) {
         Ok(files) => files,
-        Err(KeysError::Dir(DirError::Missing { .. })) => return Ok(()),
+        // An unusual /etc/ssh must not block a removal when there is nothing to remove.
+        Err(KeysError::Dir(_)) if is_empty(&root.join(EtcDir::AuthorizedKeys.path())) => return Ok(()),
         Err(error) => return Err(error).or_failed(KEYS_STAY),
     };
     let brought = files.bring(&OrderedKeys::none(), None, false).or_failed(KEYS_STAY)?;

@@ -140,7 +140,7 @@ async fn a_failure_of_each_step_brings_back_what_was_there() {
         ("sshd-check", || Said::Away, &ALL[..2], &[], is_away),
         (
             "sshd-show",
-            || Said::Ends(0, "authorizedkeysfile none\n"),
+            || Said::Ends(0, "authorizedkeysfile none\nusepam yes\n"),
             &ALL[..1],
             &[],
             |why| matches!(why, Chosen(value) if value == "none"),
@@ -384,5 +384,22 @@ async fn an_sshd_that_asks_no_pam_gets_no_place_for_keys() {
     });
     let error = node.apply(&runner, &wanted("one")).await.unwrap_err();
     assert!(matches!(error, ChangeError::NoPam), "{error}");
-    assert_eq!((runner.take(), node.texts()), (ALL[..3].iter().map(ToString::to_string).collect(), [None, None]));
+    assert_eq!((runner.take(), node.texts()), (ALL[..1].iter().map(ToString::to_string).collect(), [None, None]));
+}
+
+// spec: JN-609
+#[tokio::test(start_paused = true)]
+async fn a_drop_in_for_local_accounts_does_not_let_sssd_start_without_pam() {
+    let node = Node::new();
+    let runner = FakeRunner::new(|asked| match asked {
+        FakeQuestion::Run(Program::ShowSshd) => Said::Says(format!(
+            "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2 {}\nusepam no\n",
+            sshd::KEYS
+        )),
+        asked => well(asked),
+    });
+    let local = Wanted { sssd: None, ..wanted("one") };
+    node.apply(&runner, &local).await.unwrap();
+    assert!(matches!(node.apply(&runner, &wanted("one")).await, Err(ChangeError::NoPam)));
+    assert_eq!(node.texts(), texts(&local));
 }

@@ -54,7 +54,7 @@ fn accounts_and_rules_are_edited_side_by_side_and_a_bad_list_allows_nothing() {
     scratch.put(file, "# mine\n");
     let (root, kind) = (scratch.root(), OrderKind::of_word("ssh-key").unwrap());
     for account in ["admin", "deploy", "admin"] {
-        policy::edit::allow_accounts(&root, &[account.parse().unwrap()].into()).unwrap();
+        policy::edit::accounts(&root, |listed| listed.extend(account.parse::<AccountName>())).unwrap();
     }
     policy::edit::set(&root, kind, Rule::TwoOwners).unwrap();
     let read = policy::read(&root);

@@ -89,18 +89,19 @@ pub fn lay(root: &Root) -> Result<(), EditError> {
     rewrite(root, |held| Ok(held.is_none().then(default_text)))
 }
 
-/// Lets orders give SSH keys to these local accounts as well.
+/// Changes the list of local accounts that orders may give SSH keys.
 ///
 /// # Errors
 /// Any [`EditError`]; the file is then as it was.
-pub fn allow_accounts(root: &Root, accounts: &BTreeSet<AccountName>) -> Result<(), EditError> {
+pub fn accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
     rewrite(root, |held| {
         let text = held.unwrap_or_else(|| allowing(BEFORE_FEATURES.into_iter()));
         let mut wanted = super::parse(&text)?;
-        if accounts.is_subset(&wanted.local_accounts) {
+        let before = wanted.clone();
+        change(&mut wanted.local_accounts);
+        if wanted == before {
             return Ok(None);
         }
-        wanted.local_accounts.extend(accounts.iter().cloned());
         let new =
             format!("local-accounts = {:?}", wanted.local_accounts.iter().map(AccountName::as_str).collect::<Vec<_>>());
         let edited = match text.lines().find(|line| line.trim_start().starts_with("local-accounts")) {
