@@ -38,7 +38,7 @@ fn shows(node: &Node, line: &str, word: &str) -> String {
     last
 }
 
-/// The hosts' files as `make install` lays them, and the one edit that docs/deployment.md asks for.
+/// The hosts' files as `make install` lays them.
 fn lay_host(root: &Path) {
     let bin = built("lucia-controller");
     let installed = Program::Built(workspace().join("qualification/install.sh"))
@@ -47,13 +47,6 @@ fn lay_host(root: &Path) {
         .output()
         .unwrap();
     assert!(installed.status.success(), "{installed:?}");
-    let settings = root.join("etc/lucia/worker.toml");
-    fs::create_dir_all(root.join("etc/lucia")).unwrap();
-    fs::copy(root.join("usr/share/lucia/controller.toml"), root.join("etc/lucia/controller.toml")).unwrap();
-    let text = fs::read_to_string(root.join("usr/share/lucia/worker.toml")).unwrap();
-    let edited = text.replace("#endpoint-names = []", "endpoint-names = [\"controller.lucia.home.arpa\"]");
-    assert_ne!(text, edited);
-    fs::write(settings, edited).unwrap();
 }
 
 /// The installer's medium: the agent, the controller's URL and name, and the root from outside the controller.
@@ -83,7 +76,7 @@ fn after<'a>(text: &'a str, label: &str) -> &'a str {
     text.split(label).nth(1).unwrap().split_whitespace().next().unwrap()
 }
 
-// spec: SD-17
+// spec: SD-17, ST-600, ST-601, ST-602
 #[test]
 fn the_documents_commands_make_a_fleet_and_its_first_node() {
     if skipped("the_documents_commands_make_a_fleet_and_its_first_node") {
@@ -102,11 +95,7 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
     lay_host(&host.upper.join("root"));
     let host = Node::boot(host).unwrap();
     does(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
-    does(&host, "runuser -u lucia-worker -- lucia-enrollment-worker init");
-    does(&host, "install -m 0644 /var/lib/lucia/worker/ca/root.pem /etc/lucia/root.pem");
-    does(&host, "lucia-enrollment-worker check-config && lucia-controller check-config");
-    does(&host, "systemctl enable --now lucia-enrollment-worker");
-    does(&host, "systemctl enable --now lucia-controller");
+    set_up(&host);
     shows(&host, "luciactl status", "until");
     does(&host, "luciactl window open --minutes 30");
 
@@ -138,6 +127,85 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
         }
     }
     node.stop().unwrap();
+    host.stop().unwrap();
+}
+
+const SETUP: &str = "lucia-enrollment-worker setup --name controller.lucia.home.arpa";
+const ROOT_KEY: &str = "/var/lib/lucia/worker/ca/root.key";
+
+/// `setup` refuses, names `cure`, and changes no file.
+#[track_caller]
+fn refuses(host: &Node, line: &str, cure: &str) {
+    let before = settings_and_ca(host);
+    let said = does(host, &format!("! {line} 2>&1"));
+    assert!(said.contains(cure), "{said}");
+    assert_eq!(settings_and_ca(host), before);
+}
+
+fn settings_and_ca(host: &Node) -> String {
+    does(host, "find /etc/lucia /var/lib/lucia/worker/ca -type f -exec sha256sum {} + 2>/dev/null | sort")
+}
+
+/// `setup`, with everything that can stand in its way.
+fn set_up(host: &Node) {
+    assert!(does(host, &format!("{SETUP} --dry-run")).contains("/etc/lucia/controller.toml"));
+    assert_eq!(settings_and_ca(host), "");
+    refuses(host, "lucia-enrollment-worker setup", "--name");
+    refuses(host, &format!("runuser -u lucia-worker -- {SETUP}"), "root");
+    refuses(host, &format!("{SETUP} --root-key-to /media/unmounted/lucia"), "/media/unmounted");
+    for file in ["controller.toml", "root.pem"] {
+        does(host, &format!("mkdir -p /etc/lucia && cp /usr/share/lucia/controller.toml /etc/lucia/{file}"));
+        refuses(host, "lucia-enrollment-worker setup --name other.example.org", file);
+        does(host, "rm -r /etc/lucia");
+    }
+    // Stopped halfway, and under a umask that would hide the settings from the services.
+    does(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));
+    let made = settings_and_ca(host);
+    let said = does(host, &format!("systemctl unmask lucia-enrollment-worker && {SETUP}"));
+    assert_eq!(settings_and_ca(host), made);
+    let hash = does(host, "grep -v ^- /etc/lucia/root.pem | base64 -d | sha256sum | head -c 64");
+    assert!(said.contains(&format!("join https://controller.lucia.home.arpa:8443 --root-sha256 {hash}")), "{said}");
+    let status = does(host, "lucia-enrollment-worker status");
+    assert!(status.contains(&hash) && status.contains(ROOT_KEY), "{status}");
+
+    refuses(host, "lucia-enrollment-worker setup --name other.example.org", "endpoint-names");
+    does(host, "install -D -m 600 /etc/passwd /mnt/taken/root.key");
+    for dir in ["/mnt/taken", "/tmp", "/var/lib/lucia/worker/ca"] {
+        refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);
+    }
+    let key = does(host, &format!("sha256sum <{ROOT_KEY}"));
+    for _ in 0..2 {
+        does(host, "lucia-enrollment-worker setup --root-key-to /mnt/key");
+        assert_eq!(does(host, &format!("test ! -e {ROOT_KEY} && sha256sum </mnt/key/root.key")), key);
+    }
+    assert!(!does(host, "lucia-enrollment-worker status").contains(ROOT_KEY));
+}
+
+// spec: ST-603
+#[test]
+fn setup_does_the_workers_half_for_a_controller_that_runs_elsewhere() {
+    if skipped("setup_does_the_workers_half_for_a_controller_that_runs_elsewhere") {
+        return;
+    }
+    let scratch = Scratch::new("workers-half");
+    let spec = scratch.spec("host");
+    let root = spec.upper.join("root");
+    lay_host(&root);
+    for dir in ["sysusers.d", "tmpfiles.d"] {
+        fs::remove_file(root.join("usr/lib").join(dir).join("lucia-controller.conf")).unwrap();
+    }
+    let host = Node::boot(spec).unwrap();
+    does(&host, "mv /usr/bin/lucia-controller /opt && systemd-sysusers && systemd-tmpfiles --create");
+    refuses(&host, SETUP, "--controller-uid");
+    refuses(&host, &format!("{SETUP} --controller-uid $(id -u lucia-worker)"), "--controller-uid");
+    does(&host, &format!("{SETUP} --controller-uid 4711 && {SETUP} && test ! -e /etc/lucia/controller.toml"));
+    does(
+        &host,
+        "install -d -o 4711 /run/lucia && systemd-run setpriv --reuid 4711 --regid lucia-enrollment --clear-groups \
+         /opt/lucia-controller run --config /usr/share/lucia/controller.toml",
+    );
+    shows(&host, "luciactl status", "until");
+    shows(&host, "lucia-enrollment-worker status --json", "\"ready\": true");
     host.stop().unwrap();
 }
 

@@ -256,8 +256,8 @@ fn printed() -> Vec<(PathBuf, Vec<String>)> {
         for line in text_of_lines(&path, &text).lines() {
             let parts: Vec<_> = line.split(PROGRAM).collect();
             for (before, rest) in parts.iter().zip(parts.iter().skip(1)) {
-                // A unit's name after systemctl is no command of the worker's.
-                if before.contains("systemctl") {
+                // A unit's name after systemctl, or a package's after apt, is no command of the worker's.
+                if ["systemctl", "apt "].iter().any(|word| before.contains(word)) {
                     continue;
                 }
                 let end = rest.find(['`', '"', ';', ',', ')', '<', '>', '|', '&', '\'', '#']).unwrap_or(rest.len());
@@ -277,7 +277,7 @@ fn printed() -> Vec<(PathBuf, Vec<String>)> {
 /// What a program prints of a source: no tests, no tags, and a word for each expression.
 fn text_of_lines(path: &Path, text: &str) -> String {
     match path.extension().and_then(|ending| ending.to_str()) {
-        Some("rs") => plain(text.split("#[cfg(test)]").next().unwrap_or_default()),
+        Some("rs") => plain(text.split("#[cfg(test)]").next().unwrap_or_default()).replace("\\n", "\n"),
         Some("html" | "js") => plain(&text.replace("<span id=\"orders-code\"></span>", "X")),
         _ => text.to_owned(),
     }

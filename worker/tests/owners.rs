@@ -157,7 +157,7 @@ fn an_owner_is_approved_by_code_and_whole_fingerprint_and_leaves_by_name() {
     // Both rows of a screen, in capitals, as somebody may type them.
     let typed = alice().key.public().fingerprint().rows().join("\n").to_uppercase();
     let said = site.run(&["owner", "approve", &code(&alice()), "--fingerprint", &typed]);
-    said.expect(0, "luciactl sign");
+    said.expect(0, "luciactl onboarding --approve");
     let version = || site.json(&["roster", "show", "--json"])["version"].as_u64().unwrap();
     assert_eq!(version(), 1);
     site.approved(&alice(), "owner").exit(0);
@@ -480,4 +480,27 @@ fn what_is_no_file_of_the_controllers_in_the_owners_queue_is_skipped_and_the_oth
     std::fs::remove_dir(&answer).unwrap();
     site.run(&["once"]).exit(0);
     assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, asked.nonce);
+}
+
+// spec: ST-612
+#[test]
+fn without_a_code_only_the_applicant_whose_fingerprint_is_typed_is_approved() {
+    let site = Site::new("");
+    site.run(&["owner", "approve"]).expect(1, "luciactl login");
+    site.controller.apply(&mallory());
+    site.controller.apply(&alice());
+    site.run(&["owner", "approve"]).exit(1);
+    let mut approve = command();
+    approve.args(["owner", "approve", "--config"]).arg(site.path("worker.toml"));
+    let mut child = approve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let rows = alice().key.public().fingerprint().rows().join("\n");
+    for applicant in site.json(&["owner", "pending", "--json"])["open"].as_array().unwrap() {
+        let skip = if applicant["name"] == "alice" { "" } else { "\n" };
+        write!(child.stdin.as_ref().unwrap(), "yes\n{rows}\n{skip}").unwrap();
+    }
+    drop(child.stdin.take());
+    let output = child.wait_with_output().unwrap();
+    let said = String::from_utf8(output.stdout).unwrap().replace(' ', "");
+    assert!(output.status.success() && !said.contains(&whole(&mallory().key)[32..]), "{said}");
+    assert_eq!(site.json(&["status", "--json"])["owners"], serde_json::json!(["alice"]));
 }

@@ -10,7 +10,7 @@ mod steps;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use lucia_daemon::exit::Exit;
+use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::process::protect;
 use lucia_people::words::join_line;
 use nix::unistd::Uid;
@@ -22,12 +22,18 @@ use crate::config::DEFAULT_PATH;
 use crate::status::root_key_reminder;
 
 pub(super) fn act(args: &SetupArgs, settings: &Path) -> VerbResult {
-    if settings == Path::new(DEFAULT_PATH) && !Uid::effective().is_root() {
+    if settings != Path::new(DEFAULT_PATH) {
+        return Err(Exit::said(
+            CONFIG,
+            format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config"),
+        ));
+    }
+    if !Uid::effective().is_root() {
         return Err(Exit::refused("setup writes /etc/lucia and starts services; run it as root"));
     }
     // The root key passes through this process. A system that refuses the protection is no reason to stop.
     let _ = protect();
-    let (host, steps) = plan::plan(args, &std::path::absolute(settings)?)
+    let (host, steps) = plan::plan(args, settings)
         .map_err(|exit| Exit::said(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
     for (step, number) in steps.iter().zip(1..) {
         say(&format!("[{number}/{}] {step}\n", steps.len()));

@@ -31,8 +31,8 @@ use crate::{fingerprint, roster, sign};
 /// Admissions under one confirmation: as many as a person still reads.
 const BATCH_MAX: usize = 20;
 const POLL: Duration = Duration::from_secs(1);
-/// How long machines that the controller turned away get to try again.
-const STRAGGLERS: Duration = Duration::from_secs(15);
+/// How long machines that the controller turned away get to try again: longer than its Retry-After of 15 s.
+const STRAGGLERS: Duration = Duration::from_secs(25);
 
 problems! {
     /// Why not every machine was admitted.
@@ -102,7 +102,10 @@ async fn go_through(client: &Client, me: &Me) -> Result<OnboardingView, Failure>
         let waiting: Vec<_> = view.devices.iter().filter(waits).collect();
         if !crowded && is_crowded(&waiting) {
             crowded = true;
-            note("Many machines call from one address or network. More of them may appear once these are signed.");
+            note(
+                "\nMany machines call from one address or network. More may appear once these are signed, so \
+                 this command waits a little before it ends.",
+            );
         }
         let next = waiting.into_iter().find(|device| !seen.contains(&device.device_id));
         if let Some(device) = next.filter(|_| batch.len() < BATCH_MAX) {

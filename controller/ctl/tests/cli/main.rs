@@ -404,7 +404,7 @@ fn a_node_shows_its_directory_and_its_gpus_where_it_has_them() {
         assert!(shown.contains(text), "{text}: {shown}");
     }
     let bare = view("", "");
-    assert!(!bare.contains("GPU") && !bare.contains("directory"), "{bare}");
+    assert!(!bare.contains("GPU"), "{bare}");
     expect_file!["snapshots/node.txt"].assert_eq(&format!("{bare}\n{shown}"));
 }
 
@@ -425,7 +425,7 @@ fn columns_makes_tables_fit_where_no_terminal_says_how_wide() {
     assert!(run("", &["nodes"]).contains(ID));
     // And so do sentences, between words.
     let text = run("40", &["onboarding"]);
-    assert!(widest(&text) <= 40 && text.split_whitespace().any(|word| word == "installer"), "{text}");
+    assert!(widest(&text) <= 40 && text.split_whitespace().any(|word| word == "lucia-node-agent"), "{text}");
 }
 
 // spec: LC-98

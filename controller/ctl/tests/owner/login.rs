@@ -2,6 +2,7 @@
 
 use lucia_people::owner_api::{Applied, RosterView};
 use lucia_people::sign_in::PasskeyForm;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, HOST_BODY_MAX};
 use lucia_proto::orders::application::Application;
@@ -219,7 +220,7 @@ fn the_waiting_ends_with_a_roster_that_has_the_key_and_counts() {
             |world, key| {
                 let mut other = with(world, key);
                 let mut roster = world.roster.roster().clone();
-                roster.fleet = lucia_proto::base::digest::Digest::of(b"another root");
+                roster.fleet = Digest::of(b"another root");
                 other.roster = Some(SignedRoster::sign(&roster, &world.ca.worker_key).unwrap());
                 other
             },
@@ -376,4 +377,44 @@ fn a_roster_that_is_older_than_one_that_was_seen_is_not_believed() {
     site.write(&note, "{}", 0o600);
     ended(&site.run(&["owners"]), 1, &note);
     server.done();
+}
+
+// spec: ST-610
+#[test]
+fn the_root_is_fetched_by_its_hash_given_or_typed() {
+    let world = world();
+    let server = Server::new(world.clone(), vec![apply(), apply()]);
+    let (url, hash) = (format!("https://localhost:{}", server.port), world.fleet.to_string());
+    let args = ["login", &url, "--name", "alice", "--no-passphrase", "--no-wait"];
+    let (given, typed) = (Site::bare(&world), Site::bare(&world));
+    assert!(!given.refused(&args, 64, "usage").contains(&hash[..8]));
+    ended(&given.run(&[&args[..], &["--root-sha256", &hash]].concat()), 0, "");
+    let (done, text) = typed.on_terminal(&args, &[&hash.to_uppercase()]);
+    assert!(done && !text.contains(&hash), "{text}");
+    for site in [given, typed] {
+        assert_eq!(site.read("localhost/root.pem"), world.ca.root_pem());
+    }
+    server.done();
+}
+
+// spec: ST-611
+#[test]
+fn with_a_lying_controller_login_sends_and_writes_nothing() {
+    let world = world();
+    let other = TestCa::with_keys(world.now, 211);
+    let (hash, theirs) = (world.fleet.to_string(), Digest::of(&other.root_der).to_string());
+    for (server, code) in [
+        (Server::stranger(world.clone(), &other, "localhost"), "root_mismatch"),
+        (Server::stranger(world.clone(), &world.ca, "elsewhere"), "server_unverified"),
+        (Server::with_borrowed_root(world.clone(), &other), "server_unverified"),
+        (Server::with_borrowed_chain(world.clone()), "server_unverified"),
+    ] {
+        let (site, url) = (Site::bare(&world), format!("https://localhost:{}", server.port));
+        std::fs::remove_file(site.path("given.pem")).unwrap();
+        let text =
+            site.refused(&["login", &url, "--name", "alice", "--no-passphrase", "--root-sha256", &hash], 1, code);
+        assert!(!text.contains(&theirs[..8]), "{text}");
+        assert!(server.done().is_empty());
+        assert_eq!(std::fs::read_dir(&site.dir).unwrap().count(), 0);
+    }
 }

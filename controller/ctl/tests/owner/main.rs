@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "helpers of tests stop the test where it stands")]
 
+mod admissions;
 mod audit;
 mod contexts;
 mod drafts;

@@ -17,6 +17,7 @@ use lucia_proto::orders::owner_proof::{Arrived, Method, OWNER_PROOF_HEADER, Owne
 use lucia_proto::pki::key::{NodeKey, VerificationCode};
 use lucia_proto::test_support::{CertificateSpec, OrderWorld, TestCa, TestNode, key};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde::Serialize;
 
@@ -114,12 +115,15 @@ fn endpoint(ca: &TestCa, name: &str, now: UnixTime) -> Endpoint {
     // The last byte of the usage: clientAuth becomes serverAuth.
     *spec.extensions[1].last_mut().unwrap() = 1;
     let leaf = spec.sign(&ca.issuing_key);
-    let text = key.to_pem().unwrap();
-    let der = pem::one(&text, "PRIVATE KEY", text.len()).unwrap();
     Endpoint {
-        chain: [leaf, ca.issuing_der.clone()].map(CertificateDer::from).into(),
-        key: PrivateKeyDer::try_from(der).unwrap(),
+        chain: [leaf, ca.issuing_der.clone(), ca.root_der.clone()].map(CertificateDer::from).into(),
+        key: private(&key),
     }
+}
+
+fn private(key: &NodeKey) -> PrivateKeyDer<'static> {
+    let text = key.to_pem().unwrap();
+    pem::one(&text, "PRIVATE KEY", text.len()).unwrap().try_into().unwrap()
 }
 
 impl Server {
@@ -135,14 +139,28 @@ impl Server {
         Self::with(world, endpoint, Vec::new())
     }
 
+    /// One of another CA that also presents the world's root, which is public.
+    pub(crate) fn with_borrowed_root(world: Arc<OrderWorld>, ca: &TestCa) -> Self {
+        let mut endpoint = endpoint(ca, NAME, world.now);
+        endpoint.chain.push(world.ca.root_der.clone().into());
+        Self::with(world, endpoint, Vec::new())
+    }
+
+    /// One that presents the real controller's whole chain without having its key.
+    pub(crate) fn with_borrowed_chain(world: Arc<OrderWorld>) -> Self {
+        let endpoint = Endpoint { key: private(&key(98)), ..endpoint(&world.ca, NAME, world.now) };
+        Self::with(world, endpoint, Vec::new())
+    }
+
     fn with(world: Arc<OrderWorld>, endpoint: Endpoint, script: Vec<Step>) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let certified =
+            CertifiedKey::new(endpoint.chain, provider.key_provider.load_private_key(endpoint.key).unwrap());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(endpoint.chain, endpoint.key)
-            .unwrap();
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let told = Arc::new(Mutex::new(Told { left: script.len(), ..Told::default() }));
@@ -256,10 +274,10 @@ fn fits(wanted: &str, line: &str) -> bool {
 }
 
 fn hand_out(world: &OrderWorld, handed_out: &mut Vec<Challenge>) -> Challenge {
-    let count = u8::try_from(handed_out.len() + 1).unwrap();
+    let count = u16::try_from(handed_out.len() + 1).unwrap();
     let challenge = Challenge {
         challenge_id: ChallengeId::from_parts(world.now.secs() * 1000, u128::from(count)),
-        nonce: Nonce::from_bytes(&[count; 32]),
+        nonce: Nonce::from_bytes(&[count.to_le_bytes()[0]; 32]),
         expires_at: world.now.plus(std::time::Duration::from_secs(120)),
     };
     handed_out.push(challenge.clone());

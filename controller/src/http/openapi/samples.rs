@@ -116,6 +116,7 @@ fn looks() -> Vec<Sample> {
             "id": "ata-1", "path": "/dev/sda", "model": "d", "serial": "s", "sizeBytes": 1024, "isRemovable": false,
             "isReadOnly": false,
         }],
+        "system": {"os": "o", "kernel": "k", "machineId": HASH, "requestedName": "web-1", "wantsDirectory": true},
     });
     let task = json!({
         "taskId": UUID, "phase": "Approved", "hostname": "web-1", "diskId": "ata-1", "replaces": ID,
@@ -137,6 +138,7 @@ fn looks() -> Vec<Sample> {
                     "deviceId": ID, "fingerprint": HASH, "verificationCode": CODE, "phase": "Approved",
                     "address": "192.0.2.1", "discoveredAt": AT, "expiresAt": AT, "inventoryRevision": 1,
                     "running": true, "inventory": inventory, "task": task, "message": "why", "barred": true,
+                    "sameMachineId": {"hostname": "web-2", "verificationCode": CODE},
                 }],
             }),
         ),

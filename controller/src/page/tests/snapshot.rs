@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use expect_test::expect_file;
+use lucia_proto::node::inventory::InventoryFields;
 use lucia_proto::node::phase::DevicePhase;
 
 use super::*;
@@ -97,12 +98,17 @@ fn device() {
     };
     let waiting = draft_line(DraftState::Drafted);
     let runs = DeviceView { running: true, ..super::device() };
+    let system = r#"{"os":"Debian <b>13","kernel":"6.12.0","requestedName":"web-2","wantsDirectory":false}"#;
+    let inventory = InventoryFields { system: serde_json::from_str(system).unwrap(), ..(*runs.inventory).clone() };
+    let twin = serde_json::from_str(r#"{"hostname":"web-1","verificationCode":"1a2b-3c4d-5e6f"}"#).unwrap();
+    let joins = DeviceView { inventory: inventory.try_into().unwrap(), same_machine_id: twin, ..runs.clone() };
     let mut installs = approved();
     installs.task.as_mut().unwrap().progress_expires_at = Some(time(NOW + 900));
     let asks = DeviceView { phase: DevicePhase::AwaitingEnrollment, ..approved() };
     expect_file!["snapshots/device.txt"].assert_eq(&states(&[
         full("device"),
         of("running", &runs, None),
+        of("joining", &joins, None),
         shown("for a viewer", Device::new(viewer("/devices/{id}"), &super::device(), None)),
         of("approved", &approved(), None),
         of("with its permission", &installs, None),
