@@ -10,7 +10,7 @@ fail() { echo "check-packages: $*" >&2 && exit 1; }
 work=$PWD/target/packages-check
 [ "$(id -u)" = 0 ] || fail "this needs root. Run 'sudo make check-packages'."
 [ -e target/packages/InRelease ] || fail "there are no packages. Run 'make packages' first."
-rm -rf --one-file-system "$work" && mkdir "$work"
+mkdir -p "$work" && work=$(mktemp -d "$work/XXXXXX")
 
 # The slow tests, with the packages' own programs posing as a newer version.
 on_nodes() {
@@ -54,3 +54,4 @@ for check; do
   esac
   echo "check-packages: $check passed"
 done
+rm -rf --one-file-system "$work" # kept after a failure, to look into

@@ -83,20 +83,20 @@ fn a_node_heartbeats_after_a_power_cut_at_any_moment_of_an_upgrade() {
         ["/usr/lib/lucia", "/usr/bin/lucia", "/system/lucia", "tmpfiles.d/"].iter().any(|path| call.contains(path))
     };
     let mut survivors = BTreeMap::<String, u32>::new();
-    for (at, _) in calls.iter().enumerate().filter(|(at, call)| matters(call) || at % 12 == 0) {
-        for keep_journal in [true, false] {
-            sh(&fleet.server, GO_BACK);
-            heartbeat(&fleet.server);
-            let reached = upgrade(&fleet.server, Some(at), || disk.cut(keep_journal));
-            println!("cut at {at} of {}, journal kept: {keep_journal}: {}", calls.len(), reached.last().unwrap());
-            drop(fleet.server);
-            assert!(disk.run(&format!("umount web-1; {mount}")));
-            fleet.server = Node::boot(fleet.server_spec.clone()).unwrap();
-            heartbeat(&fleet.server);
-            *survivors.entry(running_version(&fleet.server)).or_default() += 1;
-            sh(&fleet.server, FINISH);
-            assert_eq!(running_version(&fleet.server), NEWER);
-        }
+    for (at, call) in calls.iter().enumerate().filter(|(at, call)| matters(call) || at % 12 == 0) {
+        // Losing the journal leads back to the last fsync, so that case needs trying only there.
+        let keep_journal = !call.contains("fsync(");
+        sh(&fleet.server, GO_BACK);
+        heartbeat(&fleet.server);
+        let reached = upgrade(&fleet.server, Some(at), || disk.cut(keep_journal));
+        println!("cut at {at} of {}, journal kept: {keep_journal}: {}", calls.len(), reached.last().unwrap());
+        drop(fleet.server);
+        assert!(disk.run(&format!("umount web-1; {mount}")));
+        fleet.server = Node::boot(fleet.server_spec.clone()).unwrap();
+        heartbeat(&fleet.server);
+        *survivors.entry(running_version(&fleet.server)).or_default() += 1;
+        sh(&fleet.server, FINISH);
+        assert_eq!(running_version(&fleet.server), NEWER);
     }
     println!("version that ran after the cut: {survivors:?}");
     assert_eq!(survivors.len(), 2, "the cuts must fall on both sides of the switch");

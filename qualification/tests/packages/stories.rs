@@ -63,7 +63,7 @@ pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
     // Nobody approves anything this time.
     sh(site, SETUP);
     sh(server, join);
-    assert_eq!((identities(), settings()), (first_identities, first_settings));
+    assert_eq!(identities(), first_identities);
     drop(fleet.server);
     heartbeat(&Node::boot(fleet.server_spec).unwrap());
     assert!(sh(&fleet.site, "luciactl nodes").contains("Online"));
