@@ -13,7 +13,7 @@ pub(crate) fn line(byte: u8) -> String {
 fn a_message_names_three_and_counts_the_rest() {
     assert_eq!(told(&[]), None);
     let one = told(&[Dropped::new("bob", Why::Local)]).unwrap();
-    assert!(one.starts_with("1 ") && one.ends_with(&format!("bob: {}", Why::Local)), "{one}");
+    assert!(one.starts_with("1 SSH key entry ") && one.ends_with(&format!("bob: {}", Why::Local)), "{one}");
     let many: Vec<_> = (0..9).map(|n| Dropped::new(&format!("u{n}\u{1b}"), Why::Unknown)).collect();
     let text = told(&many).unwrap();
     assert!(text.starts_with("9 ") && text.contains('6'), "{text}");

@@ -204,3 +204,26 @@ fn open(scratch: &Scratch, state: &State, world: &OrderWorld) -> Owners {
     let bundle = [Some(world.bundle.clone()), on_disk].into_iter().flatten().max_by_key(|held| held.bundle().version);
     Owners::open(state, &scratch.root(), root, world.node.node_id.clone(), bundle)
 }
+
+#[test]
+fn the_first_roster_is_stored_with_an_empty_record_so_that_a_restart_loses_nothing() {
+    let mut door = Door::settled();
+    door.restart();
+    assert!(!door.owners.keys().is_partial);
+}
+
+#[test]
+fn a_refused_one_shot_order_is_remembered_and_a_refused_state_may_come_again() {
+    let world = OrderWorld::new(NOW);
+    for (kind, remembered) in [(OrderKind::SshKey, false), (OrderKind::RemoveIdentity, true)] {
+        let signed = world.order(kind);
+        let verified = signed.check(&world.checker(kind)).unwrap();
+        let after = Record::first().after(&signed, verified, |_| Err(NotDone::FormerStart), NOW);
+        assert_eq!(after.err().unwrap().next.is_some(), remembered, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_policy_may_have_16_kib() {
+    assert_eq!([16_384, 16_385].map(|length| policy::edit::check(&"#".repeat(length)).is_ok()), [true, false]);
+}

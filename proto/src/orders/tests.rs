@@ -250,3 +250,21 @@ fn every_code_has_one_text_and_a_cure() {
         assert_eq!(code.is_repeat(), matches!(code, OrderCode::AlreadyDone | OrderCode::AlreadyHeld), "{code:?}");
     }
 }
+
+#[test]
+fn kinds_about_one_node_are_bound_to_its_name() {
+    let world = OrderWorld::new(NOW);
+    for kind in [OrderKind::Admit, OrderKind::CloneDecision, OrderKind::ReleaseLapse, OrderKind::RemoveIdentity] {
+        assert_eq!(world.body(kind).hostname(), Some(&world.node.hostname), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_summary_has_the_new_name_or_a_whole_label_that_fits() {
+    let world = OrderWorld::new(NOW);
+    assert!(world.body(OrderKind::of_word("rename").unwrap()).about(None).unwrap().as_str().contains("renamed"));
+    let Body::SshKey(mut keys) = world.body(OrderKind::SshKey) else { unreachable!() };
+    let label = "x".repeat(20);
+    keys.keys[0].label = label.parse().unwrap();
+    assert!(keys.about(None).contains(&label));
+}

@@ -20,6 +20,7 @@ use crate::parts::{OpenError, Refusal};
 use crate::store::JsonFileError;
 
 mod about;
+mod outcomes;
 mod room;
 
 const OPERATOR: By = By::Operator(0);

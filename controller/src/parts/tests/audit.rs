@@ -208,6 +208,8 @@ fn an_order_is_followed_from_its_draft_to_the_last_who_carried_it_out() {
         (IntentSettled, AuditActor::Worker, None, Some(OrderCode::NameDiffers), id),
         (DraftDropped, owner, None, None, id),
     ];
+    let settled = all(&world).into_iter().find(|entry| entry.action == IntentSettled).unwrap();
+    assert_eq!(settled.node.as_ref(), Some(&fleet.node.node_id));
     assert_eq!(entries, want);
 }
 

@@ -284,3 +284,13 @@ fn an_older_roster_is_not_taken_after_a_restart_either() {
     assert!(path.ends_with("roster-mark.json") && refused.to_string().contains("move"), "{refused}");
     drop(scratch);
 }
+
+#[test]
+fn trust_is_the_same_only_with_the_same_roster() {
+    let world = World::new();
+    publish(&world, &fleet(&world));
+    let [held, mut other] = [(); 2].map(|()| world.parts.people.trust().unwrap());
+    assert!(held.is_same(&other));
+    other.roster = None;
+    assert!(!held.is_same(&other));
+}

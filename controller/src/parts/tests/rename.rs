@@ -312,3 +312,19 @@ fn a_rename_whose_certificate_is_there_waits_for_the_next_heartbeat_alone() {
     let found = findings(&world, &machine);
     assert!(found.contains("web") && !found.contains("lucia-enrollment-worker"), "{found}");
 }
+
+#[test]
+fn a_signed_rename_is_not_possible_once_the_machine_took_its_name_back() {
+    use super::{owners, relay};
+    use lucia_proto::orders::{OrderCode, OrderKind};
+    let world = World::new();
+    let (node, fleet) = (world.node(7), owners::fleet(&world));
+    owners::publish(&world, &fleet);
+    node.reports(&world, "renamed").unwrap();
+    let order = relay::ordered(&world, &fleet, &fleet.draft(OrderKind::of_word("rename").unwrap(), |_| ()));
+    node.reports(&world, node.node.hostname.as_str()).unwrap();
+    relay::worker_says(&world, &node, order, None);
+    relay::tells(&world, &node, &fleet, order, None);
+    let outcomes = world.parts.orders.drafts(None).unwrap().drafts.remove(0).outcomes;
+    assert_eq!(outcomes.last().unwrap().refused, Some(OrderCode::NotPossible), "{outcomes:?}");
+}
