@@ -16,7 +16,22 @@ qualification/before.sh || true # where it cannot be built its story is skipped,
 $cargo test --workspace --no-run --quiet || true # what does not compile is told and counted below
 status=0
 # Bounded: a test that hangs must end as a failure that the log can name, not as a build that never ends.
-timeout --foreground 50m $cargo test --workspace --no-fail-fast 2>&1 | tee "$log" || status=$?
+run() { timeout --foreground 50m $cargo test --workspace --no-fail-fast "$@" 2>&1; }
+# Tests on container nodes mostly wait for heartbeats, so they run beside the others. `--test` alone lists the names.
+on_nodes=() others=(--lib --bins)
+for name in $($cargo test --workspace --color never --test 2>&1 | sed -n 's/^    //p' | sort -u); do
+  if [ "$name" = packages-slow ]; then
+    continue # make check-packages
+  elif [ -e "qualification/tests/$name.rs" ] || [ -d "qualification/tests/$name" ]; then
+    on_nodes+=(--test "$name")
+  else
+    others+=(--test "$name")
+  fi
+done
+# A pipeline, so that Ctrl-C reaches both.
+{ run "${on_nodes[@]}" >"$log.nodes"; } | { run "${others[@]}" </dev/null; } | tee "$log" || status=$?
+run --doc | tee -a "$log" || status=$?
+tee -a "$log" <"$log.nodes"
 if [ "$status" = 124 ]; then
   echo 'the tests did not end within 50 minutes; the last lines of target/test.log tell which one hung' >&2
 fi

@@ -258,6 +258,9 @@ fi
 if [ ${#packages[@]} -gt 0 ]; then
   install_packages "${packages[@]}" || nodes=no
 fi
+exporter || say 'prometheus-node-exporter cannot be had: make bench leaves out the comparison with it'
+# After the exporter, which replaces target/tools. It compiles while the rest downloads and unpacks; the demo does without.
+[ "$goal" = demo ] || step_ca || say 'step-ca cannot be had (it takes Go and its module): tests of it are skipped' &
 node_root trixie target/node-root || nodes=no
 node_root bookworm target/node-root-bookworm || nodes=no
 directory=yes
@@ -268,9 +271,7 @@ directory || directory=no
 page=yes
 page || page=no
 callers target/setup.log 2>/dev/null || true
-exporter || say 'prometheus-node-exporter cannot be had: make bench leaves out the comparison with it'
-# After the exporter, which lays target/tools anew.
-step_ca || say 'step-ca cannot be had (it takes Go and its module): tests of it are skipped'
+wait
 if ! qualification/cargo.sh --version >/dev/null 2>&1; then
   say "missing: cargo, or the toolchain that rust-toolchain.toml names, for $(id -un)"
   say 'cure: install Rust with rustup, see that cargo --version works here, then run the same command again'

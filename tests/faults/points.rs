@@ -238,7 +238,12 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/identity/rekey.rs", 2),
     ("agent/src/identity/starts.rs", 1),
     ("agent/src/install/mod.rs", 1),
+    // `adopt`: the agent's own tests walk it.
+    ("agent/src/install/releases.rs", 1),
     ("agent/src/install/target.rs", 2),
+    // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).
+    ("agent/src/join/leave.rs", 1),
+    ("agent/src/join/trust.rs", 2),
     ("agent/src/keys/files.rs", 1),
     // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them (AO-4, AO-16) until a
     // world here has owners.
@@ -280,6 +285,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/turn.rs", 3),
     ("worker/src/turn/deliver.rs", 1),
     ("worker/src/turn/pass.rs", 1),
+    // `setup` writes each file once and is safe to repeat; its crash points are not walked.
+    ("worker/src/cli/setup/steps.rs", 3),
 ];
 
 /// Sources of the three programs, without their tests, and what is in them up to the tests at their end.
