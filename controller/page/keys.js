@@ -85,6 +85,10 @@ async function orderKeys(form) {
   const nodes = nodeBoxes().filter((box) => box.checked).map((box) => box.value);
   if (nodes.length === 0) throw new Error('Choose the nodes that the order is for.');
   const has = await held(account);
+  // Only the last order about an account is listed, so keys on a node that it left out would work unseen.
+  if (has.keys.length > 0 && nodeBoxes().some((box) => !box.checked && has.nodes.includes(box.value))) {
+    throw new Error(`An account has the same keys on all of its nodes. Select every node where ${account} already has keys.`);
+  }
   let keys = has.keys;
   if (takes(form)) {
     const gone = by('key-held').value;

@@ -19,7 +19,7 @@ mkfs.ext4 -qF "${part}3"
 mount --mkdir "${part}3" "$target"
 
 mmdebstrap --variant=important --include="${KERNEL:-linux-image-amd64} grub2-common grub-pc-bin grub-efi-amd64-bin e2fsprogs" \
-  --include='dbus systemd-resolved systemd-timesyncd openssh-server sssd-ldap libnss-sss libpam-sss' \
+  --include='ca-certificates dbus systemd-resolved systemd-timesyncd openssh-server sssd-ldap libnss-sss libpam-sss' \
   "${SUITE:-trixie}" "$target" ${MIRROR:+"$MIRROR"}
 
 mount --mkdir "${part}2" "$target/boot/efi"
@@ -28,6 +28,7 @@ UUID=$(blkid -s UUID -o value "${part}3") / ext4 errors=remount-ro 0 1
 UUID=$(blkid -s UUID -o value "${part}2") /boot/efi vfat umask=0077 0 0
 END
 printf '%s\n' '[Match]' 'Name=en* eth*' '[Network]' 'DHCP=yes' >"$target/etc/systemd/network/50-dhcp.network"
+echo "$LUCIA_HOSTNAME" >"$target/etc/hostname"
 printf '%s\n' '127.0.0.1 localhost' "127.0.1.1 $LUCIA_HOSTNAME" >"$target/etc/hosts"
 if [ -f /root/.ssh/authorized_keys ]; then install -D -m 0600 /root/.ssh/authorized_keys "$target/root/.ssh/authorized_keys"; fi
 

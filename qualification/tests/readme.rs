@@ -7,7 +7,18 @@ use std::path::{Path, PathBuf};
 use lucia_qualification::program::Program;
 
 /// Programs that a Debian host brings.
-const HOST: &[&str] = &["apt", "sh", "pam-auth-update", "curl", "install", "openssl", "shred", "systemctl", "systemd-sysusers", "systemd-tmpfiles"];
+const HOST: &[&str] = &[
+    "apt",
+    "sh",
+    "pam-auth-update",
+    "curl",
+    "install",
+    "openssl",
+    "shred",
+    "systemctl",
+    "systemd-sysusers",
+    "systemd-tmpfiles",
+];
 /// Programs of ours.
 const OURS: &[&str] = &["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
 

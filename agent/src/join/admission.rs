@@ -203,6 +203,10 @@ fn waiting_after(error: &CallError) -> Result<String, Failed> {
     let line = format!("{}; {}", chain(error), cure::of(error));
     match error.code() {
         Some(Code::AdmissionClosed) => Ok("Waiting for an owner to run `luciactl onboarding --approve`.".to_owned()),
+        Some(Code::RegistryFull) => {
+            Ok("Waiting for room in the controller's list. Approving or dismissing other machines frees some."
+                .to_owned())
+        }
         Some(code) if code.agent_action() == AgentAction::Report => Err(Failed::new(line)),
         _ => Ok(format!("Retrying: {line}")),
     }

@@ -1,5 +1,6 @@
 //! The fingerprint of a machine's key, as somebody reads it from that machine's own screen and types it here.
 
+use lucia_people::words::pasted_digits;
 use lucia_proto::pki::key::Fingerprint;
 
 use crate::problem::{FAILED, Failure, USAGE, problems};
@@ -34,11 +35,13 @@ fn digits(text: &str) -> String {
 
 /// Asks for 64 digits. They are shown in two rows, so they may be typed as two lines.
 pub(crate) fn rows(question: &str, yes: bool) -> Result<Option<String>, Failure> {
-    let Some(mut text) = tell::typed(question, yes)? else { return Ok(None) };
-    if digits(&text).len() == FINGERPRINT_DIGITS / 2 {
-        text.extend(tell::typed("Its second row: ", yes)?);
+    let Some(line) = tell::typed(question, yes)? else { return Ok(None) };
+    let mut text = pasted_digits(&line);
+    // Also after a row with a digit too many or too few, so that the second row is not taken for the next answer.
+    if text.len().abs_diff(FINGERPRINT_DIGITS / 2) <= 8 {
+        text.extend(tell::typed("Second row: ", yes)?.as_deref().map(pasted_digits));
     }
-    Ok(Some(text))
+    Ok(Some(if text.is_empty() { line } else { text }))
 }
 
 /// Has the fingerprint typed that the machine's own screen shows, where it was not given. Nothing that could be copied is

@@ -45,11 +45,11 @@ impl Source<'_> {
 
     /// A passphrase for a new key: typed twice.
     pub(crate) fn new_one(self, of: &str) -> Result<Zeroizing<String>, PassphraseError> {
-        let passphrase = self.known(&format!("the new {of}"))?;
+        let passphrase = self.known(&format!("the new {of} ({LEAST} characters or more)"))?;
         if passphrase.chars().count() < LEAST {
             return Err(PassphraseError::TooShort);
         }
-        if self.0.is_none() && *typed("The same again: ")? != *passphrase {
+        if self.0.is_none() && *typed("Repeat it: ")? != *passphrase {
             return Err(PassphraseError::Differ);
         }
         Ok(passphrase)

@@ -119,7 +119,7 @@ pub(crate) async fn give(client: &Client, me: &Me, draft: &Draft) -> Result<Orde
 pub(crate) fn given(draft: &Draft, signature: &OrderSignature) -> String {
     let what = draft.read().map(|read| format!("{} ({})", read.code(), read.intent().kind.as_str()));
     let key = signature.key.verification_code();
-    format!("Signed order {} with key {key}. luciactl drafts shows what becomes of it.", what.unwrap_or_default())
+    format!("Signed order {} with key {key}. Track it with luciactl drafts.", what.unwrap_or_default())
 }
 
 /// Shows an order of our own, about nodes that were typed so, asks, and gives it.

@@ -120,7 +120,7 @@ impl fmt::Display for Finding {
             Self::OtherName(name, other) => write!(
                 f,
                 "its machine calls itself {other}: if that was meant luciactl rename {name} {other}, else write {name} back \
-                 into its /etc/hostname"
+                 into its /etc/hostname, or undo lucia-node-agent join --name"
             ),
             Self::Renaming(renaming) => renaming.fmt(f),
             Self::Refused(why) => write!(f, "the worker refuses its certificate: {why}"),

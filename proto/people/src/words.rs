@@ -7,6 +7,14 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::shown;
 use lucia_proto::orders::OrderCode;
 
+/// The hex digits at the end of a pasted line, without the label, frame or log prefix that was copied with them.
+#[must_use]
+pub fn pasted_digits(line: &str) -> String {
+    let is_hex = |word: &&str| word.chars().all(|c| c.is_ascii_hexdigit() || matches!(c, ':' | '-' | '|'));
+    let words: Vec<_> = line.split_whitespace().rev().take_while(is_hex).collect();
+    words.iter().rev().flat_map(|word| word.chars()).filter(char::is_ascii_hexdigit).collect()
+}
+
 /// The command that joins a running server to the fleet of `root`, whose controller is at `authority` (`HOST:PORT`).
 #[must_use]
 pub fn join_line(authority: &str, root: Digest) -> String {
@@ -111,5 +119,19 @@ mod tests {
             shown.push_str(&format!("{}: {words}\n", code.as_str()));
         }
         expect_test::expect_file!["snapshots/words.txt"].assert_eq(&shown);
+    }
+
+    // spec: LC-601
+    #[test]
+    fn what_surrounds_a_pasted_row_is_ignored() {
+        for line in [
+            "8ec0 24a0\n",
+            "8e:c0:24:a0",
+            "| Fingerprint:  8ec0 24a0 |",
+            "db1.log-  8ec0 24a0",
+            "Dec 25 06:00:00 db1 sh[7]: 8ec0 24a0",
+        ] {
+            assert_eq!(pasted_digits(line), "8ec024a0", "{line}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
+use lucia_people::words::pasted_digits;
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::shown;
 use lucia_proto::orders::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
@@ -148,7 +149,7 @@ impl OwnerRow {
 fn pending_table(found: &Applications) -> String {
     let mut out = String::new();
     if found.open.is_empty() {
-        out.push_str("Nobody asks to become an owner. On the person's machine: luciactl login\n");
+        out.push_str("No owner requests are pending. On the person's machine: luciactl login\n");
     } else {
         let _ = writeln!(out, "{:<15} {:<20} UNTIL", "CODE", "NAME");
     }
@@ -214,13 +215,14 @@ fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) ->
 fn matching_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit> {
     let Applicant { name, code, .. } = applicant;
     loop {
-        let mut text = typed(&format!("Fingerprint from {name}'s own screen (Enter to skip): "))?;
+        let text = typed(&format!("Fingerprint from {name}'s own screen (Enter to skip): "))?;
         if text.is_empty() {
             return Ok(None);
         }
         // It is shown in two rows, so it may be typed as two lines.
-        if text.chars().filter(char::is_ascii_hexdigit).count() == 32 {
-            text.push_str(&typed("Its second row: ")?);
+        let mut text = pasted_digits(&text);
+        if text.len().abs_diff(32) <= 8 {
+            text.push_str(&pasted_digits(&typed("Second row: ")?));
         }
         match Fingerprint::typed(&text) {
             Ok(key) if key == applicant.fingerprint => return Ok(Some(key)),

@@ -179,7 +179,10 @@ fn matching_fingerprint(device: &DeviceView, name: &Hostname) -> Result<Option<F
         let text = fingerprint::rows(&format!("Fingerprint from {name}'s own screen (Enter to skip): "), false)?;
         let Some(text) = text.filter(|text| !text.trim().is_empty()) else { return Ok(None) };
         match fingerprint::parse(&text) {
-            Ok(typed) if typed == device.fingerprint => return Ok(Some(typed)),
+            Ok(typed) if typed == device.fingerprint => {
+                note("The fingerprint matches.");
+                return Ok(Some(typed));
+            }
             Ok(_) => note(&format!(
                 "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
                  skip it, then run luciactl reject {}",

@@ -39,12 +39,15 @@ problems! {
         NoNodes = "", FAILED, ["nothing was ordered: nothing says for which nodes"], ["give --nodes NODE,... or --all"];
         NoNode(text: String) = "", FAILED, ["nothing was ordered: no node is {}", shown(text)], ["luciactl nodes shows those there are"];
         HasKey(account: AccountName) = "", FAILED, ["nothing was ordered: {account} has this key already"],
-            ["luciactl drafts shows by which order"];
+            ["to give it to more nodes, add --all or --nodes"];
         NoKey(account: AccountName, fingerprint: String) = "", FAILED,
             ["nothing was ordered: no order gave {account} the key {}", shown(fingerprint)],
             ["luciactl drafts shows the orders there are"];
         TooManyKeys(account: AccountName) = "", FAILED, ["nothing was ordered: {account} has {SSH_KEYS_PER_ACCOUNT_MAX} keys"],
             ["remove one first"];
+        LeftOut(account: AccountName, nodes: String) = "", FAILED,
+            ["nothing was ordered: {account} also has keys on {nodes}, and an account has the same keys on all of its nodes"],
+            ["Add {nodes} to --nodes. To give different access to different nodes, use different accounts."];
         NoRevision = "", FAILED, ["nothing was ordered: the last revision has no next one"], ["say another with --revision N"];
     }
 }
@@ -129,8 +132,16 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
             break;
         }
     }
-    let keys = change.of(&account, keys)?;
-    let (mut nodes, meant) = named(&client.nodes().await?.nodes, &wanted, nodes)?;
+    let (all, former) = (client.nodes().await?.nodes, nodes);
+    let (mut nodes, meant) = named(&all, &wanted, former.clone())?;
+    // Only the last order about an account is listed, so keys on a node that it left out would work unseen.
+    let left_out = |node: &&NodeLine| former.contains(&node.node_id) && !nodes.contains(&node.node_id);
+    let left_out: Vec<_> = all.iter().filter(left_out).map(|node| node.hostname.as_str()).collect();
+    if !keys.is_empty() && !left_out.is_empty() {
+        return Err(KeysError::LeftOut(account, left_out.join(",")).into());
+    }
+    let widens = !keys.is_empty() && nodes.iter().any(|node| !former.contains(node));
+    let keys = change.of(&account, keys, widens)?;
     nodes.sort();
     nodes.dedup();
     if nodes.is_empty() {
@@ -141,7 +152,14 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
     let terms = Terms::State { subject: account.as_str().parse().map_err(no_subject)?, revision };
     let count = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     let draft = drafted(me, nodes, &Body::SshKey(SshKeys { account, keys }), terms)?;
-    sign::order(session, me, &draft, &meant, &format!("This is for {}.", counted(count, "node")), wanted.yes).await
+    if former.is_empty() || widens {
+        crate::tell::note(
+            "A local account gets keys only where root has run: lucia-node-agent join --ssh-account ACCOUNT",
+        );
+    }
+    let warning = if widens { " Some are new to this account, and they get every key above." } else { "" };
+    sign::order(session, me, &draft, &meant, &format!("This is for {}.{warning}", counted(count, "node")), wanted.yes)
+        .await
 }
 
 /// What an account has by the last order about it.
@@ -180,11 +198,20 @@ enum Change {
 }
 
 impl Change {
-    fn of(self, account: &AccountName, mut keys: Vec<LabelledKey>) -> Result<Vec<LabelledKey>, KeysError> {
+    fn of(
+        self,
+        account: &AccountName,
+        mut keys: Vec<LabelledKey>,
+        widens: bool,
+    ) -> Result<Vec<LabelledKey>, KeysError> {
         let before = keys.len();
         match self {
             Self::Add(_, key) if keys.iter().any(|held| *held.key.key() == key) => {
-                Err(KeysError::HasKey(account.clone()))
+                if widens {
+                    Ok(keys)
+                } else {
+                    Err(KeysError::HasKey(account.clone()))
+                }
             }
             Self::Add(..) if before >= SSH_KEYS_PER_ACCOUNT_MAX => Err(KeysError::TooManyKeys(account.clone())),
             Self::Add(label, key) => Ok([keys, vec![LabelledKey { label, key: key.into() }]].concat()),
@@ -258,7 +285,13 @@ fn ordered(all: &[Ordered], screen: Screen) -> String {
         rows.extend(keys.iter().map(|key| row(&key.key.key().fingerprint(), key.label.as_str())));
     }
     let empty = "No owner ordered SSH keys yet. luciactl keys add ACCOUNT FILE --label TEXT --all orders one.";
-    listing(&["ACCOUNT", "FINGERPRINT", "LABEL", "FOR", "REVISION", "ORDER", "SINCE"], rows, empty, screen)
+    // Never shortened, because `keys remove` takes the whole fingerprint.
+    listing(
+        &["ACCOUNT", "FINGERPRINT", "LABEL", "FOR", "REVISION", "ORDER", "SINCE"],
+        rows,
+        empty,
+        Screen { width: None, ..screen },
+    )
 }
 
 #[cfg(test)]
@@ -307,11 +340,11 @@ mod tests {
         let account: AccountName = "alice".parse().unwrap();
         let key: SshKey = KEY.parse().unwrap();
         let label: KeyLabel = "laptop".parse().unwrap();
-        let one = Change::Add(label.clone(), key.clone()).of(&account, Vec::new()).unwrap();
+        let one = Change::Add(label.clone(), key.clone()).of(&account, Vec::new(), false).unwrap();
         assert_eq!(one.len(), 1);
-        let again = Change::Add(label, key.clone()).of(&account, one.clone());
+        let again = Change::Add(label, key.clone()).of(&account, one.clone(), false);
         assert!(matches!(again, Err(KeysError::HasKey(_))));
-        assert!(Change::Remove(key.fingerprint()).of(&account, one.clone()).unwrap().is_empty());
-        assert!(matches!(Change::Remove("SHA256:x".to_owned()).of(&account, one), Err(KeysError::NoKey(..))));
+        assert!(Change::Remove(key.fingerprint()).of(&account, one.clone(), false).unwrap().is_empty());
+        assert!(matches!(Change::Remove("SHA256:x".to_owned()).of(&account, one, false), Err(KeysError::NoKey(..))));
     }
 }

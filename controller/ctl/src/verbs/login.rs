@@ -205,7 +205,7 @@ fn key(path: &Path, place: &Place, no_passphrase: bool) -> Result<NodeKey, Owner
 /// Waits until the key is in the roster.
 async fn wait(client: Client, asked: &OwnerName) -> Result<(), Failure> {
     let Some(me) = client.me() else { return Ok(()) };
-    note("Waiting for that. Ctrl-C ends the waiting and nothing else.");
+    note("Waiting for approval. Ctrl-C is safe: the request stays open.");
     let most = APPLICATION_LIFETIME.as_secs() / PAUSE.as_secs();
     for _ in 0..most {
         let entry = match client.call(PeopleCall::Roster, &"").await {
@@ -256,7 +256,8 @@ fn asked_for(
     line(&mut out, "waits until", &until.to_string());
     let _ = writeln!(
         out,
-        "\nTell code and fingerprint to whoever runs the worker, by a way you trust. On the worker's host:\n\n  \
+        "\nTake the fingerprint to the site's host over a channel you trust. There, paste it into \
+         lucia-enrollment-worker owner approve, or run:\n\n  \
          lucia-enrollment-worker owner approve {code} --fingerprint {key}\n"
     );
     out

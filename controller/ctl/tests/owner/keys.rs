@@ -216,3 +216,40 @@ fn keys_are_listed_as_owners_ordered_them() {
     ended(&Site::alice(&world, server.port).run(&["keys", "list"]), 0, "luciactl keys add");
     server.done();
 }
+
+// spec: LC-600
+#[test]
+fn an_order_may_add_nodes_to_an_account_but_not_leave_keys_behind() {
+    let world = world();
+    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let Body::SshKey(held) = draft.read().unwrap().body().clone() else { unreachable!() };
+    let (code, signatures) = (draft.read().unwrap().code(), vec![world.alice.sign(&draft)]);
+    let in_force = InForceView {
+        orders: vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }],
+    };
+    let (has, other) = (world.node.hostname.as_str(), world.other.hostname.as_str());
+    for (key, named, status) in [
+        (NEW_KEY.to_owned(), other.to_owned(), 1),
+        (held.keys[0].key.key().to_string(), has.to_owned(), 1),
+        (held.keys[0].key.key().to_string(), format!("{has},{other}"), 0),
+    ] {
+        let mut script = vec![roster_step(&world), get(IN_FORCE, &in_force), nodes(&world)];
+        script.extend([add(), signed()].into_iter().filter(|_| status == 0));
+        let server = Server::new(world.clone(), script);
+        let site = Site::alice(&world, server.port);
+        site.write("key.pub", &key, 0o644);
+        let output = site.run(&[
+            "keys",
+            "add",
+            "alice",
+            arg(&site.path("key.pub")),
+            "--label",
+            "desk",
+            "--nodes",
+            &named,
+            "--yes",
+        ]);
+        ended(&output, status, if status == 0 { "(ssh-key)" } else { "--nodes" });
+        server.done();
+    }
+}

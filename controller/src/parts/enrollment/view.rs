@@ -69,8 +69,11 @@ impl Enrollment {
 }
 
 fn twin(journal: &Journal, device: &DeviceRow) -> Option<MachineTwin> {
-    let id = device.inventory.system.as_ref()?.machine_id?;
-    journal.devices.iter().find_map(|other| {
+    let own = device.inventory.system.as_ref()?;
+    let id = own.machine_id?;
+    // A server that left and joins again is no copy of itself.
+    let is_former = |other: &DeviceRow| other.left_at.is_some() && other.hostname.as_ref() == Some(&own.requested_name);
+    journal.devices.iter().filter(|other| !is_former(other)).find_map(|other| {
         let system = other.inventory.system.as_ref()?;
         (system.machine_id == Some(id) && other.device_id != device.device_id).then(|| MachineTwin {
             hostname: other.hostname.as_ref().unwrap_or(&system.requested_name).clone(),

@@ -110,23 +110,21 @@ impl Removed {
     pub fn comes_back(&self) -> String {
         let key = match self.machine {
             Machine::Wiped => {
-                "Its machine wiped that identity. To bring it back run lucia-node-agent discover on it, which makes a new key."
+                "Its machine wiped that identity. To bring it back run lucia-node-agent join on it, which makes a new key."
             }
             Machine::Unheard => {
                 "Its machine did not report that it wiped that identity. To bring it back run lucia-node-agent status on it: \
-                 where that says that an owner removed the identity, lucia-node-agent discover makes a new key; else first \
-                 systemctl stop lucia-node-agent and lucia-node-agent rekey, then lucia-node-agent discover."
+                 where that says that an owner removed the identity, lucia-node-agent join makes a new key; else first \
+                 systemctl stop lucia-node-agent and lucia-node-agent rekey, then lucia-node-agent join."
             }
             Machine::Kept => {
                 "Its machine still has that key and comes back only with a new one: run systemctl stop lucia-node-agent on it, \
-                 then lucia-node-agent rekey and lucia-node-agent discover."
+                 then lucia-node-agent rekey and lucia-node-agent join."
             }
         };
-        let name = self.hostname.as_ref().map_or("NAME", Hostname::as_str);
+        let name = self.hostname.as_ref().map_or("the old node", Hostname::as_str);
         format!(
-            "{key} Nothing is erased: approve it with luciactl approve CODE --fingerprint HEX --hostname {name} --replaces {}, \
-             then run lucia-node-agent wait-install, lucia-node-agent rekey --finish and systemctl start lucia-node-agent on it.",
-            self.typed()
+            "{key} Nothing is erased. Approve it with luciactl onboarding --approve, which offers to replace {name}."
         )
     }
 }
@@ -157,20 +155,14 @@ mod tests {
         };
         let text = removed.to_string();
         let mut shown = format!("{text}\n");
-        for part in [
-            "web-1",
-            "2026-11-30T20:00:00Z",
-            "alice",
-            "lucia-node-agent discover",
-            "luciactl approve CODE --fingerprint HEX --hostname web-1 --replaces web-1",
-            "lucia-node-agent rekey --finish",
-        ] {
+        for part in ["web-1", "2026-11-30T20:00:00Z", "alice", "lucia-node-agent join", "luciactl onboarding --approve"]
+        {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert_eq!(removed.command().as_deref(), Some("lucia-enrollment-worker confirm-removals web-1"));
         for (machine, rekeys) in [(Machine::Wiped, false), (Machine::Kept, true), (Machine::Unheard, true)] {
             let text = Removed { machine, ..removed.clone() }.to_string();
-            assert!(text.contains("lucia-node-agent discover"), "{text}");
+            assert!(text.contains("lucia-node-agent join"), "{text}");
             assert_eq!(text.contains("systemctl stop lucia-node-agent"), rekeys, "{text}");
             shown.push_str(&format!("\n{text}\n"));
         }

@@ -62,7 +62,7 @@ impl fmt::Display for Renaming {
             RenameStep::Refused => write!(
                 f,
                 "the worker refuses the rename from {from} to {to}: {}. Undo it with luciactl rename {to} {from}, and write {from} \
-                 back into its /etc/hostname",
+                 back into its /etc/hostname, or undo lucia-node-agent join --name",
                 refused.as_deref().unwrap_or("it does not say why")
             ),
             RenameStep::Heartbeat => write!(

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -125,6 +126,15 @@ fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
     // An interrupted run may have left the copy's name unsynced.
     std::fs::File::open(to)?.sync_all()?;
     host.ca()?.remove(&name)?;
+    // An empty mount point looks like a drive. Not an error: a rented server has no drive to plug in.
+    let device = |path: &Path| path.metadata().map(|facts| facts.dev()).ok();
+    let own = ["/", "/root", "/tmp", "/run", "/dev/shm"].map(Path::new);
+    if own.into_iter().chain([host.config.state_dir.as_path()]).any(|path| device(path) == device(to)) {
+        eprintln!(
+            "WARNING: {} is on this host, not on a separate drive. Copy it to a safe place now, then delete it here.",
+            dir.path_of(&name).display()
+        );
+    }
     Ok(())
 }
 
