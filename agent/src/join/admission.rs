@@ -73,7 +73,6 @@ impl<T: Transport> Joining<'_, T> {
             InstalledFacts { schema_version: Some(2), joined: Some(joined), ..facts }
         } else {
             let Grant { task_id, hostname, .. } = self.wait(say).await?;
-            policy::edit::lay(self.root)?;
             // The owner may have admitted it under another name than it asked for.
             let joined = Some(Joined { name: hostname.clone(), ..joined });
             // Read again, since the owner may have asked for a new id before approving.
@@ -89,6 +88,7 @@ impl<T: Transport> Joining<'_, T> {
             }
         };
         self.check_still_accepted().await?;
+        policy::edit::lay(self.root)?;
         policy::edit::accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
         facts.write(self.state)?;
         Ok(facts)
