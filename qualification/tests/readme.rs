@@ -9,6 +9,9 @@ use lucia_qualification::program::Program;
 /// Programs that a Debian host brings.
 const HOST: &[&str] = &[
     "apt",
+    "apt-get",
+    "rm",
+    "ssh",
     "sh",
     "pam-auth-update",
     "curl",
@@ -59,11 +62,12 @@ fn every_command_of_the_documents_exists() {
     for line in commands.iter().flat_map(parts) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let words = match words.as_slice() {
-            ["runuser", "-u", "lucia-worker" | "lucia-controller", "--", rest @ ..] | ["sudo", rest @ ..] => rest,
+            ["runuser", "-u", "lucia-worker" | "lucia-controller", "--", rest @ ..]
+            | ["sudo" | "LUCIA_ALLOW_DOWNGRADE=1", rest @ ..] => rest,
             all => all,
         };
         match words {
-            [] => {}
+            [] | ["for", ..] | ["done"] => {}
             ["make", target, ..] => {
                 assert!(makefile.contains(&format!("\n{target}: ")), "`{line}`: {target}");
             }
