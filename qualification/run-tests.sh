@@ -28,8 +28,15 @@ for name in $($cargo test --workspace --color never --test 2>&1 | sed -n 's/^   
     others+=(--test "$name")
   fi
 done
+# So does the story of two versions.
+story=versions::programs_of_two_versions
+waiting() {
+  local failed=0
+  run --test it -- $story || failed=$?
+  run "${on_nodes[@]}" && return $failed
+}
 # A pipeline, so that Ctrl-C reaches both.
-{ run "${on_nodes[@]}" >"$log.nodes"; } | { run "${others[@]}" </dev/null; } | tee "$log" || status=$?
+{ waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story </dev/null; } | tee "$log" || status=$?
 run --doc | tee -a "$log" || status=$?
 tee -a "$log" <"$log.nodes"
 if [ "$status" = 124 ]; then
