@@ -63,8 +63,10 @@ pub(crate) fn open(path: &Path, source: Source<'_>) -> Result<NodeKey, OwnerKeyE
         if error.is_missing() { OwnerKeyError::Missing(name.to_string()) } else { OwnerKeyError::File(error) }
     })?);
     if text.starts_with(&format!("-----BEGIN {SEALED}-----")) {
-        let passphrase = source.known(&shown(&name)).map_err(OwnerKeyError::Passphrase)?;
-        unseal(&text, &passphrase, &name)
+        let attempt = || unseal(&text, &source.known(&shown(&name)).map_err(OwnerKeyError::Passphrase)?, &name);
+        source.retrying(attempt, |error| {
+            matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.")
+        })
     } else {
         NodeKey::from_pem(&text).map_err(|_| OwnerKeyError::NotKey(name.into_owned()))
     }

@@ -43,12 +43,30 @@ impl Source<'_> {
         }
     }
 
+    /// Gives a person three tries, since one who expects another prompt would type the passphrase into the shell.
+    pub(crate) fn retrying<T, E>(
+        self,
+        attempt: impl Fn() -> Result<T, E>,
+        slip: impl Fn(&E) -> Option<&'static str>,
+    ) -> Result<T, E> {
+        for _ in 0..2 {
+            let result = attempt();
+            match result.as_ref().err().and_then(&slip) {
+                Some(hint) if self.0.is_none() => crate::tell::note(hint),
+                _ => return result,
+            }
+        }
+        attempt()
+    }
+
     /// A passphrase for a new key: typed twice.
     pub(crate) fn new_one(self, of: &str) -> Result<Zeroizing<String>, PassphraseError> {
-        let passphrase = self.known(&format!("the new {of} ({LEAST} characters or more)"))?;
-        if passphrase.chars().count() < LEAST {
-            return Err(PassphraseError::TooShort);
-        }
+        let attempt = || {
+            let passphrase = self.known(&format!("the new {of} ({LEAST} characters or more)"))?;
+            if passphrase.chars().count() < LEAST { Err(PassphraseError::TooShort) } else { Ok(passphrase) }
+        };
+        let passphrase =
+            self.retrying(attempt, |error| matches!(error, PassphraseError::TooShort).then_some("Too short."))?;
         if self.0.is_none() && *typed("Repeat it: ")? != *passphrase {
             return Err(PassphraseError::Differ);
         }

@@ -285,7 +285,7 @@ impl NodeLine {
     #[must_use]
     pub fn names(&self) -> String {
         match (&self.former_hostname, &self.new_hostname) {
-            (Some(former), _) => format!("{} (still {former})", self.hostname),
+            (Some(former), _) => format!("{} (renaming from {former})", self.hostname),
             (None, Some(new)) => format!("{} (calls itself {new})", self.hostname),
             (None, None) => self.hostname.to_string(),
         }

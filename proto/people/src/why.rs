@@ -263,7 +263,11 @@ impl Why {
     #[must_use]
     pub fn judged(known: &Known<'_>, refused: Vec<RefusedOrder>, now: UnixTime) -> Self {
         let node = known.node;
-        let orders = Readiness::of(known.orders, node.frozen, now);
+        let orders = if node.state == SnapshotState::Left {
+            Readiness::Left
+        } else {
+            Readiness::of(known.orders, node.frozen, now)
+        };
         // Of one that is not heard from anything else is wrong first.
         let wrong = orders.wrong().filter(|_| {
             (known.orders.is_some() || node.state == SnapshotState::Online)

@@ -294,11 +294,11 @@ fn a_passphrase_is_typed_unseen_and_twice_when_it_is_new() {
     let (done, text) = site.on_terminal(&in_json, &["\u{3}"]);
     assert!(!done && refusal_code(&text) == "passphrase_missing", "{text}");
     assert!(!site.path("localhost/owner.key").exists());
-    let (done, text) = site.on_terminal(&args, &[PASSPHRASE, PASSPHRASE]);
+    let (done, text) = site.on_terminal(&args, &["short", PASSPHRASE, PASSPHRASE]);
     assert!(done && !text.contains(PASSPHRASE), "{text}");
     assert!(site.read("localhost/owner.key").starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----"));
     server.done();
-    let (done, text) = site.on_terminal(&["nodes", "--json"], &["another phrase"]);
+    let (done, text) = site.on_terminal(&["nodes", "--json"], &["another phrase"; 3]);
     assert!(!done && refusal_code(&text) == "passphrase_wrong" && !text.contains("another phrase"), "{text}");
 }
 

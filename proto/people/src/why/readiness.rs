@@ -13,6 +13,8 @@ use lucia_proto::base::time::UnixTime;
 pub enum Readiness {
     /// Its identity is frozen: it gets none until that is decided.
     Frozen,
+    /// It left the fleet.
+    Left,
     /// Its heartbeats say nothing of orders.
     Silent,
     /// It holds the first roster, and the second is in force.
@@ -60,7 +62,7 @@ impl Readiness {
                     .to_owned(),
             ),
             // That it is frozen is said first of all, with its cure.
-            Self::Frozen | Self::Answered(..) | Self::Before => None,
+            Self::Frozen | Self::Left | Self::Answered(..) | Self::Before => None,
         }
     }
 
@@ -69,7 +71,7 @@ impl Readiness {
     pub const fn settles_by_itself(self) -> bool {
         match self {
             Self::OlderRoster(..) | Self::Asks => true,
-            Self::Frozen | Self::Silent | Self::Answered(..) | Self::Before => false,
+            Self::Left | Self::Frozen | Self::Silent | Self::Answered(..) | Self::Before => false,
         }
     }
 }
@@ -86,6 +88,7 @@ impl fmt::Display for Readiness {
                 span(*ago),
                 span(*left)
             ),
+            Self::Left => f.write_str("takes no orders, because it left the fleet"),
             Self::Asks => f.write_str("waits until the worker confirms its clock; then it takes orders"),
             Self::Before => {
                 f.write_str("takes orders; its clock was confirmed by the worker before this controller's start")
