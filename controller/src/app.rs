@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lucia_daemon::notify::Notify;
 use lucia_proto::base::time::Clock;
+use nix::sys::resource::{Resource, getrlimit};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use crate::config::Config;
 use crate::failure::{Failure, failed};
 use crate::http::{
     Edge, Timeouts, beyond_unit, bind_operator, bind_tls, serve_observers, serve_operator, serve_tls, stopped,
+    too_few_connections,
 };
 use crate::parts::Parts;
 use crate::refusal::chain;
@@ -66,6 +68,10 @@ impl App {
                 "connections.max and limits.devices allow the controller {mebibytes} MiB of memory, and its unit gives less: \
                  set MemoryMax={mebibytes}M with systemctl edit lucia-controller"
             );
+        }
+        let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+        if let Some(warning) = too_few_connections(config, open_files) {
+            tracing::warn!("{warning}");
         }
         let parts = Parts::open(config, clock, secret).map_err(failed("the controller's state cannot be opened"))?;
         let controller = Arc::new(parts);

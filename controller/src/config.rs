@@ -4,6 +4,7 @@ mod network;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use lucia_daemon::log::LogFormat;
 use lucia_proto::base::limits::{DEVICES_DEFAULT, TASKS_DEFAULT};
@@ -48,6 +49,8 @@ pub struct Config {
     pub limits: Limits,
     /// Most connections.
     pub connections: Connections,
+    /// How long results of jobs are kept.
+    pub results: Retention,
     /// Loopback address of metrics and health; `None` without.
     pub metrics: Option<SocketAddr>,
     /// How the log looks.
@@ -77,8 +80,7 @@ pub struct Limits {
 }
 
 /// Most connections of the TLS endpoint (design.md T1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connections {
     /// In all.
     pub max: usize,
@@ -86,6 +88,31 @@ pub struct Connections {
     pub per_source: usize,
     /// Of `max`, how many only addresses may take that proved a node lately.
     pub reserved: usize,
+}
+
+/// Connections of one node: one for heartbeats and results, one for its held call.
+pub(crate) const CONNECTIONS_PER_NODE: usize = 2;
+/// The highest `results.max-mib`: the index of the files is in memory.
+pub(crate) const RESULTS_MIB_MAX: usize = 4096;
+
+/// How long results of jobs are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct Retention {
+    /// Days from their arrival.
+    pub keep_days: u64,
+    /// MiB of all results together; beyond that the oldest are deleted.
+    pub max_mib: usize,
+}
+
+impl Retention {
+    pub(crate) const fn age(self) -> Duration {
+        Duration::from_secs(self.keep_days * 86_400)
+    }
+
+    pub(crate) const fn bytes(self) -> u64 {
+        (self.max_mib as u64) << 20
+    }
 }
 
 /// How the log looks.
@@ -139,9 +166,34 @@ struct Raw {
     trusted_proxies: Vec<String>,
     allowed_networks: Vec<String>,
     limits: Limits,
-    connections: Connections,
+    connections: RawConnections,
+    results: Retention,
     metrics: RawMetrics,
     log: Log,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+struct RawConnections {
+    max: Option<usize>,
+    per_source: Option<usize>,
+    reserved: Option<usize>,
+}
+
+impl RawConnections {
+    /// By default the reserved share grows with the fleet, and the share of strangers does not.
+    fn for_fleet(&self, devices: usize) -> Connections {
+        const PEOPLE: usize = 256;
+        const STRANGERS: usize = 1536;
+        let known = CONNECTIONS_PER_NODE * devices + PEOPLE;
+        let max = self.max.unwrap_or(known + STRANGERS);
+        let room = max.saturating_sub(STRANGERS).max(max / 4);
+        Connections {
+            max,
+            per_source: self.per_source.unwrap_or(64),
+            reserved: self.reserved.unwrap_or_else(|| known.min(room)),
+        }
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -186,7 +238,14 @@ impl Config {
                 ),
             );
         }
-        let Connections { max, per_source, reserved } = raw.connections;
+        if !(1..=3650).contains(&raw.results.keep_days) {
+            return wrong("results.keep-days", "must be 1 to 3650");
+        }
+        if !(1..=RESULTS_MIB_MAX).contains(&raw.results.max_mib) {
+            return wrong("results.max-mib", "must be 1 to 4096");
+        }
+        let connections = raw.connections.for_fleet(devices);
+        let Connections { max, per_source, reserved } = connections;
         if max == 0 || per_source == 0 || per_source > max || reserved >= max {
             return wrong("connections", "must keep 1 <= per-source <= max and reserved < max");
         }
@@ -203,7 +262,8 @@ impl Config {
             trusted_proxies: networks("trusted-proxies", &raw.trusted_proxies)?,
             allowed_networks: networks("allowed-networks", &raw.allowed_networks)?,
             limits: raw.limits,
-            connections: raw.connections,
+            connections,
+            results: raw.results,
             metrics: metrics(&raw.metrics.listen)?,
             log: raw.log,
         })
@@ -269,9 +329,9 @@ impl Default for Limits {
     }
 }
 
-impl Default for Connections {
+impl Default for Retention {
     fn default() -> Self {
-        Self { max: 2048, per_source: 64, reserved: 512 }
+        Self { keep_days: 30, max_mib: 256 }
     }
 }
 
@@ -297,7 +357,8 @@ impl Default for Raw {
             trusted_proxies: Vec::new(),
             allowed_networks: PRIVATE_NETWORKS.map(str::to_owned).to_vec(),
             limits: Limits::default(),
-            connections: Connections::default(),
+            connections: RawConnections::default(),
+            results: Retention::default(),
             metrics: RawMetrics::default(),
             log: Log::default(),
         }

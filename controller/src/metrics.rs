@@ -130,6 +130,14 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
     page.one("connections_limit", "Most connections, as connections.max says.", places.max);
     let help = "Connections turned away since the start, for want of a place.";
     page.one("connections_refused_total", help, places.refused);
+
+    let jobs = readings.jobs;
+    page.one("requests_held", "Nodes that wait in a held call, and so get orders at once.", jobs.held_calls);
+    page.one("wakes_total", "Times a waiting node was woken since the start.", jobs.wakes);
+    page.one("asks_open", "Asks that wait for a node's answer.", jobs.open_asks);
+    page.one("results_total", "Results of jobs stored since the start.", jobs.results);
+    page.one("results_bytes", "Bytes of stored results.", jobs.result_bytes);
+    page.one("results_limit_bytes", "Most bytes of stored results, from results.max-mib.", jobs.result_bytes_max);
     page.0
 }
 

@@ -74,6 +74,11 @@ impl Refusal {
         Self::new(Code::InvalidOnboardingRequest, message)
     }
 
+    /// A file that is read on demand.
+    pub(crate) fn unreadable(error: impl std::error::Error) -> Self {
+        Self::logged(Code::PersistenceFailed, "The controller cannot read that file; its log says why.", chain(&error))
+    }
+
     /// The disk.
     pub(crate) fn persistence(error: impl std::error::Error) -> Self {
         let message = "The controller cannot write its state; its log says why.";

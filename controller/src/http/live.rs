@@ -41,6 +41,8 @@ struct LiveRow<'a> {
 struct LastSent {
     rows: BTreeMap<NodeId, Cells>,
     sequence: u64,
+    /// Rises whenever an order or a label changes.
+    orders: u64,
 }
 
 fn event(name: &str, data: &impl Serialize) -> String {
@@ -59,6 +61,9 @@ fn news(old: &LastSent, new: &LastSent) -> String {
     let mut text = nodes(changed).unwrap_or_default();
     if old.sequence != new.sequence {
         text.push_str(&list(new));
+    }
+    if old.orders != new.orders {
+        text.push_str(&event("orders", &BTreeMap::from([("version", new.orders)])));
     }
     text
 }
@@ -140,7 +145,8 @@ impl Edge {
         let looked = blocking(self, move |parts| {
             let now = parts.clock.now();
             let rows = parts.servers().iter().map(|row| (row.line.node_id.clone(), cells(row, now))).collect();
-            let new = LastSent { rows, sequence: parts.journal.events(u64::MAX, 1).last_sequence };
+            let orders = *parts.orders.changes().borrow() + parts.labels.changes();
+            let new = LastSent { rows, orders, sequence: parts.journal.events(u64::MAX, 1).last_sequence };
             let mut told = news(&seen, &new);
             if ticks {
                 told.push_str(&tick(now));

@@ -33,5 +33,5 @@ mod wire;
 pub use self::operator::{bind as bind_operator, serve_operator};
 pub use self::site::{Edge, stopped};
 pub use self::wire::accept::{bind_tls, serve_observers, serve_stream, serve_tls};
-pub use self::wire::memory::beyond_unit;
+pub use self::wire::memory::{beyond_unit, too_few_connections};
 pub use self::wire::timeouts::Timeouts;

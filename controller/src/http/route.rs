@@ -7,6 +7,7 @@ use std::fmt;
 
 use lucia_people::calls::{PeopleCall, Person, Who};
 use lucia_people::host_api::HOST_ANSWER_MAX;
+use lucia_people::scripts::ScriptName;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::calls::{Answer, Caller, Endpoint, Query};
@@ -89,7 +90,7 @@ impl Row {
     /// Whether a query may follow the path.
     pub(super) const fn is_queried(self) -> bool {
         match self {
-            Self::Page(page) => matches!(page, Page::Audit | Page::Orders | Page::Passkeys),
+            Self::Page(page) => matches!(page, Page::Audit | Page::Orders | Page::Order | Page::Passkeys),
             Self::Node(_) | Self::People(_) => !self.query().is_empty(),
         }
     }
@@ -155,6 +156,8 @@ pub(super) struct RouteTarget {
     pub(super) id: Option<NodeId>,
     /// The draft's code in the path, where the row has one.
     pub(super) code: Option<VerificationCode>,
+    /// The script's name in the path, where the row has one.
+    pub(super) name: Option<ScriptName>,
     /// The query, where the row takes one.
     pub(super) query: Option<String>,
 }
@@ -215,18 +218,22 @@ pub(super) fn find(side: Side, method: &str, path: &str) -> Result<RouteTarget, 
 }
 
 fn matches(row: Row, path: &str) -> Option<RouteTarget> {
-    let mut target = RouteTarget { row, id: None, code: None, query: None };
-    let Some((before, rest)) = row.path().split_once('{') else { return (row.path() == path).then_some(target) };
-    let text = path.strip_prefix(before)?;
-    let (name, after) = rest.split_once('}')?;
-    let text = text.strip_suffix(after)?;
-    if name == "id" {
-        target.id = Some(text.parse().ok()?);
-    } else {
-        // A person may type a code in other letters; a path has one spelling.
-        target.code = Some(text.parse::<VerificationCode>().ok().filter(|code| code.as_str() == text)?);
+    let mut target = RouteTarget { row, id: None, code: None, name: None, query: None };
+    let (mut pattern, mut path) = (row.path(), path);
+    while let Some((before, rest)) = pattern.split_once('{') {
+        let (place, after) = rest.split_once('}')?;
+        let rest = path.strip_prefix(before)?;
+        let (text, rest) = rest.split_at_checked(rest.find('/').unwrap_or(rest.len()))?;
+        match place {
+            "id" => target.id = Some(text.parse().ok()?),
+            "name" => target.name = Some(text.parse().ok()?),
+            // A person may type a code in other letters; a path has one spelling.
+            "code" => target.code = Some(text.parse::<VerificationCode>().ok().filter(|code| code.as_str() == text)?),
+            _ => return None,
+        }
+        (pattern, path) = (after, rest);
     }
-    Some(target)
+    (pattern == path).then_some(target)
 }
 
 #[cfg(test)]

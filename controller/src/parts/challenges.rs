@@ -32,6 +32,8 @@ const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 const DISCOVERIES_PER_SOURCE: u32 = 20;
 /// The same of all sources together: a bound on the used set. It takes twenty sources to reach it.
 const DISCOVERIES_PER_SECOND: u32 = 400;
+/// Proofs of one person in a second. Reading the results of an order takes a call for each node.
+pub(super) const OWNER_PROOFS_PER_SECOND: u32 = 40;
 const SECOND: Duration = Duration::from_secs(1);
 const ID_LABEL: &[u8] = b"lucia-challenge-id-v1";
 const NONCE_LABEL: &[u8] = b"lucia-nonce-v1";
@@ -74,7 +76,7 @@ impl Default for Used {
         Self {
             ids: BTreeSet::new(),
             devices: Buckets::new(proofs, usize::MAX),
-            owners: Buckets::new(proofs, usize::MAX),
+            owners: Buckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
             strangers: Buckets::new(Rate::new(DISCOVERIES_PER_SOURCE, SECOND), SOURCES_MAX),
             all_strangers: Bucket::default(),
         }
@@ -86,7 +88,7 @@ impl Used {
     fn count(&mut self, whose: Whose<'_>, now: Duration) -> Result<(), Refusal> {
         let (most, allowed) = match whose {
             Whose::Device(id) => (PROOFS_PER_SECOND, self.devices.take(id, now)),
-            Whose::Owner(id) => (PROOFS_PER_SECOND, self.owners.take(id, now)),
+            Whose::Owner(id) => (OWNER_PROOFS_PER_SECOND, self.owners.take(id, now)),
             Whose::Stranger(source) => {
                 let all = Rate::new(DISCOVERIES_PER_SECOND, SECOND);
                 let allowed = self.strangers.take(&source, now) && self.all_strangers.take(all, now);

@@ -1,6 +1,6 @@
 //! What the controller decides, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `orders`. Each owns its locks and its files and calls only parts before it, so whoever holds a lock of one takes at most
-//! those of parts before it.
+//! `lobby`, `orders`, `jobs`, `labels`, `scripts`. Each owns its locks and its files and calls only parts before it, so
+//! whoever holds a lock of one takes at most those of parts before it.
 //!
 //! Methods that move the journal or ask the enrollment queue wait for the disk, so they are called where blocking is
 //! allowed. What needs a part above another is made of what each answers, with no lock held ([`view`], [`readings`]).
@@ -9,11 +9,15 @@ mod audit;
 mod challenges;
 mod enrollment;
 mod fleet;
+mod jobs;
 mod journal;
+mod labels;
+mod lobby;
 mod open_error;
 mod orders;
 mod people;
 mod readings;
+mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verifier;
@@ -37,6 +41,8 @@ use crate::store::drafts::DraftFiles;
 use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
 use crate::store::records::Records;
+use crate::store::results::ResultFiles;
+use crate::store::table::FileTable;
 use fleet::AcceptedHeartbeat;
 use journal::CONTROLLER;
 
@@ -45,11 +51,15 @@ pub use audit::{Audit, AuditedChange, By};
 pub use challenges::Challenges;
 pub use enrollment::{Enrolled, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, NodeCounts, ServerRow};
+pub(crate) use jobs::read_answer;
+pub use jobs::{JobCounts, Jobs};
 pub use journal::Keeper;
+pub use labels::FleetLabels;
 pub use open_error::OpenError;
 pub use orders::Orders;
 pub use people::{Applicant, AskedPasskey, InSession, NewSession, OwnerCall, People, TokenHolder, WaitingPasskey};
 pub use readings::Readings;
+pub use scripts::SavedScripts;
 pub use verifier::{Verifier, read_root};
 
 /// All of them. Share it through an [`Arc`].
@@ -62,7 +72,10 @@ pub struct Parts {
     pub fleet: Arc<Fleet>,
     pub people: Arc<People>,
     pub enrollment: Arc<Enrollment>,
-    pub orders: Orders,
+    pub orders: Arc<Orders>,
+    pub jobs: Jobs,
+    pub labels: FleetLabels,
+    pub scripts: SavedScripts,
 }
 
 impl Parts {
@@ -84,6 +97,8 @@ impl Parts {
         let tokens = layout.tokens.guarded(file.guard());
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.guard()));
+        let [results, labels, scripts] =
+            [layout.results, layout.labels, layout.scripts].map(|dir| dir.guarded(file.guard()));
         let journal = Arc::new(Keeper::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&secret, config.source_binding, Arc::clone(&clock)));
@@ -110,16 +125,47 @@ impl Parts {
             (passkeys, tokens),
         )?;
         let people = Arc::new(people);
+        let lobby = Arc::default();
+        let results = Arc::new(ResultFiles::open(results, config.results).map_err(OpenError::Jobs)?);
         let orders = Orders::open(
             (Arc::clone(&clock), Arc::clone(&verifier), Arc::clone(&journal)),
             (Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&people), Arc::clone(&enrollment)),
-            owner_queue,
-            DraftFiles::new(dir),
+            (owner_queue, Arc::clone(&lobby)),
+            (DraftFiles::new(dir), Arc::clone(&results)),
         )?;
+        let orders = Arc::new(orders);
+        let jobs = Jobs::new(
+            (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&audit)),
+            (Arc::clone(&fleet), Arc::clone(&orders), lobby),
+            results,
+        );
+        let labels = FleetLabels::new(
+            Arc::clone(&journal),
+            Arc::clone(&fleet),
+            FileTable::open(labels).map_err(OpenError::Jobs)?,
+        );
+        let scripts = SavedScripts::new(
+            Arc::clone(&clock),
+            Arc::clone(&audit),
+            FileTable::open(scripts).map_err(OpenError::Jobs)?,
+        );
         // Before the first call: an owner is not to be refused for a second after each start.
         people.follow();
         orders.follow_trust();
-        Ok(Self { clock, challenges, verifier, journal, audit, fleet, people, enrollment, orders })
+        Ok(Self {
+            clock,
+            challenges,
+            verifier,
+            journal,
+            audit,
+            fleet,
+            people,
+            enrollment,
+            orders,
+            jobs,
+            labels,
+            scripts,
+        })
     }
 
     /// A node is alive.
@@ -144,6 +190,8 @@ impl Parts {
         self.fleet.follow_journal();
         self.people.tick();
         self.orders.tick();
+        self.jobs.tick();
+        self.labels.tick();
         self.audit.tick();
         self.fleet.write_some();
     }

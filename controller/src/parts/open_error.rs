@@ -27,6 +27,9 @@ pub enum OpenError {
     /// An order.
     #[error("an order stops the start")]
     Drafts(#[source] JsonFileError),
+    /// Results, labels or saved scripts.
+    #[error("cannot load results, labels or saved scripts")]
+    Jobs(#[source] JsonFileError),
     /// The passkeys.
     #[error("the list of passkeys stops the start")]
     Passkeys(#[source] JsonFileError),

@@ -8,6 +8,7 @@ use lucia_proto::node::phase::DevicePhase;
 
 use super::Parts;
 use super::fleet::NodeCounts;
+use super::jobs::JobCounts;
 use crate::config::Limits;
 
 /// Everything that is counted, at one moment.
@@ -39,6 +40,8 @@ pub struct Readings {
     pub worker_checked_at: Option<UnixTime>,
     /// Numbers since the start.
     pub counters: CountersView,
+    /// Held calls, asks and results.
+    pub jobs: JobCounts,
 }
 
 impl Parts {
@@ -61,6 +64,7 @@ impl Parts {
             worker_ready: worker.ready,
             worker_checked_at: worker.checked_at,
             counters: self.counters(),
+            jobs: self.jobs.counts(),
         }
     }
 

@@ -2,11 +2,14 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
+use lucia_durable::{DirRules, FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::files::journal::Journal;
 
+use super::drafts::DraftFiles;
 use super::journal_file::{ENTRIES_MAX, JournalFileError, MARKER, Names, read};
+use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
+use super::table::{FileTable, LabelsRow, ScriptRow};
 use crate::config::Config;
 use crate::failure::{Failure, failed};
 use crate::refusal::chain;
@@ -149,7 +152,20 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
     };
     let lease = Finding { path: dir.path_of(&names.lease), health: lease };
     let findings = [state].into_iter().chain(former).chain([lease]).collect();
-    Ok(Report { healthy, findings, cures })
+    let faults = order_faults(config);
+    cures.extend(faults.iter().map(|fault| chain(fault)));
+    Ok(Report { healthy: healthy && faults.is_empty(), findings, cures })
+}
+
+/// Orders, labels and saved scripts that would stop the start. A damaged result does not.
+fn order_faults(config: &Config) -> Vec<JsonFileError> {
+    let faults = |path: &str, find: fn(&PrivateDir) -> Vec<JsonFileError>| {
+        PrivateDir::open(&config.state_dir.join(path), DirRules::private()).map(|dir| find(&dir)).unwrap_or_default()
+    };
+    let mut all = faults("orders", DraftFiles::faults);
+    all.extend(faults("orders/labels", FileTable::<LabelsRow>::faults));
+    all.extend(faults("orders/scripts", FileTable::<ScriptRow>::faults));
+    all
 }
 
 fn health(dir: &PrivateDir, file: &FileName) -> Health {

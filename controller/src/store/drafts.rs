@@ -2,21 +2,31 @@
 //!
 //! What an owner signed must not be lost in silence: a file that cannot be read stops the start, and says what cures it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lucia_durable::PrivateDir;
-use lucia_proto::base::bounded::Label;
-use lucia_proto::base::bounded::Version;
-use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX};
+use lucia_proto::base::bounded::{Label, OutOfBounds};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::{Draft, OrderId, OrderSignature};
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::{Draft, OrderId, OrderKind, OrderSignature};
 use serde::{Deserialize, Serialize};
 
 use super::json_file::{JsonFile, JsonFileError};
-use super::layout::file_of;
+use super::layout::{file_of, id_of};
 
-const ORDER: JsonFile = JsonFile { what: "an order", without: "this order alone is forgotten", max: DRAFT_FILE_MAX };
+/// The format of the kinds that came with 0.3. The others keep format 1, which 0.2 reads.
+const JOBS_FORMAT: u64 = 2;
+/// A [`NodeJob`] with the longest reason.
+const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
+pub(super) const ORDER: JsonFile = JsonFile {
+    what: "an order",
+    without: "this order alone is forgotten",
+    max: DRAFT_FILE_MAX + ORDER_NODES_MAX * NODE_JOB_MAX,
+};
 /// Entries of the directory that are looked at: every draft, the leftover of a crash beside each, and the mark.
 const ENTRIES_MAX: usize = 2 * DRAFTS_MAX + 16;
 
@@ -24,7 +34,7 @@ const ENTRIES_MAX: usize = 2 * DRAFTS_MAX + 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct DraftRow {
-    schema_version: Version<1>,
+    schema_version: u64,
     /// What is signed.
     pub(crate) draft: Draft,
     /// Signatures under it, each of another owner.
@@ -48,13 +58,33 @@ pub(crate) struct DraftRow {
     /// What the controller did about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) controller: Option<Outcome>,
+    /// Its place among the orders signed in the same second. Format 1 keeps it in memory only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sequence: Option<u64>,
+    /// The nodes on which its job has started or ended.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) jobs: BTreeMap<NodeId, NodeJob>,
+}
+
+/// A job on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NodeJob {
+    /// Absent while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) summary: Option<JobSummary>,
+}
+
+/// Whether version 0.2 knows this kind.
+pub(crate) fn predates_jobs(kind: OrderKind) -> bool {
+    !kind.is_job() && kind != OrderKind::ExecStop
 }
 
 impl DraftRow {
     /// A draft that nobody signed yet.
     pub(crate) const fn new(draft: Draft, drafted_by: Label, at: UnixTime) -> Self {
         Self {
-            schema_version: Version,
+            schema_version: 1,
             draft,
             signatures: Vec::new(),
             drafted_by,
@@ -64,7 +94,14 @@ impl DraftRow {
             former: None,
             nodes: Vec::new(),
             controller: None,
+            sequence: None,
+            jobs: BTreeMap::new(),
         }
+    }
+
+    /// The same row in the format of its kind.
+    pub(crate) fn of_kind(self, kind: OrderKind) -> Self {
+        Self { schema_version: if predates_jobs(kind) { 1 } else { JOBS_FORMAT }, ..self }
     }
 }
 
@@ -82,26 +119,36 @@ impl DraftFiles {
     /// Every draft. One that cannot be read is an error, not a missing one.
     pub(crate) fn load(&self) -> Result<Vec<DraftRow>, JsonFileError> {
         let ids = ORDER.ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
-        ids.iter().filter_map(|id| self.read(id).transpose()).collect()
+        ids.iter().filter_map(|id| read_order(&self.dir, &file_of(id), id).transpose()).collect()
     }
 
-    fn read(&self, id: &OrderId) -> Result<Option<DraftRow>, JsonFileError> {
-        let Some(row) = ORDER.read::<DraftRow>(&self.dir, &file_of(id))? else { return Ok(None) };
-        let found = OrderId::of(&row.draft.intent_json);
-        if found != *id {
-            return Err(JsonFileError::Other { path: self.dir.path().join(file_of(id)), found: found.to_string() });
-        }
-        row.draft.read().map_err(ORDER.damaged(&self.dir, &file_of(id)))?;
-        Ok(Some(row))
+    /// Every file that would make `load` fail. Changes nothing.
+    pub(super) fn faults(dir: &PrivateDir) -> Vec<JsonFileError> {
+        let files = dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
+        files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_of(file)?).err()).collect()
     }
 
     /// Replaces one.
     pub(crate) fn write(&self, id: &OrderId, row: &DraftRow) -> Result<(), JsonFileError> {
-        ORDER.write(&self.dir, &file_of(id), row)
+        let sequence = row.sequence.filter(|_| row.schema_version == JOBS_FORMAT);
+        ORDER.write(&self.dir, &file_of(id), &DraftRow { sequence, ..row.clone() })
     }
 
     /// Removes one, if it is there.
     pub(crate) fn remove(&self, id: &OrderId) -> Result<(), JsonFileError> {
         ORDER.remove(&self.dir, &file_of(id))
     }
+}
+
+pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<DraftRow>, JsonFileError> {
+    let Some(row) = ORDER.read_up_to::<DraftRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
+    if !(1..=JOBS_FORMAT).contains(&row.schema_version) {
+        return Err(ORDER.damaged(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 or 2" }));
+    }
+    let found = OrderId::of(&row.draft.intent_json);
+    if found != *id {
+        return Err(JsonFileError::Other { path: dir.path().join(file), found: found.to_string() });
+    }
+    row.draft.read().map_err(ORDER.damaged(dir, file))?;
+    Ok(Some(row))
 }

@@ -82,8 +82,18 @@ impl JsonFile {
 
     /// What it says, if it is there.
     pub(super) fn read<T: DeserializeOwned>(self, dir: &PrivateDir, file: &str) -> Result<Option<T>, JsonFileError> {
+        self.read_up_to(1, dir, file)
+    }
+
+    /// The same for a file that has several formats.
+    pub(super) fn read_up_to<T: DeserializeOwned>(
+        self,
+        format: u64,
+        dir: &PrivateDir,
+        file: &str,
+    ) -> Result<Option<T>, JsonFileError> {
         let max = u64::try_from(self.max).unwrap_or(u64::MAX);
-        let loaded = dir.read_as(&name(file)?, max, FileRules::private(), Format::schema(1));
+        let loaded = dir.read_as(&name(file)?, max, FileRules::private(), Format::schema(format));
         let Loaded::Found(bytes) = loaded.map_err(self.cannot_be("read"))? else { return Ok(None) };
         json::from_slice(&bytes, self.max, JSON_DEPTH_MAX).map(Some).map_err(self.damaged(dir, file))
     }

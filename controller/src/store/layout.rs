@@ -4,6 +4,7 @@
 //! state-dir/                       2750, root's, group lucia-enrollment: the worker passes through
 //!   audit/                         0700: nobody else's
 //!   orders/                        0700: nobody else's
+//!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700: nobody else's
 //!   tokens/                        0700: nobody else's
 //!   onboarding/                    2750: state.json, its former generations, the lease
@@ -46,6 +47,9 @@ pub(crate) struct Layout {
     pub(crate) responses: Responses,
     pub(crate) audit: PrivateDir,
     pub(crate) orders: PrivateDir,
+    pub(crate) labels: PrivateDir,
+    pub(crate) results: PrivateDir,
+    pub(crate) scripts: PrivateDir,
     pub(crate) passkeys: PrivateDir,
     pub(crate) tokens: PrivateDir,
     pub(crate) owner_requests: PrivateDir,
@@ -78,6 +82,7 @@ impl Layout {
                 PrivateDir::create(&dir.path, dir.rules).map_err(failed(UNUSABLE))?;
             }
         }
+        let orders = sub(&state, "orders", DirRules::private())?;
         Ok(Self {
             onboarding: sub(&state, "onboarding", shared)?,
             requests: sub(&nodes, "enrollment-requests", shared)?,
@@ -85,7 +90,10 @@ impl Layout {
             identities: sub(&nodes, "identities", DirRules::private())?,
             responses,
             audit: sub(&state, "audit", DirRules::private())?,
-            orders: sub(&state, "orders", DirRules::private())?,
+            labels: sub(&orders, "labels", DirRules::private())?,
+            results: sub(&orders, "results", DirRules::private())?,
+            scripts: sub(&orders, "scripts", DirRules::private())?,
+            orders,
             passkeys: sub(&state, "passkeys", DirRules::private())?,
             tokens: sub(&state, "tokens", DirRules::private())?,
             owner_requests: sub(&nodes, "owner-requests", shared)?,

@@ -10,8 +10,10 @@ pub(crate) mod json_file;
 pub(crate) mod layout;
 pub(crate) mod passkeys;
 pub(crate) mod records;
+pub(crate) mod results;
 pub(crate) mod roster_mark;
 pub(crate) mod samples;
+pub(crate) mod table;
 pub(crate) mod tokens;
 
 mod doctor;

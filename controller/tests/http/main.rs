@@ -23,6 +23,7 @@ mod machine;
 mod observe;
 mod owners;
 mod page;
+mod page_jobs;
 mod page_orders;
 mod page_passkey;
 mod schemathesis;

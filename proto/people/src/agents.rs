@@ -2,13 +2,23 @@
 //! what a node will refuse, and what changes it.
 
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::Hostname;
+use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{self, AgentVersion, Carries};
 use lucia_proto::node::feature::FeatureName;
 use lucia_proto::node::heartbeat::HeartbeatFields;
 use lucia_proto::orders::{OrderKind, Rule};
 use serde::{Deserialize, Serialize};
+
+/// Accounts with skipped keys that are shown for one node.
+pub const KEYS_SKIPPED_MAX: usize = 32;
+
+/// The accounts whose ordered SSH keys a node does not install. Words that are not account names are dropped.
+#[must_use]
+pub fn keys_skipped(heartbeat: &HeartbeatFields) -> Vec<AccountName> {
+    let words = heartbeat.extensions.get(agent::KEYS_SKIPPED).unwrap_or_default().split(' ');
+    words.filter_map(|word| word.parse().ok()).take(KEYS_SKIPPED_MAX).collect()
+}
 
 /// Answer of `GET /api/host/agents`.
 #[serde_with::skip_serializing_none]

@@ -10,6 +10,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::AuditedJob;
+use crate::scripts::AuditedScript;
 use crate::token::TokenName;
 pub use error::AuditError;
 use lucia_proto::base::acts::{Act, in_audit};
@@ -21,6 +23,7 @@ use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{AUDIT_LINE_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::orders::owner::{OwnerId, OwnerName};
 use lucia_proto::orders::{OrderCode, OrderId};
 
@@ -150,6 +153,12 @@ pub struct AuditEntry {
     pub intent_refused: Option<OrderCode>,
     /// Which automation token it is about, by the name its owner gave it.
     pub token: Option<TokenName>,
+    /// How a job ended.
+    pub job: Option<AuditedJob>,
+    /// Which saved script it is about.
+    pub script: Option<AuditedScript>,
+    /// What a node was asked.
+    pub ask: Option<AskKind>,
     /// How many calls this line stands for, where it stands for several; code and address are the last one's.
     pub more: Option<u64>,
     /// SHA-256 of the line before, its end included; zeros in the first.
@@ -172,6 +181,9 @@ impl AuditEntry {
             refused: None,
             intent_refused: None,
             token: None,
+            job: None,
+            script: None,
+            ask: None,
             more: None,
             prev: Digest::ZERO,
         }

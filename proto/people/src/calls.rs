@@ -3,19 +3,21 @@
 
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
-    AUDIT_PER_ANSWER_MAX, BODY_MAX, HOST_BODY_MAX, NODES_PER_ANSWER_MAX, SIGN_IN_MAX, SIGNED_INTENT_MAX,
+    AUDIT_PER_ANSWER_MAX, BODY_MAX, HOST_BODY_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, SIGN_IN_MAX, SIGNED_INTENT_MAX,
 };
 use lucia_proto::calls;
 use lucia_proto::calls::{Answer, Query};
 use lucia_proto::node::challenge;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{self, application};
+use lucia_proto::pki::key::VerificationCode;
 
 use serde::{Deserialize, Serialize};
 
 use crate::token::TokenScope;
-use crate::{agents, audit, host_api, owner_api, sign_in, token};
+use crate::{agents, audit, host_api, jobs, labels, owner_api, scripts, sign_in, token};
 
 /// Who may make a call of people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,9 @@ impl Who {
         Self::Person(Person { role: Role::Viewer, takes: Session, scope, act: None })
     }
 
+    /// Reads scripts or their output, which may hold secrets: no viewer may, and no token.
+    const OWNER_READS: Self = Self::Person(Person { role: Role::Owner, takes: Session, scope: None, act: None });
+
     /// Changes what is one's own: a viewer may.
     const fn own(act: Act, takes: Takes) -> Self {
         Self::Person(Person { role: Role::Viewer, takes, scope: None, act: Some(act) })
@@ -75,6 +80,9 @@ use Who::{Anyone, Everybody};
 
 /// [`host_api::EVENTS_WAIT_MAX`].
 const EVENTS_WAIT_SECONDS: u64 = host_api::EVENTS_WAIT_MAX.as_secs();
+
+/// [`jobs::PROGRESS_WAIT_MAX`].
+const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
 /// An answer that goes on: Server-Sent Events.
 #[derive(Clone, Copy, Debug)]
@@ -154,12 +162,30 @@ calls! {
     AddDraft: "POST" "/api/host/orders", Who::changes(Act::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Makes a draft of the caller's own: the page sends what is meant, and signs what comes back.
     MakeDraft: "POST" "/api/host/drafts", Who::changes(Act::DraftAdded, Session), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
-    /// One draft, to be read and signed.
+    /// One draft, to be read and signed. One that holds a script is for owners only.
     Draft: "GET" "/api/host/orders/{code}", Who::reads(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
     /// Hands in a signature under it.
     Sign: "POST" "/api/host/orders/{code}/signatures", Who::changes(Act::IntentSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::IntentRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
     /// Throws a draft away that nobody was handed, or that nobody carries out any more.
     DropDraft: "DELETE" "/api/host/orders/{code}", Who::changes(Act::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::IntentRefused, Code::DraftNotFound, Code::PersistenceFailed];
+    /// An order's progress on each node. With `wait`, the answer is held while its `version` equals `after`.
+    Progress: "GET" "/api/host/orders/{code}/progress" ? [Query::AfterNumber, Query::Wait(PROGRESS_WAIT_SECONDS)], Who::reads(Some(Scope::Orders)), 0, () => jobs::ProgressView as Answer::Held(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    /// The result of an order on one node, with its output.
+    JobResult: "GET" "/api/host/orders/{code}/results/{id}", Who::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
+    /// Reads something of a node without an order, and waits up to 10 seconds for its answer.
+    Ask: "POST" "/api/host/nodes/{id}/asks", Who::changes(Act::NodeAsked, Session), HOST_BODY_MAX, jobs::AskForm => jobs::AskView as Answer::Held(jobs::ASK_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::TooManyRequests, Code::PersistenceFailed];
+    /// The labels of all nodes.
+    Labels: "GET" "/api/host/labels", Who::reads(Some(Scope::Nodes)), 0, () => labels::LabelsView;
+    /// Sets and removes labels of a node.
+    SetLabels: "POST" "/api/host/nodes/{id}/labels", Who::changes(Act::LabelsChanged, Session), HOST_BODY_MAX, labels::LabelsForm => labels::NodeLabels, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    /// The saved scripts, without their text.
+    Scripts: "GET" "/api/host/scripts", Who::OWNER_READS, 0, () => scripts::ScriptsView;
+    /// Saves a script under a name.
+    SaveScript: "POST" "/api/host/scripts", Who::changes(Act::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::RegistryFull, Code::PersistenceFailed];
+    /// One saved script.
+    Script: "GET" "/api/host/scripts/{name}", Who::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
+    /// Removes a saved script.
+    RemoveScript: "DELETE" "/api/host/scripts/{name}", Who::changes(Act::ScriptRemoved, Session), 0, () => scripts::ScriptsView, [Code::ScriptNotFound, Code::PersistenceFailed];
     /// Signs in to the page with a passkey.
     SignIn: "POST" "/api/host/sessions", Anyone, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
     /// One's own sessions of the page; the operator sees all.
@@ -192,6 +218,12 @@ calls! {
 const _: () = assert!(BODY_MAX >= SIGNED_INTENT_MAX);
 
 impl PeopleCall {
+    /// The path of the call `JobResult`.
+    #[must_use]
+    pub fn result_path(order: &VerificationCode, node: &NodeId) -> String {
+        Self::JobResult.path().replace("{code}", order.as_str()).replace("{id}", node.as_str())
+    }
+
     /// What it asks of somebody of the roster; nothing for what strangers call.
     #[must_use]
     pub const fn person(self) -> Option<Person> {
@@ -215,7 +247,6 @@ impl PeopleCall {
 mod tests {
     use super::*;
     use lucia_proto::calls::Endpoint;
-    use lucia_proto::pki::key::VerificationCode;
 
     // spec: OW-3
     // spec: AU-2
@@ -231,7 +262,11 @@ mod tests {
                 Query::Wait(most) => Some(Answer::Held(std::time::Duration::from_secs(*most))),
                 Query::AfterNumber | Query::AfterName | Query::AfterCode | Query::Limit(..) => None,
             });
-            assert_eq!(matches!(row.row().answer, Answer::Held(_)), waits.is_some(), "{row:?}");
+            assert_eq!(
+                matches!(row.row().answer, Answer::Held(_)),
+                waits.is_some() || *row == PeopleCall::Ask,
+                "{row:?}"
+            );
             assert!(waits.is_none_or(|waits| waits == row.row().answer), "{row:?}");
             match row.caller() {
                 Everybody => assert_eq!(row, &PeopleCall::Description),
@@ -252,7 +287,9 @@ mod tests {
                             | PeopleCall::RemoveToken
                     );
                     let reads = row.method() == "GET";
-                    assert_eq!(role == Role::Viewer, own || reads, "{row:?}");
+                    let secret = matches!(row, PeopleCall::JobResult | PeopleCall::Scripts | PeopleCall::Script);
+                    assert_eq!(role == Role::Viewer, own || (reads && !secret), "{row:?}");
+                    assert!(role == Role::Viewer || scope.is_none(), "{row:?}");
                     // What changes something is in the audit, and no token does it.
                     assert_eq!(act.is_none(), reads, "{row:?}");
                     assert!(reads || scope.is_none(), "{row:?}");

@@ -14,7 +14,7 @@ use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId, TaskId};
 use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
-use lucia_proto::base::names::{DiskId, Hostname};
+use lucia_proto::base::names::{AccountName, DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{FrozenRow, Holder, KeptRow, NewName};
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu};
@@ -278,6 +278,10 @@ pub struct NodeLine {
     pub frozen: bool,
     /// How it stands to the directory, at the last heartbeat; absent where there is none.
     pub directory: Option<DirectoryState>,
+    /// Accounts whose ordered SSH keys the node does not install, according to its last heartbeat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "test-support", schemars(with = "Vec<lucia_proto::orders::Subject>"))]
+    pub keys_skipped: Vec<AccountName>,
 }
 
 impl NodeLine {

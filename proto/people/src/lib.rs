@@ -9,9 +9,13 @@ pub mod agents;
 pub mod audit;
 pub mod calls;
 pub mod host_api;
+pub mod job_words;
+pub mod jobs;
+pub mod labels;
 pub mod owner_api;
 #[cfg(feature = "test-support")]
 mod schemas;
+pub mod scripts;
 pub mod sign_in;
 pub mod token;
 pub mod why;

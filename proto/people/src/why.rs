@@ -15,7 +15,7 @@ use crate::host_api::{NodeLine, NodeView, OrdersHeld, Sample};
 use crate::owner_api::DraftLine;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LEAF_LIFETIME;
-use lucia_proto::base::names::Hostname;
+use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::text::{shown, span};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
@@ -71,6 +71,8 @@ pub enum Finding {
     Renaming(Renaming),
     /// The worker refuses it a certificate, in these words.
     Refused(String),
+    /// It does not install the SSH keys that were ordered for this account.
+    KeysSkipped(AccountName),
 }
 
 impl fmt::Display for Finding {
@@ -124,6 +126,12 @@ impl fmt::Display for Finding {
             ),
             Self::Renaming(renaming) => renaming.fmt(f),
             Self::Refused(why) => write!(f, "the worker refuses its certificate: {why}"),
+            Self::KeysSkipped(account) => write!(
+                f,
+                "the SSH keys of {account} are not installed: the account does not exist on the node, or root has not \
+                 allowed keys for it. For a local account, run as root on the node: lucia-node-agent join --ssh-account \
+                 {account}"
+            ),
         }
     }
 }
@@ -146,6 +154,7 @@ impl Finding {
             Self::OtherName(_, other) => format!("it calls itself {other}: rename it"),
             Self::Renaming(renaming) => renaming.short(),
             Self::Refused(_) => "the worker refuses its certificate".to_owned(),
+            Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
             Self::StorageFull(percent) => format!("storage {percent} % full"),
             Self::MemoryFull(percent) => format!("memory {percent} % full"),
             Self::Hot(celsius) => format!("{celsius:.0} °C"),
@@ -193,6 +202,7 @@ pub fn findings(
     if failed || said.is_some() {
         found.push(Finding::Directory(said, failed));
     }
+    found.extend(node.keys_skipped.iter().cloned().map(Finding::KeysSkipped));
     if let Some(sample) = sample {
         let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL);
         let storage = sample.storage_total_bytes.zip(sample.storage_available_bytes);
@@ -292,10 +302,8 @@ impl Why {
         let codes: Vec<&str> = self.waiting.iter().map(VerificationCode::as_str).collect();
         match codes.as_slice() {
             [] => None,
-            [code] => Some(format!(
-                "order {code} goes out with its next heartbeat, and what became of it comes with the one after"
-            )),
-            codes => Some(format!("orders {} go out with its next heartbeats, one with each", codes.join(", "))),
+            [code] => Some(format!("order {code} is waiting to be delivered")),
+            codes => Some(format!("orders {} are waiting to be delivered", codes.join(", "))),
         }
     }
 
@@ -392,6 +400,7 @@ mod tests {
             (WELL.to_owned(), waiting, vec!["sssd starts"]),
             (format!(r#"{WELL},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl rename web-1 web-2"]),
             (format!(r#"{WELL},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
+            (format!(r#"{WELL},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
         ] {
             let why = Why::of(&view(&more, about), &[]);
             let told: Vec<String> = why.findings.iter().map(ToString::to_string).collect();

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, Response, StatusCode};
+use lucia_people::scripts::ScriptName;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Call;
 use lucia_proto::files::journal::EventActor;
@@ -57,6 +58,10 @@ impl Asked<'_> {
 
     pub(super) fn code(&self) -> Result<&VerificationCode, Refusal> {
         self.target.code.as_ref().ok_or_else(Refusal::not_found)
+    }
+
+    pub(super) fn name(&self) -> Result<&ScriptName, Refusal> {
+        self.target.name.as_ref().ok_or_else(Refusal::not_found)
     }
 
     /// What followed the path.

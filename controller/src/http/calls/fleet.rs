@@ -3,6 +3,7 @@
 use lucia_people::agents::AgentsView;
 use lucia_people::calls::on;
 use lucia_people::host_api::{CountersView, NodeView, NodesView, OnboardingView, StatusView};
+use lucia_people::labels::{LabelsView, NodeLabels};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::files::journal::EventActor;
@@ -94,4 +95,13 @@ pub(super) async fn node(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, Ref
         Asking::Token if error.code == Code::UnknownNode => Refusal::unknown_node(id),
         Asking::Token | Asking::Person(_) | Asking::Stranger(_) => error,
     })
+}
+
+pub(super) async fn labels(edge: &Edge) -> Result<LabelsView, Refusal> {
+    blocking(edge, |parts| Ok(parts.labels.all())).await
+}
+
+pub(super) async fn set_labels(edge: &Edge, asked: &Asked<'_>) -> Result<NodeLabels, Refusal> {
+    let (id, form) = (asked.id()?.clone(), asked.read::<on::SetLabels>()?);
+    changing(edge, asked, move |parts, _| parts.labels.change(&id, &form)).await
 }

@@ -5,10 +5,12 @@
 mod asked;
 mod audit;
 mod fleet;
+mod jobs;
 mod machines;
 mod orders;
 mod owners;
 mod query;
+mod scripts;
 mod sign_in;
 mod tokens;
 
@@ -33,9 +35,12 @@ pub(super) use self::asked::{Answered, Asked, Asking, Later};
 pub(super) async fn answer(edge: &Edge, asked: Asked<'_>) -> Result<Answered, Refusal> {
     let Asked { target, headers, .. } = asked;
     let whole = match target.row {
+        Row::Node(Endpoint::Requests) => return jobs::requests(edge, &asked).await,
         Row::Node(call) => machine(edge, call, &asked).await?,
         Row::People(PeopleCall::Events) => return audit::events(edge, &asked),
         Row::People(PeopleCall::Stream) => return live::watch(edge, asked.by()?, headers).map(Answered::Now),
+        Row::People(PeopleCall::Progress) => return jobs::progress(edge, &asked),
+        Row::People(PeopleCall::Ask) => return jobs::ask(edge, &asked).await,
         Row::People(call) => people(edge, call, &asked).await?,
         Row::Page(page) => page::answer(edge, page, target, headers).await?,
     };
@@ -58,6 +63,9 @@ async fn machine(edge: &Edge, call: Endpoint, asked: &Asked<'_>) -> Result<HttpA
         Endpoint::Heartbeat => whole::<on::Heartbeat>(machines::heartbeat(edge, asked).await),
         Endpoint::Renew => machines::renew(edge, asked).await,
         Endpoint::Leave => whole::<on::Leave>(machines::leave(edge, asked).await),
+        Endpoint::Results => whole::<on::Results>(jobs::results(edge, asked).await),
+        // It is held, so `answer` begins it.
+        Endpoint::Requests => Err(not_here()),
     }
 }
 
@@ -102,8 +110,15 @@ async fn people(edge: &Edge, call: PeopleCall, asked: &Asked<'_>) -> Result<Http
         PeopleCall::Tokens => whole::<on::Tokens>(tokens::all(edge, asked).await),
         PeopleCall::MakeToken => whole::<on::MakeToken>(tokens::make(edge, asked).await),
         PeopleCall::RemoveToken => whole::<on::RemoveToken>(tokens::remove(edge, asked).await),
-        // Neither is there at once, so `answer` begins them.
-        PeopleCall::Events | PeopleCall::Stream => Err(not_here()),
+        PeopleCall::JobResult => whole::<on::JobResult>(jobs::result(edge, asked).await),
+        PeopleCall::Labels => whole::<on::Labels>(fleet::labels(edge).await),
+        PeopleCall::SetLabels => whole::<on::SetLabels>(fleet::set_labels(edge, asked).await),
+        PeopleCall::Scripts => whole::<on::Scripts>(scripts::all(edge).await),
+        PeopleCall::Script => whole::<on::Script>(scripts::one(edge, asked).await),
+        PeopleCall::SaveScript => whole::<on::SaveScript>(scripts::save(edge, asked).await),
+        PeopleCall::RemoveScript => whole::<on::RemoveScript>(scripts::remove(edge, asked).await),
+        // None of these is there at once, so `answer` begins them.
+        PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask => Err(not_here()),
     }
 }
 

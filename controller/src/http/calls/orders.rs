@@ -1,17 +1,33 @@
 //! Drafts of orders, and signatures under them.
 
+use http::header;
+use lucia_people::audit::AuditVia;
 use lucia_people::calls::on;
+use lucia_people::jobs::is_for_owners;
 use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
+use lucia_proto::base::code::Code;
+use lucia_proto::orders::OrderHead;
+use lucia_proto::orders::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::asked::Asked;
+use super::asked::{Asked, Asking};
 use crate::http::site::{Edge, blocking};
+use crate::parts::By;
 use crate::refusal::Refusal;
+use crate::store::drafts::predates_jobs;
 
 /// The newest, or those older than the one whose code is `after`.
 pub(super) async fn drafts(edge: &Edge, asked: &Asked<'_>) -> Result<DraftsView, Refusal> {
     let after: Option<VerificationCode> = asked.wanted()?.after()?;
-    blocking(edge, move |parts| parts.orders.drafts(after.as_ref())).await
+    let is_old = is_luciactl_0_2(asked);
+    blocking(edge, move |parts| parts.orders.drafts_of(after.as_ref(), |kind| !is_old || predates_jobs(kind))).await
+}
+
+/// `luciactl` 0.2 cannot read a list with a kind that it does not know. It sends no `User-Agent`; later versions do.
+fn is_luciactl_0_2(asked: &Asked<'_>) -> bool {
+    matches!(asked.by, Asking::Person(By::Operator(_) | By::Owner { via: AuditVia::Key, .. }))
+        && !asked.headers.contains_key(header::USER_AGENT)
+        && asked.headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json")
 }
 
 pub(super) async fn in_force(edge: &Edge) -> Result<InForceView, Refusal> {
@@ -30,7 +46,16 @@ pub(super) async fn make_draft(edge: &Edge, asked: &Asked<'_>) -> Result<DraftVi
 
 pub(super) async fn draft(edge: &Edge, asked: &Asked<'_>) -> Result<DraftView, Refusal> {
     let code = asked.code()?.clone();
-    blocking(edge, move |parts| parts.orders.draft(&code)).await
+    let view = blocking(edge, move |parts| parts.orders.draft(&code)).await?;
+    let is_owner = match asked.by {
+        Asking::Person(By::Operator(_)) => true,
+        Asking::Person(By::Owner { id, .. }) => edge.shared.parts.people.role_of(id) == Some(Role::Owner),
+        Asking::Token | Asking::Stranger(_) => false,
+    };
+    if is_owner || OrderHead::parse(&view.draft.intent_json).is_ok_and(|head| !is_for_owners(head.kind)) {
+        return Ok(view);
+    }
+    Err(Refusal::new(Code::RoleRequired, "Only owners can read a script, because it may hold secrets."))
 }
 
 /// The signature is its own proof of who signs.

@@ -42,6 +42,7 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         // Each node tells, and of what the worker carries out the worker besides.
         ("DraftLine", "outcomes") => items(2 * ORDER_NODES_MAX),
         ("DraftLine", "gone") => items(ORDER_NODES_MAX),
+        ("NodeLine", "keysSkipped") => items(lucia_people::agents::KEYS_SKIPPED_MAX),
         ("OrdersHeld", "waiting") => items(ORDERS_TOLD_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
         ("DraftForm", "nodes") => items(ORDER_NODES_MAX),

@@ -2,11 +2,15 @@
 //!
 //! The unit's `MemoryMax=` is [`UNIT_MAX`]; a test compares the two, and with the usual settings a fifth of it stays free.
 
-use lucia_proto::base::limits::{DEVICE_ROW_MAX, DISCOVER_REPORT_MAX, JOURNAL_MAX, TASK_ROW_MAX};
+use lucia_people::scripts::SCRIPTS_MAX;
+use lucia_proto::base::limits::{
+    DEVICE_ROW_MAX, DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, JOURNAL_MAX, SCRIPT_MAX, TASK_ROW_MAX,
+};
 
 use super::budget::{BODIES_MAX, SMALL};
 use super::head::HEAD_MAX;
-use crate::config::Config;
+use crate::config::{CONNECTIONS_PER_NODE, Config, Limits};
+use crate::store::results::BLOCK;
 
 /// Connections over the socket at most: an operator has a few, a runaway script must not have all descriptors.
 pub(crate) const OPERATORS_MAX: usize = 64;
@@ -15,7 +19,7 @@ pub(crate) const OPERATORS_MAX: usize = 64;
 pub(crate) const OBSERVERS_MAX: usize = 16;
 const KIB: usize = 1024;
 /// What the unit gives.
-const UNIT_MAX: usize = 1024 * KIB * KIB;
+const UNIT_MAX: usize = 1280 * KIB * KIB;
 
 /// What waits to be written over TLS.
 pub(crate) const TLS_OUT: usize = 16 * KIB;
@@ -37,15 +41,22 @@ const SOCKET: usize = 2 * (SOCKET_IN as usize + SOCKET_OUT as usize);
 const CONNECTION: usize = STATE + TLS_IN + TLS_OUT + HTTP_IN + 2 * SMALL + SOCKET;
 /// The program, its threads, and what their calls take while they run.
 const PROGRAM: usize = 48 * KIB * KIB;
-/// A node's samples and used challenges.
+/// A node's samples, labels and used challenges.
 const NODE: usize = 32 * KIB;
 /// Each byte of the journal: as it is read, as it is changed, and as it is written.
 const JOURNAL: usize = 4;
 /// Each byte of a body: as it came, and as it was read.
 const BODY: usize = 2;
+/// Orders as they were signed, as they were read and as they are handed out; and the saved scripts.
+const ORDERS: usize = 3 * DRAFTS_BYTES_MAX + SCRIPTS_MAX * SCRIPT_MAX;
+/// One result in the index of their files.
+const RESULT: usize = 384;
+/// Descriptors besides those of TLS connections: the other listeners' connections, directories, and files being written.
+const OTHER_FILES: usize = OPERATORS_MAX + OBSERVERS_MAX + 432;
 
 /// The most that a controller of these settings takes, in bytes.
-const fn most(connections: usize, devices: usize, tasks: usize) -> usize {
+const fn most(config: &Config) -> usize {
+    let (connections, Limits { devices, tasks }) = (config.connections.max, config.limits);
     let rows = devices * (DEVICE_ROW_MAX + DISCOVER_REPORT_MAX) + tasks * TASK_ROW_MAX;
     let journal = if rows < JOURNAL_MAX { rows } else { JOURNAL_MAX };
     PROGRAM
@@ -53,20 +64,38 @@ const fn most(connections: usize, devices: usize, tasks: usize) -> usize {
         + BODY * BODIES_MAX
         + devices * NODE
         + JOURNAL * journal
+        + ORDERS
+        + config.results.max_mib * (KIB * KIB / BLOCK) * RESULT
 }
 
 /// How many MiB the settings allow, where that is more than the unit gives.
 #[must_use]
 pub fn beyond_unit(config: &Config) -> Option<usize> {
-    let most = most(config.connections.max, config.limits.devices, config.limits.tasks);
+    let most = most(config);
     (most > UNIT_MAX).then_some(most.div_ceil(KIB * KIB))
+}
+
+/// A warning if a full fleet cannot connect with these settings and this limit of open files.
+#[must_use]
+pub fn too_few_connections(config: &Config, open_files: u64) -> Option<String> {
+    let (max, needed) = (config.connections.max, CONNECTIONS_PER_NODE * config.limits.devices);
+    if max <= needed {
+        return Some(format!(
+            "connections.max is {max}, but the nodes of limits.devices alone need {needed}: raise it, or remove it to use the default"
+        ));
+    }
+    let files = max.saturating_add(OTHER_FILES);
+    (files as u64 > open_files).then(|| {
+        format!(
+            "connections.max needs {files} open files, but the limit is {open_files}: set LimitNOFILE={files} with systemctl edit \
+             lucia-controller"
+        )
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Connections;
-    use lucia_proto::base::limits::{DEVICES_DEFAULT, TASKS_DEFAULT};
 
     /// The unit, as it is shipped.
     const UNIT: &str = include_str!("../../../../systemd/lucia-controller.service");
@@ -77,10 +106,23 @@ mod tests {
         let given = UNIT.lines().find_map(|line| line.strip_prefix("MemoryMax=")?.strip_suffix('M'));
         let given = given.unwrap().parse::<usize>().unwrap() * KIB * KIB;
         assert_eq!(given, UNIT_MAX);
-        let usual = most(Connections::default().max, DEVICES_DEFAULT, TASKS_DEFAULT);
+        let usual = most(&Config::parse("names = [\"a\"]").unwrap());
         println!("{} of {} MiB", usual >> 20, given >> 20);
         assert!(usual * 5 <= given * 4, "{} MiB of {}", usual >> 20, given >> 20);
         assert!(usual * 2 > given, "the unit gives more than twice what is reckoned");
+    }
+
+    // spec: RQ-40
+    #[test]
+    fn the_largest_fleet_has_two_connections_for_each_node_within_the_unit() {
+        let files = UNIT.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap().parse().unwrap();
+        let config =
+            |more| Config::parse(&format!("names = [\"a\"]\n[limits]\ndevices = 5600\ntasks = 5600\n{more}")).unwrap();
+        let connections = config("").connections;
+        assert_eq!((connections.reserved, connections.max - connections.reserved), (2 * 5600 + 256, 1536));
+        assert_eq!(too_few_connections(&config(""), files), None);
+        assert!(too_few_connections(&config(""), 8192).unwrap().contains("LimitNOFILE="));
+        assert!(too_few_connections(&config("[connections]\nmax = 8192"), files).is_some());
     }
 
     // spec: HT-214

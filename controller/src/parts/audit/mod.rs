@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
+use lucia_people::scripts::AuditedScript;
 use lucia_people::token::TokenName;
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::bounded::Version;
@@ -20,6 +21,7 @@ use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::orders::OrderId;
 
 use super::journal::Keeper;
@@ -56,13 +58,17 @@ pub struct AuditedChange {
     pub intent: Option<OrderId>,
     /// Which automation token.
     pub token: Option<TokenName>,
+    /// Which saved script.
+    pub script: Option<AuditedScript>,
+    /// Which kind of ask.
+    pub ask: Option<AskKind>,
 }
 
 impl AuditedChange {
     /// Something about a node, or about none.
     #[must_use]
     pub const fn new(action: Act, node: Option<NodeId>) -> Self {
-        Self { action, node, intent: None, token: None }
+        Self { action, node, intent: None, token: None, script: None, ask: None }
     }
 }
 
@@ -98,8 +104,8 @@ impl Audit {
         };
         let refused = done.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, act.action);
-        let AuditedChange { node, intent, token, .. } = act.clone();
-        let note = AuditEntry { from, via, node, intent, token, refused, ..note };
+        let AuditedChange { node, intent, token, script, ask, .. } = act.clone();
+        let note = AuditEntry { from, via, node, intent, token, script, ask, refused, ..note };
         self.note(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).refused(&by.actor().to_string(), note, self.clock.since_boot()),

@@ -9,9 +9,10 @@ use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::Carries;
+use lucia_proto::node::agent::{Carries, EXTENSIONS};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
+use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::orders::exchange::OrdersReport;
 
 use super::Fleet;
@@ -77,13 +78,17 @@ impl Fleet {
             (_, true) => CallerKind::Frozen,
             (_, false) => CallerKind::Free,
         };
+        let mut extensions = Extensions::default();
+        if caller == CallerKind::Free && [EXTENSIONS, REQUESTS].iter().all(|name| heartbeat.features.has(name)) {
+            extensions = extensions.with(REQUESTS, "1");
+        }
         let reply = HeartbeatReply {
             accepted: true,
             chain: heard.chain,
             frozen: heard.frozen,
             hostname,
             orders: None,
-            extensions: Extensions::default(),
+            extensions,
         };
         let orders = heartbeat.orders.clone();
         let asker =

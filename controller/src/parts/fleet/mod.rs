@@ -9,6 +9,7 @@ mod clones;
 mod counts;
 mod heartbeat;
 mod holders;
+mod instance;
 mod leave;
 mod nodes;
 mod records;

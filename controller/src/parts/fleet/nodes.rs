@@ -83,7 +83,7 @@ impl NodeState {
         self.record.as_ref()?.last_heartbeat.as_ref()
     }
 
-    fn last_seen(&self) -> Option<UnixTime> {
+    pub(super) fn last_seen(&self) -> Option<UnixTime> {
         self.record.as_ref()?.last_seen_at
     }
 

@@ -1,6 +1,6 @@
 //! What people are shown of nodes, made at one moment from journal, records and samples.
 
-use lucia_people::agents::{AgentLine, AgentsView};
+use lucia_people::agents::{AgentLine, AgentsView, keys_skipped};
 use lucia_people::host_api::{NodeLine, NodeView, OrdersHeld, Rename, Sample};
 use lucia_people::why::RefusedOrder;
 use lucia_proto::base::bounded::Label;
@@ -188,6 +188,7 @@ fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> 
         last_seen_at,
         certificate_expires_at: record.map(|record| record.certificate_expires_at),
         frozen: frozen(device, state).is_some(),
+        keys_skipped: heartbeat.map(|heartbeat| keys_skipped(heartbeat)).unwrap_or_default(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),
     })
 }

@@ -1,25 +1,38 @@
 //! Every order there is, and its file.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Draft, OrderId, SignedOrder};
 use lucia_proto::pki::key::VerificationCode;
+use tokio::sync::watch;
 
 use super::progress::Entry;
 use crate::refusal::Refusal;
 use crate::store::JsonFileError;
 use crate::store::drafts::{DraftFiles, DraftRow};
+use crate::store::results::ResultFiles;
+
+/// Memory that a job takes for each of its nodes, without the reason of its end.
+const NODE_JOB_BYTES: usize = 256;
 
 /// Every order there is, and its file.
 pub(super) struct OrderBook {
     files: DraftFiles,
     entries: BTreeMap<OrderId, Entry>,
     codes: BTreeMap<String, OrderId>,
+    /// Where job orders go when they leave the book.
+    archive: Arc<ResultFiles>,
+    /// Counts changes.
+    pub(super) changes: watch::Sender<u64>,
 }
 
 impl OrderBook {
-    pub(super) fn open(files: DraftFiles) -> Result<Self, JsonFileError> {
-        let mut orders = Self { files, entries: BTreeMap::new(), codes: BTreeMap::new() };
+    pub(super) fn open(files: DraftFiles, archive: Arc<ResultFiles>) -> Result<Self, JsonFileError> {
+        let mut orders =
+            Self { files, entries: BTreeMap::new(), codes: BTreeMap::new(), archive, changes: watch::Sender::new(0) };
         for row in orders.files.load()? {
             // The file was read whole before.
             if let Some(entry) = entry(row) {
@@ -41,6 +54,31 @@ impl OrderBook {
         self.entries.get(self.codes.get(code.as_str())?)
     }
 
+    /// The order of this code, from the book or else from the archive.
+    pub(super) fn find(&self, code: &VerificationCode) -> Result<Option<Cow<'_, Entry>>, Refusal> {
+        match self.of_code(code) {
+            Some(entry) => Ok(Some(Cow::Borrowed(entry))),
+            None => Ok(self.archive.archived(code).map_err(Refusal::unreadable)?.and_then(entry).map(Cow::Owned)),
+        }
+    }
+
+    /// Writes an order back to where [`Self::find`] found it.
+    pub(super) fn write_back(&mut self, entry: Entry, now: UnixTime) -> Result<(), Refusal> {
+        if self.entries.contains_key(&entry.id) {
+            return self.write(entry);
+        }
+        self.archive.archive(entry.id, &entry.row, now).map_err(Refusal::persistence)
+    }
+
+    /// Takes an order that is over out of the book. A job goes to the archive, so its results stay reachable and late ones
+    /// are still accepted.
+    pub(super) fn retire(&mut self, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
+        if let Some(job) = self.get(id).filter(|entry| entry.kind().is_job() && entry.row.signed_at.is_some()) {
+            self.archive.archive(*id, &job.row, now).map_err(Refusal::persistence)?;
+        }
+        self.remove(id)
+    }
+
     /// Gives a code to another order, as a collision would.
     #[cfg(test)]
     pub(super) fn claim(&mut self, code: &VerificationCode, id: OrderId) {
@@ -56,6 +94,7 @@ impl OrderBook {
     pub(super) fn write(&mut self, entry: Entry) -> Result<(), Refusal> {
         self.files.write(&entry.id, &entry.row).map_err(Refusal::persistence)?;
         self.keep(entry);
+        self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
 
@@ -63,12 +102,19 @@ impl OrderBook {
         self.files.remove(id).map_err(Refusal::persistence)?;
         self.entries.remove(id);
         self.codes.remove(id.code().as_str());
+        self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
 
     /// Bytes that all of them take in memory.
     pub(super) fn bytes(&self) -> usize {
-        self.entries.values().map(|entry| entry.row.draft.intent_json.len() + entry.row.draft.body.len()).sum()
+        let bytes = |Entry { row, intent, .. }: &Entry| {
+            let nodes = if intent.kind.is_job() && row.signed_at.is_some() { intent.nodes.len() } else { 0 };
+            let reasons =
+                row.jobs.values().filter_map(|job| Some(job.summary.as_ref()?.reason.as_ref()?.as_str().len()));
+            row.draft.intent_json.len() + row.draft.body.len() + nodes * NODE_JOB_BYTES + reasons.sum::<usize>()
+        };
+        self.entries.values().map(bytes).sum()
     }
 }
 
@@ -76,6 +122,7 @@ impl OrderBook {
 pub(super) fn entry(row: DraftRow) -> Option<Entry> {
     let read = row.draft.read().ok()?;
     let (intent, body) = (read.intent().clone(), read.body().clone());
+    let row = row.of_kind(intent.kind);
     Some(Entry { id: OrderId::of(&row.draft.intent_json), intent, body, row })
 }
 

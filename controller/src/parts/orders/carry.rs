@@ -20,7 +20,7 @@ use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile}
 use lucia_proto::node::agent::Carries;
 use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
 use lucia_proto::orders::freshness::{FreshnessRequest, OrderTime};
-use lucia_proto::orders::{Actor, Checker, Effect, OrderCode, OrderId, OrderMemory, OrderPolicy};
+use lucia_proto::orders::{Actor, Checker, Effect, OrderCode, OrderId, OrderKind, OrderMemory, OrderPolicy};
 
 use super::Orders;
 use super::book::{OrderBook, signed};
@@ -45,6 +45,11 @@ impl Orders {
         let since_boot = self.clock.since_boot();
         let reply = lock(&self.relay).hear(node, report?, by, now, since_boot);
         (!reply.is_empty()).then_some(reply)
+    }
+
+    /// Whether to tell a waiting node now to send a heartbeat.
+    pub(crate) fn take_wake(&self, node: &NodeId, carries: Carries) -> bool {
+        lock(&self.relay).take_wake(node, carries, self.clock.now(), self.clock.since_boot())
     }
 
     /// How a node stands to orders that said this last.
@@ -78,6 +83,8 @@ impl Orders {
 
     /// Writes what nodes told: each order once, whoever told of it.
     fn write_told(&self) -> Result<(), Refusal> {
+        // The book first: an index made between taking and writing would hand these orders out again.
+        let mut orders = lock(&self.book);
         let told = lock(&self.relay).take_told();
         if told.is_empty() {
             return Ok(());
@@ -86,7 +93,6 @@ impl Orders {
         for one in told {
             by_order.entry(one.outcome.intent).or_default().push(one);
         }
-        let mut orders = lock(&self.book);
         while let Some((id, told)) = by_order.pop_first() {
             let Some(entry) = orders.get(&id) else { continue };
             let mut next = entry.clone();
@@ -96,6 +102,8 @@ impl Orders {
             for outcome in told.iter().map(outcome) {
                 // Why a node waits may change for as long as it likes; in the audit is the first reason and the end.
                 let is_line = is_final(&outcome) || next.of_node(&outcome.node_id).is_none();
+                // A job that was accepted gets its line when it ends.
+                let is_line = is_line && !(next.kind().is_job() && is_done(&outcome));
                 if next.note_node(outcome.clone()) {
                     changed = true;
                     news.extend(is_line.then_some(outcome));
@@ -205,6 +213,10 @@ impl Orders {
             .filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped())
             .filter_map(|entry| Some((entry, in_force(&entry.row.signatures, &roster).err()?)))
             .filter(|(entry, _)| !entry.is_ended(now, |node| self.fleet.is_there(node)))
+            // A job that every node has is out of the controller's hands.
+            .filter(|(entry, _)| {
+                !entry.kind().is_job() || entry.intent.nodes.iter().any(|node| entry.waits_for_node(node, now))
+            })
             .map(|(entry, code)| (entry.clone(), code))
             .collect();
         let is_news = !stopped.is_empty();
@@ -405,7 +417,7 @@ fn is_answer(answer: &OrderAnswerFile, entry: &Entry) -> bool {
 /// What nodes are to be handed.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// For each node, the oldest first.
+    /// For each node: stops first, then in the order they were signed.
     pub(super) waiting: BTreeMap<NodeId, Vec<Arc<Waiting>>>,
     /// What was decided about a copied identity, for holders that did not hear it yet: that another one is kept, or none.
     pub(super) decisions: BTreeMap<NodeId, Arc<Waiting>>,
@@ -415,7 +427,9 @@ pub(super) struct Index {
 pub(super) fn index(orders: &OrderBook, now: UnixTime) -> Index {
     let mut entries: Vec<&Entry> =
         orders.all().filter(|entry| entry.row.signed_at.is_some() && entry.has(Actor::Node)).collect();
-    entries.sort_by_key(|entry| (entry.row.at, entry.id));
+    entries.sort_by_key(|entry| {
+        (entry.kind() != OrderKind::ExecStop, entry.row.signed_at, entry.row.sequence, entry.row.at)
+    });
     let mut index = Index::default();
     for entry in entries {
         let nodes: Vec<&NodeId> = entry.intent.nodes.iter().filter(|node| entry.waits_for_node(node, now)).collect();

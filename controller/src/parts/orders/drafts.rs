@@ -25,7 +25,8 @@ use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{
-    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderSignature, Rule, SshKeys, Terms,
+    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Rule, SshKeys,
+    Terms,
 };
 use lucia_proto::pki::key::VerificationCode;
 
@@ -42,6 +43,8 @@ use crate::store::drafts::DraftRow;
 
 /// How long what is drafted here and done once may be carried out: an owner with the page open signs soon.
 const DRAFTED_FOR: Duration = Duration::from_secs(12 * 3600);
+/// Shorter, because a node that returns hours later should not restart then.
+const RESTART_DRAFTED_FOR: Duration = Duration::from_secs(3600);
 
 /// Room for two signatures beside an order.
 const SIGNATURES_ROOM: usize = 4096;
@@ -191,17 +194,17 @@ impl Orders {
                 self.enrollment.may_rename(node, name)?;
             }
             let mut orders = lock(&self.book);
-            if let Some(there) = orders.get(&new.id) {
-                return Ok(view(there));
-            }
-            if orders.of_code(&new.id.code()).is_some() {
+            if let Some(there) = orders.find(&new.id.code())? {
+                if there.id == new.id {
+                    return Ok(view(&there));
+                }
                 let message = "Another draft has this code; draft it anew, which makes another code.";
                 return Err(Refusal::new(Code::VerificationCodeCollision, message));
             }
             let bytes = new.row.draft.intent_json.len() + new.row.draft.body.len();
             let is_there = |node: &NodeId| self.fleet.is_there(node);
             let (by, owner) = (&new.row.drafted_by, &new.intent.owner);
-            orders.make_room(by, owner, bytes, |entry| entry.is_ended(now, is_there), is_there)?;
+            orders.make_room(by, owner, bytes, now, is_there)?;
             let answer = view(&new);
             orders.write(new)?;
             Ok(answer)
@@ -220,7 +223,9 @@ impl Orders {
         let terms = match (form.kind.is_state(), form.subject, form.revision) {
             (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
             (false, None, None) => {
-                Terms::Once { not_after: now.plus(DRAFTED_FOR), nonce: Nonce::from_bytes(&random::bytes::<32>()?) }
+                let restarts = matches!(form.kind, OrderKind::Restart | OrderKind::RestartService);
+                let lifetime = if restarts { RESTART_DRAFTED_FOR } else { DRAFTED_FOR };
+                Terms::Once { not_after: now.plus(lifetime), nonce: Nonce::from_bytes(&random::bytes::<32>()?) }
             }
             _ => return Err(Refusal::invalid("subject, revision: both of a state, and neither of what is done once.")),
         };
@@ -239,11 +244,22 @@ impl Orders {
     /// # Errors
     /// `draft_not_found` when there is no draft of that code.
     pub fn drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
+        self.drafts_of(after, |_| true)
+    }
+
+    /// The same, of some kinds only.
+    pub(crate) fn drafts_of(
+        &self,
+        after: Option<&VerificationCode>,
+        kinds: impl Fn(OrderKind) -> bool,
+    ) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
         let before = after.map(|code| orders.of_code(code).ok_or_else(|| not_found(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
-        let entries = newest(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
+        let entries = newest(&orders, |entry| {
+            kinds(entry.kind()) && before.is_none_or(|before| (entry.row.at, entry.id) < before)
+        });
         let mut told = 0;
         let fits = |entry: &&&Entry| {
             let first = told == 0;
@@ -309,7 +325,17 @@ impl Orders {
     /// # Errors
     /// `draft_not_found`.
     pub fn draft(&self, code: &VerificationCode) -> Result<DraftView, Refusal> {
-        lock(&self.book).of_code(code).map(view).ok_or_else(|| not_found(code))
+        lock(&self.book).find(code)?.as_deref().map(view).ok_or_else(|| not_found(code))
+    }
+
+    /// One order as a list shows it, even if it has left the list.
+    ///
+    /// # Errors
+    /// `draft_not_found`.
+    pub fn line(&self, code: &VerificationCode) -> Result<DraftLine, Refusal> {
+        let orders = lock(&self.book);
+        let entry = orders.find(code)?;
+        self.lines(&orders, entry.as_deref().into_iter(), self.clock.now()).pop().ok_or_else(|| not_found(code))
     }
 
     /// Whether this draft is still kept.
@@ -337,12 +363,12 @@ impl Orders {
             };
             match there.state(now, |node| self.fleet.is_there(node)) {
                 DraftState::Drafted if there.is_for_nobody(|node| self.fleet.is_there(node)) => return Err(for_nobody()),
-                DraftState::Drafted | DraftState::Signed => {}
+                DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
                 DraftState::Expired => return Err(refused(OrderCode::Expired, "the draft's time is over")),
                 DraftState::Done => return Err(refused(OrderCode::AlreadyDone, "the order was carried out")),
                 DraftState::NobodyLeft => return Err(for_nobody()),
                 // A second owner's signature may be what was lacking.
-                DraftState::Refused | DraftState::Replaced => {
+                DraftState::Refused | DraftState::Failed | DraftState::Replaced => {
                     if let Some(code) = there.is_beyond_signing(|node| self.fleet.is_there(node)) {
                         return Err(refused(code, "the order was refused"));
                     }
@@ -350,9 +376,13 @@ impl Orders {
             }
             let signer = roster.owner(&signature.owner).map(|owner| owner.name.clone());
             let signer = signer.map(|name| AuditActor::Owner(signature.owner.clone(), name));
-            let next = add_signature(there, signature, &roster, now)?;
+            let mut next = add_signature(there, signature, &roster, now)?;
             let was_signed = there.row.signed_at.is_some();
             let (answer, is_new) = (view(&next), !was_signed && next.row.signed_at.is_some());
+            if is_new {
+                let last = orders.all().filter_map(|entry| entry.row.sequence).max();
+                next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
+            }
             orders.write(next.clone())?;
             if is_new {
                 tracing::info!(intent = %next.id, kind = next.kind().as_str(), owner = %next.intent.owner, "an order was signed");
@@ -385,8 +415,11 @@ impl Orders {
             let mut orders = lock(&self.book);
             let there = orders.of_code(code).ok_or_else(|| not_found(code))?;
             if there.is_begun() {
-                let message =
-                    "The order was carried out already, so there is nothing to drop; another order undoes what it did.";
+                let message = if there.kind().is_job() {
+                    "A node has already accepted this order, so it cannot be dropped. To stop a script, use luciactl stop."
+                } else {
+                    "The order was carried out already, so there is nothing to drop; another order undoes what it did."
+                };
                 return Err(Refusal::new(Code::IntentRefused, message));
             }
             let now = self.clock.now();
@@ -398,10 +431,10 @@ impl Orders {
                 );
                 return Err(Refusal::new(Code::IntentRefused, message));
             }
-            let id = there.id;
+            let (id, is_over) = (there.id, there.is_ended(now, |node| self.fleet.is_there(node)));
             // First from where it could be carried out.
             self.withdraw_order(&id)?;
-            orders.remove(&id)?;
+            if is_over { orders.retire(&id, now)?; } else { orders.remove(&id)?; }
             self.index_orders(&orders);
             Ok(())
         })
@@ -412,7 +445,7 @@ fn view(entry: &Entry) -> DraftView {
     DraftView { draft: entry.row.draft.clone(), signatures: entry.row.signatures.clone() }
 }
 
-fn not_found(code: &VerificationCode) -> Refusal {
+pub(super) fn not_found(code: &VerificationCode) -> Refusal {
     Refusal::new(Code::DraftNotFound, format!("There is no draft {code}."))
 }
 

@@ -7,6 +7,7 @@ mod about;
 mod book;
 mod carry;
 mod drafts;
+mod jobs;
 mod leaving;
 mod progress;
 mod relay;
@@ -21,11 +22,13 @@ use std::sync::{Arc, Mutex};
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::owner_queue::OwnerFile;
 use lucia_proto::orders::OrderId;
+use tokio::sync::watch;
 
 use super::audit::Audit;
 use super::enrollment::Enrollment;
 use super::fleet::Fleet;
 use super::journal::Keeper;
+use super::lobby::Lobby;
 use super::open_error::OpenError;
 use super::people::People;
 use super::verifier::Verifier;
@@ -33,8 +36,11 @@ use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::DraftFiles;
+use crate::store::results::ResultFiles;
 use book::OrderBook;
 use relay::Relay;
+
+pub(super) use jobs::{JobNote, NotedEnd};
 
 /// Orders and who carries them.
 ///
@@ -53,6 +59,9 @@ pub struct Orders {
     /// Orders that lie in the worker's queue.
     asked: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
+    /// Starts and ends whose callers wait for the book; whoever gets it first writes them all. Held for itself alone.
+    unwritten: Mutex<Vec<JobNote>>,
+    changes: watch::Receiver<u64>,
 }
 
 impl Orders {
@@ -60,15 +69,35 @@ impl Orders {
     pub(super) fn open(
         (clock, verifier, journal): (Arc<dyn Clock>, Arc<Verifier>, Arc<Keeper>),
         (audit, fleet, people, enrollment): (Arc<Audit>, Arc<Fleet>, Arc<People>, Arc<Enrollment>),
-        queue: Arc<OwnerQueue>,
-        files: DraftFiles,
+        (queue, lobby): (Arc<OwnerQueue>, Arc<Lobby>),
+        (files, archive): (DraftFiles, Arc<ResultFiles>),
     ) -> Result<Self, OpenError> {
         let asked = Mutex::new(settle_requests(&queue).map_err(OpenError::Write)?);
-        let book = Mutex::new(OrderBook::open(files).map_err(OpenError::Drafts)?);
-        let relay = Mutex::default();
-        let orders = Self { clock, verifier, journal, audit, fleet, people, enrollment, queue, book, asked, relay };
+        let book = Mutex::new(OrderBook::open(files, archive).map_err(OpenError::Drafts)?);
+        let (relay, unwritten) = (Mutex::new(Relay::new(lobby)), Mutex::default());
+        let changes = lock(&book).changes.subscribe();
+        let orders = Self {
+            clock,
+            verifier,
+            journal,
+            audit,
+            fleet,
+            people,
+            enrollment,
+            queue,
+            book,
+            asked,
+            relay,
+            unwritten,
+            changes,
+        };
         orders.index_orders(&lock(&orders.book));
         Ok(orders)
+    }
+
+    /// A number that rises whenever an order changes.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.clone()
     }
 
     /// What time brings about: what nodes and the worker said is written, and what they are to hear is laid out.

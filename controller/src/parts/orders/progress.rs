@@ -7,17 +7,22 @@
 
 use std::time::Duration;
 
+use lucia_people::jobs::NodeStage;
 use lucia_people::owner_api::DraftState;
 use lucia_people::why::Machine;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::owner::{KeyUse, OwnerId, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
 
 use crate::store::drafts::DraftRow;
+
+/// How long after an order has expired the result of an accepted job is still expected.
+const RESULT_AWAITED: Duration = Duration::from_secs(30 * 86_400);
 
 /// A draft that was read, and its file.
 #[derive(Clone, Debug)]
@@ -124,11 +129,64 @@ impl Entry {
     pub(super) fn waits_for_node(&self, node: &NodeId, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
             && self.has(Actor::Node)
-            && self.intent.nodes.contains(node)
+            && !self.is_over(now)
+            && !self.row.jobs.contains_key(node)
+            && self.names(node)
             && self.is_worker_done()
             && !self.is_stopped()
             && !self.of_node(node).is_some_and(is_final)
-            && !self.is_over(now)
+    }
+
+    pub(super) fn names(&self, node: &NodeId) -> bool {
+        self.intent.nodes.binary_search(node).is_ok()
+    }
+
+    /// How its job ended on this node.
+    pub(super) fn summary(&self, node: &NodeId) -> Option<&JobSummary> {
+        self.row.jobs.get(node)?.summary.as_ref()
+    }
+
+    /// From when a job without a result counts as lost. A result that comes later still corrects that.
+    pub(super) fn lost_at(&self) -> UnixTime {
+        self.not_after().unwrap_or(self.row.at).plus(RESULT_AWAITED)
+    }
+
+    /// How far it is on one node: the table of job states.
+    pub(super) fn stage(&self, node: &NodeId, now: UnixTime, is_there: impl Fn(&NodeId) -> bool) -> NodeStage {
+        if self.summary(node).is_some() {
+            return NodeStage::Ended;
+        }
+        let accepted = self.of_node(node).filter(|outcome| is_final(outcome)).map(is_done);
+        match accepted {
+            Some(false) => NodeStage::Refused,
+            Some(true) if !self.kind().is_job() => NodeStage::Done,
+            Some(true) | None if !is_there(node) => NodeStage::Gone,
+            Some(true) if now > self.lost_at() => NodeStage::Ended,
+            Some(true) if self.row.jobs.contains_key(node) => NodeStage::Running,
+            Some(true) => NodeStage::Queued,
+            None if self.is_stopped() => NodeStage::Refused,
+            None if self.is_over(now) => NodeStage::Expired,
+            None => NodeStage::Waiting,
+        }
+    }
+
+    /// A signed job is open until it is over on every node. Then the worst end counts.
+    fn job_state(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
+        use DraftState::{Done, Expired, Failed, NobodyLeft, Refused, Running, Signed};
+        let of_node = |node: &NodeId| match self.stage(node, now, is_there) {
+            NodeStage::Waiting => Signed,
+            NodeStage::Queued | NodeStage::Running => Running,
+            NodeStage::Ended if !self.summary(node).is_some_and(JobSummary::succeeded) => Failed,
+            NodeStage::Ended | NodeStage::Done => Done,
+            NodeStage::Refused => Refused,
+            NodeStage::Expired => Expired,
+            NodeStage::Gone => NobodyLeft,
+        };
+        let states: Vec<DraftState> = self.intent.nodes.iter().map(of_node).collect();
+        [Running, Signed, Failed, Refused, Expired, Done]
+            .into_iter()
+            .find(|state| states.contains(state))
+            .unwrap_or(NobodyLeft)
     }
 
     /// Whether the controller is to do its own part now.
@@ -188,7 +246,8 @@ impl Entry {
         if !self.has(Actor::Node) || self.is_an_end() {
             return Vec::new();
         }
-        let is_gone = |node: &&NodeId| !is_there(node) && self.of_node(node).is_none_or(|told| !is_final(told));
+        // Whether a node is gone does not depend on the time.
+        let is_gone = |node: &&NodeId| !is_there(node) && self.stage(node, self.row.at, &is_there) == NodeStage::Gone;
         self.intent.nodes.iter().filter(is_gone).cloned().collect()
     }
 
@@ -209,6 +268,9 @@ impl Entry {
                 (false, true) if self.row.signatures.is_empty() => DraftState::NobodyLeft,
                 (false, _) => DraftState::Drafted,
             };
+        }
+        if self.kind().is_job() {
+            return self.job_state(now, is_there);
         }
         let refused = |outcome: &Outcome| is_final(outcome) && !is_done(outcome) && !is_overtaken(outcome);
         if self.is_stopped() || self.row.nodes.iter().any(refused) {

@@ -22,10 +22,14 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::progress::{in_force, is_retried};
 use crate::parts::fleet::CallerKind;
+use crate::parts::lobby::Lobby;
 use crate::parts::people::Trust;
 
 /// Between two reasons of one node why it does not carry out an order yet: each is a write.
 const RETRIED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A node that was woken and has sent no heartbeat for this long is woken again: the reply may have been lost.
+const WAKE_AGAIN: Duration = Duration::from_secs(5);
 
 /// Bytes of a reply without orders, and of what JSON puts around those.
 const REPLY_BASE: usize = 1024;
@@ -92,7 +96,7 @@ pub(super) struct Relay {
     trust: Option<Trust>,
     /// Bytes of bundle and roster as they travel.
     trust_bytes: (usize, usize),
-    /// For each node, the oldest first.
+    /// For each node: stops first, then in the order they were signed.
     waiting: BTreeMap<NodeId, Vec<Arc<Waiting>>>,
     /// What was decided about a copied identity, for holders that did not hear it yet: that another one is kept, or none.
     decisions: BTreeMap<NodeId, Arc<Waiting>>,
@@ -111,9 +115,45 @@ pub(super) struct Relay {
     answers: BTreeMap<NodeId, Vec<Answered>>,
     /// When one was last handed out, for who asks why a node takes no order.
     handed: BTreeMap<NodeId, UnixTime>,
+    /// Orders that a node cannot check yet. They go to the back until a reply brings it something to check them with.
+    deferred: BTreeMap<NodeId, BTreeSet<OrderId>>,
+    /// Nodes with news since their last heartbeat, and the time since boot from which they may be woken.
+    wakes: BTreeMap<NodeId, Duration>,
+    /// Nodes whose last reply had no room for their order.
+    crowded: BTreeSet<NodeId>,
+    lobby: Arc<Lobby>,
 }
 
 impl Relay {
+    pub(super) fn new(lobby: Arc<Lobby>) -> Self {
+        Self { lobby, ..Self::default() }
+    }
+
+    /// Only news wakes a node, so an order that it cannot take causes no loop.
+    fn wake(&mut self, node: &NodeId) {
+        if self.waiting.contains_key(node) {
+            self.wakes.insert(node.clone(), Duration::ZERO);
+            self.lobby.ring(node);
+        }
+    }
+
+    /// Whether to tell the node now to send a heartbeat.
+    pub(super) fn take_wake(&mut self, node: &NodeId, carries: Carries, now: UnixTime, since_boot: Duration) -> bool {
+        let is_due = self.wakes.get(node).is_some_and(|from| *from <= since_boot)
+            && self.next_order(node, (CallerKind::Free, carries), now).is_some();
+        if is_due {
+            self.wakes.insert(node.clone(), since_boot.saturating_add(WAKE_AGAIN));
+        }
+        is_due
+    }
+
+    /// The node has this order, whether or not a heartbeat has said so yet.
+    pub(super) fn delivered(&mut self, node: &NodeId, order: OrderId) {
+        if let Some(orders) = self.waiting.get_mut(node) {
+            orders.retain(|waiting| waiting.id != order);
+        }
+    }
+
     /// What nodes are to have of bundle and roster.
     pub(super) fn set_trust(&mut self, trust: Option<Trust>) {
         let bytes = |text: Result<String, json::JsonError>| text.map_or(usize::MAX, |text| text.len());
@@ -122,6 +162,8 @@ impl Relay {
             (bytes(json::to_string(trust.bundle.signed())), roster)
         });
         self.trust = trust;
+        let nodes: Vec<NodeId> = self.waiting.keys().cloned().collect();
+        nodes.iter().for_each(|node| self.wake(node));
     }
 
     /// The same, unless it is what they have.
@@ -145,13 +187,26 @@ impl Relay {
             waiting.get(node).is_some_and(|orders| orders.iter().any(|order| order.id == *intent))
         };
         self.retried.retain(|key, _| waits(key));
-        (self.waiting, self.decisions) = (waiting, decisions);
+        self.deferred.retain(|node, orders| {
+            orders.retain(|order| waits(&(node.clone(), *order)));
+            !orders.is_empty()
+        });
+        self.wakes.retain(|node, _| waiting.contains_key(node));
+        self.crowded.retain(|node| waiting.contains_key(node));
+        let before = std::mem::replace(&mut self.waiting, waiting);
+        self.decisions = decisions;
         // What was told and is not written yet waits no more.
         for told in self.told.iter().filter(|told| !told.outcome.refused.is_some_and(is_retried)) {
             if let Some(orders) = self.waiting.get_mut(&told.node) {
                 orders.retain(|order| order.id != told.outcome.intent);
             }
         }
+        let has_news = |(node, orders): &(&NodeId, &Vec<Arc<Waiting>>)| {
+            let known: BTreeSet<OrderId> = before.get(*node).into_iter().flatten().map(|order| order.id).collect();
+            orders.iter().any(|order| !known.contains(&order.id))
+        };
+        let nodes: Vec<NodeId> = self.waiting.iter().filter(has_news).map(|(node, _)| node.clone()).collect();
+        nodes.iter().for_each(|node| self.wake(node));
     }
 
     /// Of which orders a node is still heard, if it says that it carried them out.
@@ -169,6 +224,7 @@ impl Relay {
         since_boot: Duration,
     ) -> OrdersReply {
         if standing != CallerKind::Refused {
+            self.wakes.remove(node);
             report.outcomes.iter().for_each(|outcome| self.note(node, outcome, now, since_boot));
             report.freshness.iter().for_each(|nonce| self.note_question(node, holder, nonce, since_boot));
         }
@@ -196,6 +252,7 @@ impl Relay {
         }
         match outcome.refused.filter(|code| is_retried(*code)) {
             Some(code) => {
+                self.deferred.entry(node.clone()).or_default().insert(outcome.intent);
                 let key = (node.clone(), outcome.intent);
                 let is_early = |at: Duration| since_boot < at.saturating_add(RETRIED_INTERVAL);
                 if self.retried.get(&key).is_some_and(|(last, at)| *last == code || is_early(*at)) {
@@ -232,7 +289,13 @@ impl Relay {
     }
 
     /// What comes first is what the rest is checked with; what has no room comes with the next heartbeat.
-    fn reply(&self, node: &NodeId, report: &OrdersReport, caller: (CallerKind, Carries), now: UnixTime) -> OrdersReply {
+    fn reply(
+        &mut self,
+        node: &NodeId,
+        report: &OrdersReport,
+        caller: (CallerKind, Carries),
+        now: UnixTime,
+    ) -> OrdersReply {
         let mut room = ANSWER_MAX - REPLY_BASE;
         let mut fits = |bytes: usize| {
             let fits = bytes <= room;
@@ -257,10 +320,15 @@ impl Relay {
         {
             reply.freshness = Some(answer.clone());
         }
-        if let Some(order) = self.next_order(node, caller, now)
-            && fits(order.bytes)
-        {
+        if !reply.is_empty() {
+            self.deferred.remove(node);
+        }
+        let Some(order) = self.next_order(node, caller, now) else { return reply };
+        if fits(order.bytes) {
             reply.intent = Some(Box::new(order.signed.clone()));
+            self.crowded.remove(node);
+        } else if self.crowded.insert(node.clone()) {
+            self.wake(node);
         }
         reply
     }
@@ -278,8 +346,9 @@ impl Relay {
         let mut waiting = self.waiting.get(node).into_iter().flatten().filter(is_due);
         let decision = self.decisions.get(node).filter(|order| self.is_given(order, now));
         let split = decision.filter(|order| order.splits);
+        let is_ready = |order: &&Arc<Waiting>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
         let order = match standing {
-            CallerKind::Free => split.or_else(|| waiting.next()),
+            CallerKind::Free => split.or_else(|| waiting.clone().find(is_ready)).or_else(|| waiting.next()),
             CallerKind::Frozen => split.or_else(|| waiting.find(|order| order.is_about_instances)),
             CallerKind::Refused => decision,
         };
@@ -315,7 +384,8 @@ impl Relay {
             Some((oldest.at, node.clone(), oldest.nonce.clone()))
         };
         let mut open: Vec<_> = self.questions.iter().filter_map(next).collect();
-        open.sort_by_key(|(at, _, _)| *at);
+        // An owner may be watching a node that has an order waiting.
+        open.sort_by_key(|(at, node, _)| (!self.waiting.contains_key(node), *at));
         open.into_iter().take(most).map(|(_, node, nonce)| (node, nonce)).collect()
     }
 
@@ -347,6 +417,7 @@ impl Relay {
     pub(super) fn answered(&mut self, node: NodeId, nonce: Nonce, answer: SignedFreshness, since_boot: Duration) {
         self.withdrawn.push(node.clone());
         self.end(&node, |question| question.nonce == nonce);
+        self.wake(&node);
         let kept = self.answers.entry(node).or_default();
         kept.push(Answered { nonce, at: since_boot, answer });
         if kept.len() > FRESHNESS_KEPT_MAX {

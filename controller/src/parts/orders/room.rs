@@ -11,6 +11,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
     DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX, OWNERS_MAX,
 };
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{OrderId, Terms};
 
@@ -31,9 +32,10 @@ impl OrderBook {
         by: &Label,
         owner: &OwnerId,
         bytes: usize,
-        is_ended: impl Fn(&Entry) -> bool,
-        is_there: impl Fn(&NodeId) -> bool,
+        now: UnixTime,
+        is_there: impl Fn(&NodeId) -> bool + Copy,
     ) -> Result<(), Refusal> {
+        let is_ended = |entry: &Entry| entry.is_ended(now, is_there);
         let is_given = |entry: &&Entry| entry.row.signed_at.is_some() && entry.intent.owner == *owner;
         if self.all().filter(is_given).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
             let message = format!(
@@ -42,13 +44,13 @@ impl OrderBook {
             );
             return Err(Refusal::new(Code::RegistryFull, message));
         }
-        self.make_room_of(by, &is_ended)?;
+        self.make_room_of(by, is_ended)?;
         while self.all().count() >= DRAFTS_MAX || self.bytes() + bytes > DRAFTS_BYTES_MAX {
-            let Some(leaves) = self.leaves(&is_ended, &is_there) else {
+            let Some(leaves) = self.leaves(is_ended, is_there) else {
                 let message = "As many orders wait as may; sign or drop some first (luciactl drafts).";
                 return Err(Refusal::new(Code::RegistryFull, message));
             };
-            self.remove(&leaves)?;
+            self.retire(&leaves, now)?;
         }
         Ok(())
     }

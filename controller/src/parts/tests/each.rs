@@ -19,6 +19,7 @@ use crate::store::drafts::DraftFiles;
 use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
 use crate::store::records::Records;
+use crate::store::results::ResultFiles;
 
 // spec: PA-400
 #[test]
@@ -64,7 +65,8 @@ fn each_part_opens_and_answers_with_only_the_parts_before_it() {
     assert!(enrollment.onboarding().window_expires_at.is_some());
 
     let parts = (audit, fleet, people, enrollment);
-    let orders = Orders::open((clock, verifier, journal), parts, owner_queue, DraftFiles::new(dir)).unwrap();
+    let files = (DraftFiles::new(dir), Arc::new(ResultFiles::open(layout.results, config.results).unwrap()));
+    let orders = Orders::open((clock, verifier, journal), parts, (owner_queue, Arc::default()), files).unwrap();
     orders.tick();
     assert_eq!(orders.drafts(None).unwrap().drafts, []);
 }

@@ -43,6 +43,10 @@ pub enum DraftState {
     Drafted,
     /// It was signed and not carried out by all yet.
     Signed,
+    /// The job is queued or running on some node.
+    Running,
+    /// The job has ended everywhere, and on some node not with exit code 0.
+    Failed,
     /// Whoever it names carried it out, but for those who are gone.
     Done,
     /// Somebody refused it; the code says why.
@@ -60,7 +64,13 @@ impl DraftState {
     #[must_use]
     pub const fn was_given(self) -> bool {
         match self {
-            Self::Signed | Self::Done | Self::Refused | Self::Replaced | Self::NobodyLeft => true,
+            Self::Signed
+            | Self::Running
+            | Self::Failed
+            | Self::Done
+            | Self::Refused
+            | Self::Replaced
+            | Self::NobodyLeft => true,
             Self::Drafted | Self::Expired => false,
         }
     }
@@ -71,6 +81,8 @@ impl DraftState {
         match self {
             Self::Drafted => "waits for a signature",
             Self::Signed => "signed, not carried out by all yet",
+            Self::Running => "running",
+            Self::Failed => "failed",
             Self::Done => "carried out",
             Self::Refused => "refused",
             Self::Replaced => "replaced by a later order",
@@ -83,8 +95,8 @@ impl DraftState {
     #[must_use]
     pub const fn is_over(self) -> bool {
         match self {
-            Self::Drafted | Self::Signed => false,
-            Self::Done | Self::Refused | Self::Replaced | Self::NobodyLeft | Self::Expired => true,
+            Self::Drafted | Self::Signed | Self::Running => false,
+            Self::Done | Self::Failed | Self::Refused | Self::Replaced | Self::NobodyLeft | Self::Expired => true,
         }
     }
 }
@@ -210,6 +222,7 @@ impl DraftLine {
             }
         };
         let done = named(&|outcome| outcome.refused.is_none_or(OrderCode::is_repeat));
+        let done = done.map(|who| if self.kind.is_job() { format!("accepted by {who}") } else { who });
         let replaced = named(&|outcome| outcome.refused.is_some_and(OrderCode::is_overtaken));
         let refused = named(&|outcome| outcome.refused.is_some_and(|code| !code.is_repeat() && !code.is_overtaken()));
         let parts: Vec<String> = done
@@ -229,12 +242,9 @@ impl DraftLine {
         let actors = self.kind.actors();
         Some(match (actors.contains(&Actor::Worker), self.outcomes.is_empty(), actors.contains(&Actor::Node)) {
             (true, true, false) => "The worker takes it within seconds.",
-            (true, true, true) => {
-                "The worker takes it within seconds; its node takes it after that with a heartbeat, every 30 s."
-            }
+            (true, true, true) => "The worker takes it within seconds; its node gets it right after that.",
             (true, false, _) | (false, _, _) => {
-                "A node takes it with its next heartbeat, within 30 s, and says with the one after what became of it: within \
-                 a minute it is to be seen here."
+                "Online nodes get it at once; agents older than 0.3 report back within a minute."
             }
         })
     }

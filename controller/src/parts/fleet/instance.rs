@@ -1,0 +1,77 @@
+//! The `requests` and `results` calls, which only the current instance of an undisputed identity may make.
+//!
+//! While an identity is frozen either instance may be a thief's, and the first result of an order stands for good. So results
+//! wait on the node until an owner has decided.
+
+use std::net::IpAddr;
+
+use lucia_people::jobs::WaitReason;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::json;
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
+use lucia_proto::node::agent::Carries;
+use lucia_proto::node::feature::Features;
+use lucia_proto::node::report::{BodyCall, BodyProof, NodeCall, Purpose};
+use lucia_proto::node::requests::RequestsReport;
+use lucia_proto::node::results::ResultsBody;
+use lucia_proto::node::state::SnapshotState;
+
+use super::Fleet;
+use super::nodes::Lapsed;
+use crate::lock::lock;
+use crate::refusal::Refusal;
+
+impl Fleet {
+    /// Verifies a `requests` call.
+    pub(crate) fn requests(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<RequestsReport, Refusal> {
+        let (_, report, _) =
+            self.node_call::<RequestsReport>(id, Purpose::Requests, call, Lapsed::Refused, from, self.clock.now())?;
+        self.current(id, &report.start_id).ok_or_else(not_current)?;
+        Ok(report.into_report())
+    }
+
+    /// Verifies a `results` call. Nothing of the body is read before its hash matches the signed one.
+    pub(crate) fn results(&self, id: &NodeId, call: BodyCall, from: IpAddr) -> Result<ResultsBody, Refusal> {
+        let BodyCall { certificate_pem, proof, body } = call;
+        let (call, now) = (NodeCall { certificate_pem, proof }, self.clock.now());
+        let (_, proof, _) =
+            self.node_call::<BodyProof>(id, Purpose::RequestResult, &call, Lapsed::Refused, from, now)?;
+        if !proof.covers(&body) {
+            return Err(Refusal::identity(format!("the body is not the one that node {id} signed")));
+        }
+        let body: ResultsBody = json::from_str(&body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map_err(|error| {
+            // The error could quote output.
+            Refusal::logged(Code::InvalidBody, format!("body: {error}."), "the results are malformed")
+        })?;
+        self.current(id, &body.start_id).ok_or_else(not_current)?;
+        Ok(body)
+    }
+
+    /// The kinds of order that this instance carries out, if it is the node's current one and the node is not frozen.
+    pub(crate) fn current(&self, id: &NodeId, start: &StartId) -> Option<Carries> {
+        let known = self.nodes.get(id).filter(|_| !self.refuses(id))?;
+        let state = lock(&known.state);
+        let present = state.lineage().filter(|lineage| lineage.frozen_at.is_none())?.heard.first()?;
+        let features = &state.heartbeat()?.features;
+        (present.start_id.as_ref() == Some(start)).then(|| Carries::of(features))
+    }
+
+    /// What keeps an order or an ask from this node; `knows` says whether an agent with these features knows it.
+    pub(crate) fn obstacle(&self, id: &NodeId, knows: impl Fn(&Features) -> bool) -> Option<WaitReason> {
+        let known = self.nodes.get(id)?;
+        let state = lock(&known.state);
+        if state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+            Some(WaitReason::Frozen)
+        } else if state.heartbeat().is_some_and(|heartbeat| !knows(&heartbeat.features)) {
+            Some(WaitReason::OldAgent)
+        } else {
+            (SnapshotState::of(state.last_seen(), self.clock.now()) != SnapshotState::Online)
+                .then_some(WaitReason::Offline)
+        }
+    }
+}
+
+fn not_current() -> Refusal {
+    Refusal::new(Code::Busy, "The node is frozen, or this is not its current instance. Retry after the next heartbeat.")
+}

@@ -1,0 +1,95 @@
+//! Asks: an owner reads something of a node without an order.
+
+use std::time::Duration;
+
+use lucia_people::jobs::{AskForm, AskView, WaitReason};
+use lucia_proto::base::acts::Act;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::{NodeId, RequestId};
+use lucia_proto::base::json;
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
+use lucia_proto::node::asks::{Ask, AskAnswer, AskBody, AskKind, AskRefusal};
+use lucia_proto::node::requests::REQUESTS;
+
+use super::Jobs;
+use crate::lock::lock;
+use crate::parts::audit::{AuditedChange, By};
+use crate::parts::lobby::AskTicket;
+use crate::random;
+use crate::refusal::Refusal;
+
+/// Following a script repeats one ask every few seconds. It gets one audit line in this time.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(600);
+/// Asks remembered for that; any others get a line each time.
+const AUDITED_MAX: usize = 4096;
+
+impl Jobs {
+    /// Sends an ask to a node, once it is in the audit.
+    pub(crate) fn ask(&self, node: &NodeId, form: AskForm, by: &By) -> Result<AskTicket, Refusal> {
+        let act = AuditedChange { ask: Some(form.kind), ..AuditedChange::new(Act::NodeAsked, Some(node.clone())) };
+        let (key, now) = (Digest::of(format!("{by:?} {node} {form:?}").as_bytes()), self.clock.since_boot());
+        let is_recent = |at: &Duration| now.saturating_sub(*at) < AUDIT_INTERVAL;
+        if lock(&self.audited_asks).get(&key).is_some_and(is_recent) {
+            return self.lobby.ask(node, self.checked(node, form)?);
+        }
+        let ask = self.audit.audited(by, &act, || self.checked(node, form))?;
+        let mut audited = lock(&self.audited_asks);
+        audited.retain(|_, at| is_recent(at));
+        if audited.len() < AUDITED_MAX {
+            audited.insert(key, now);
+        }
+        drop(audited);
+        self.lobby.ask(node, ask)
+    }
+
+    fn checked(&self, node: &NodeId, AskForm { kind, body }: AskForm) -> Result<Ask, Refusal> {
+        if !self.fleet.is_there(node) {
+            return Err(Refusal::unknown_node(node));
+        }
+        AskBody::parse(kind, &body).map_err(|error| Refusal::invalid(format!("body: {error}.")))?;
+        match self.fleet.obstacle(node, |features| features.has(REQUESTS) && features.has(kind.as_str())) {
+            None => {}
+            Some(WaitReason::OldAgent) => return Err(refused(kind, AskRefusal::Unknown)),
+            Some(WaitReason::Frozen) => return Err(refused(kind, AskRefusal::Frozen)),
+            Some(WaitReason::Offline | WaitReason::Unsigned) => {
+                return Err(Refusal::new(Code::AskFailed, format!("The node is offline. See luciactl why {node}")));
+            }
+        }
+        let word = kind.as_str().parse().map_err(|_| refused(kind, AskRefusal::Unknown))?;
+        Ok(Ask { id: RequestId::from_random(random::bytes()?), kind: word, body })
+    }
+}
+
+/// Checks a node's answer against the type of its kind.
+pub(crate) fn read_answer(kind: AskKind, answer: AskAnswer) -> Result<AskView, Refusal> {
+    if let Some(why) = answer.refused {
+        return Err(refused(kind, why));
+    }
+    let body = answer.body.unwrap_or_default();
+    let view = match kind {
+        AskKind::ExecStatus => {
+            json::from_str(&body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map(|status| AskView { exec_status: Some(status) })
+        }
+    };
+    view.map_err(|_| refused(kind, AskRefusal::Malformed))
+}
+
+fn refused(kind: AskKind, why: AskRefusal) -> Refusal {
+    let kind = kind.as_str();
+    let message = match why {
+        AskRefusal::Unknown => format!("The node's agent does not know {kind}. Update lucia-node-agent on the node."),
+        AskRefusal::Forbidden => {
+            format!(
+                "The node's policy forbids {kind}. To allow it, run on the node: lucia-node-agent policy allow {kind}"
+            )
+        }
+        AskRefusal::Malformed => {
+            format!("Node and controller disagree on the format of {kind}. Update both to the same version.")
+        }
+        AskRefusal::Frozen => {
+            "The node is frozen because its identity was seen twice. See luciactl clone --help".to_owned()
+        }
+    };
+    Refusal::new(Code::AskFailed, message)
+}

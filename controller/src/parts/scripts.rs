@@ -1,0 +1,92 @@
+//! Scripts saved by name. Nothing here checks a role: callers show them to owners and the operator only.
+
+use std::sync::{Arc, Mutex};
+
+use lucia_people::scripts::{AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView};
+use lucia_proto::base::acts::Act;
+use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::time::Clock;
+
+use super::audit::{Audit, AuditedChange, By};
+use crate::lock::lock;
+use crate::refusal::Refusal;
+use crate::store::table::{FileTable, ScriptRow};
+
+/// The saved scripts.
+pub struct SavedScripts {
+    clock: Arc<dyn Clock>,
+    audit: Arc<Audit>,
+    table: Mutex<FileTable<ScriptRow>>,
+}
+
+impl SavedScripts {
+    pub(super) fn new(clock: Arc<dyn Clock>, audit: Arc<Audit>, table: FileTable<ScriptRow>) -> Self {
+        Self { clock, audit, table: Mutex::new(table) }
+    }
+
+    /// All of them by name, without their text.
+    pub fn all(&self) -> ScriptsView {
+        ScriptsView { scripts: lock(&self.table).rows().iter().map(|(name, row)| view(name, row).line).collect() }
+    }
+
+    /// One of them.
+    ///
+    /// # Errors
+    /// `script_not_found`.
+    pub fn get(&self, name: &ScriptName) -> Result<ScriptView, Refusal> {
+        lock(&self.table).rows().get(name).map(|row| view(name, row)).ok_or_else(|| not_found(name))
+    }
+
+    /// Saves a script, replacing one of the same name.
+    ///
+    /// # Errors
+    /// `registry_full`, `persistence_failed`.
+    pub fn save(&self, ScriptForm { name, interpreter, script }: ScriptForm, by: &By) -> Result<ScriptView, Refusal> {
+        let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
+        let mut table = lock(&self.table);
+        self.audit.audited(by, &AuditedChange { script: audited, ..AuditedChange::new(Act::ScriptSaved, None) }, || {
+            if table.rows().len() >= SCRIPTS_MAX && !table.rows().contains_key(&name) {
+                let message = format!("At most {SCRIPTS_MAX} scripts can be saved. Remove one first.");
+                return Err(Refusal::new(Code::RegistryFull, message));
+            }
+            let saved_by =
+                Label::fitted(&by.actor().to_string()).ok_or_else(|| Refusal::invalid("The caller has no name."))?;
+            let row = ScriptRow { schema_version: Version, interpreter, script, saved_at: self.clock.now(), saved_by };
+            let saved = view(&name, &row);
+            table.put(name, row).map_err(Refusal::persistence)?;
+            Ok(saved)
+        })
+    }
+
+    /// Deletes a script. Orders that ran it keep their own copy.
+    ///
+    /// # Errors
+    /// `script_not_found`, `persistence_failed`.
+    pub fn delete(&self, name: &ScriptName, by: &By) -> Result<(), Refusal> {
+        let mut table = lock(&self.table);
+        let script =
+            table.rows().get(name).map(|row| AuditedScript { name: name.clone(), sha256: row.script.sha256() });
+        let act = AuditedChange { script, ..AuditedChange::new(Act::ScriptRemoved, None) };
+        self.audit.audited(by, &act, || match act.script {
+            Some(_) => table.delete(name).map_err(Refusal::persistence),
+            None => Err(not_found(name)),
+        })
+    }
+}
+
+fn view(name: &ScriptName, row: &ScriptRow) -> ScriptView {
+    let line = ScriptLine {
+        name: name.clone(),
+        interpreter: row.interpreter,
+        sha256: row.script.sha256(),
+        bytes: row.script.as_str().len() as u64,
+        saved_at: row.saved_at,
+        saved_by: row.saved_by.clone(),
+    };
+    ScriptView { line, script: row.script.clone() }
+}
+
+fn not_found(name: &ScriptName) -> Refusal {
+    Refusal::new(Code::ScriptNotFound, format!("No script is saved as {name}."))
+}

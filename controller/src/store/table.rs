@@ -1,0 +1,98 @@
+//! `orders/labels/<node>.json` and `orders/scripts/<name>.json`: small tables in memory, with one file for each row.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use lucia_durable::PrivateDir;
+use lucia_people::labels::Labels;
+use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
+use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{DEVICES_MAX, HOST_BODY_MAX, ORDER_BODY_MAX};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::{Interpreter, Script};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::json_file::{JsonFile, JsonFileError};
+use super::layout::{file_of, id_of};
+
+/// A row with a file of its own.
+pub(crate) trait TableRow: Serialize + DeserializeOwned {
+    type Key: Ord + Display + FromStr;
+    const FILE: JsonFile;
+    /// Entries of the directory, including what a crash or a removal left.
+    const ENTRIES_MAX: usize;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct LabelsRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) labels: Labels,
+}
+
+impl TableRow for LabelsRow {
+    type Key = NodeId;
+    const FILE: JsonFile = JsonFile { what: "a node's labels", without: "the node has no labels", max: HOST_BODY_MAX };
+    const ENTRIES_MAX: usize = 2 * DEVICES_MAX;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct ScriptRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) interpreter: Interpreter,
+    pub(crate) script: Script,
+    pub(crate) saved_at: UnixTime,
+    pub(crate) saved_by: Label,
+}
+
+impl TableRow for ScriptRow {
+    type Key = ScriptName;
+    const FILE: JsonFile = JsonFile { what: "a saved script", without: "save the script again", max: ORDER_BODY_MAX };
+    const ENTRIES_MAX: usize = 2 * SCRIPTS_MAX;
+}
+
+/// The rows of one directory. Each change goes to the disk first.
+pub(crate) struct FileTable<R: TableRow> {
+    dir: PrivateDir,
+    rows: BTreeMap<R::Key, R>,
+}
+
+impl<R: TableRow> FileTable<R> {
+    pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
+        let mut rows = BTreeMap::new();
+        for key in R::FILE.ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
+            rows.extend(R::FILE.read(&dir, &file_of(&key))?.map(|row| (key, row)));
+        }
+        Ok(Self { dir, rows })
+    }
+
+    /// Every file that would make `open` fail. Changes nothing.
+    pub(super) fn faults(dir: &PrivateDir) -> Vec<JsonFileError> {
+        let files = dir.list(R::ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
+        files
+            .iter()
+            .filter_map(id_of::<R::Key>)
+            .filter_map(|key| R::FILE.read::<R>(dir, &file_of(&key)).err())
+            .collect()
+    }
+
+    pub(crate) const fn rows(&self) -> &BTreeMap<R::Key, R> {
+        &self.rows
+    }
+
+    pub(crate) fn put(&mut self, key: R::Key, row: R) -> Result<(), JsonFileError> {
+        R::FILE.write(&self.dir, &file_of(&key), &row)?;
+        self.rows.insert(key, row);
+        Ok(())
+    }
+
+    pub(crate) fn delete(&mut self, key: &R::Key) -> Result<(), JsonFileError> {
+        R::FILE.remove(&self.dir, &file_of(key))?;
+        self.rows.remove(key);
+        Ok(())
+    }
+}

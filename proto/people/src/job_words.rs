@@ -1,0 +1,115 @@
+//! A job's progress in words, the same on the page and in `luciactl`.
+
+use std::collections::BTreeMap;
+
+use lucia_proto::base::text::{bytes, shown, span};
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::OrderCode;
+
+use crate::audit::AuditEntry;
+use crate::jobs::{NodeProgress, NodeStage, ProgressView};
+use crate::words::order_refused;
+
+/// What a node's progress means to whoever gave the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobVerdict {
+    /// It ended with exit code 0.
+    Succeeded,
+    /// It started and did not succeed.
+    Failed,
+    /// It never started, or its end is not known.
+    NotDone,
+    /// It has not ended yet.
+    Pending,
+}
+
+impl NodeProgress {
+    /// Its hostname, or its id.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.hostname.as_ref().map_or_else(|| self.node_id.to_string(), ToString::to_string)
+    }
+
+    /// Its state in a word or two, and what that means.
+    #[must_use]
+    pub fn status(&self) -> (&'static str, JobVerdict) {
+        use JobVerdict::{Failed, NotDone, Pending, Succeeded};
+        match (self.stage, &self.summary) {
+            (NodeStage::Waiting, _) => ("waiting", Pending),
+            (NodeStage::Queued, _) => ("queued", Pending),
+            (NodeStage::Running, _) => ("running", Pending),
+            (NodeStage::Done, _) => ("done", Succeeded),
+            (NodeStage::Refused, _) => ("refused", NotDone),
+            (NodeStage::Expired, _) => ("expired", NotDone),
+            (NodeStage::Gone, _) => ("removed", NotDone),
+            (NodeStage::Ended, None) => ("ended", NotDone),
+            (NodeStage::Ended, Some(summary)) => match summary.end {
+                JobEnd::Done if summary.succeeded() => ("done", Succeeded),
+                JobEnd::Done => ("failed", Failed),
+                JobEnd::Killed => ("killed", Failed),
+                JobEnd::TimedOut => ("timed out", Failed),
+                JobEnd::Stopped if summary.started_at.is_some() => ("stopped", Failed),
+                JobEnd::Stopped => ("stopped", NotDone),
+                JobEnd::Expired => ("expired", NotDone),
+                JobEnd::Refused => ("refused", NotDone),
+                JobEnd::Lost => ("lost", NotDone),
+            },
+        }
+    }
+}
+
+impl ProgressView {
+    /// How many nodes are in each state: `2 done, 1 running`.
+    #[must_use]
+    pub fn tally(&self) -> String {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for node in &self.nodes {
+            *counts.entry(node.status().0).or_default() += 1;
+        }
+        counts.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// How the job ended on a node, or why it has not, with the cure. Safe to show, and may be empty.
+    #[must_use]
+    pub fn details(&self, node: &NodeProgress) -> String {
+        let refusal = |code: OrderCode| {
+            let cure = code.cure().replace("KIND", self.kind.as_str()).replace("CODE", self.order.code().as_str());
+            format!("{}; {cure}", order_refused(code))
+        };
+        match (&node.summary, node.waiting, node.refused) {
+            (Some(summary), ..) => ending(summary),
+            (None, Some(reason), _) => reason.words().to_owned(),
+            (None, None, Some(code)) => refusal(code),
+            (None, None, None) => String::new(),
+        }
+    }
+}
+
+fn ending(summary: &JobSummary) -> String {
+    let ran = |start| match summary.ended_at.since(start) {
+        time if time.is_zero() => "under 1 s".to_owned(),
+        time => span(time),
+    };
+    let parts = [
+        summary.exit_code.map(|code| format!("exit code {code}")),
+        summary.signal.map(|signal| format!("signal {signal}")),
+        summary.reason.as_ref().map(|reason| shown(reason.as_str())),
+        summary.started_at.map(ran),
+        (summary.end == JobEnd::Stopped && summary.started_at.is_none()).then(|| "never started".to_owned()),
+        summary.cpu_millis.map(|millis| format!("CPU {}.{:02} s", millis / 1000, millis % 1000 / 10)),
+        summary.peak_memory_bytes.map(|peak| format!("memory {}", bytes(peak))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+impl AuditEntry {
+    /// What the entry says about a job, a saved script or an ask.
+    #[must_use]
+    pub fn job_words(&self) -> Option<String> {
+        let job =
+            self.job.map(|job| job.exit_code.map_or_else(|| job.end.to_string(), |code| format!("exit code {code}")));
+        let script =
+            self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
+        job.or(script).or_else(|| self.ask.map(|ask| ask.as_str().to_owned()))
+    }
+}

@@ -1,0 +1,186 @@
+//! An order's progress on each node, the results of jobs, and asks.
+
+use std::time::Duration;
+
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::asks::{AskKind, ExecProgress};
+use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
+use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
+use serde::{Deserialize, Serialize};
+
+use crate::owner_api::DraftState;
+
+/// The longest `wait` of the call `Progress`.
+pub const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(25);
+/// How long the call `Ask` waits for the node.
+pub const ASK_WAIT: Duration = Duration::from_secs(10);
+
+/// Answer to the call `Progress`. It holds neither script nor output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ProgressView {
+    /// The controller's clock when it answered.
+    pub server_time: UnixTime,
+    /// Pass it as `after` to wait for a change. It is a checksum, so it does not rise.
+    pub version: u64,
+    /// The order.
+    pub order: OrderId,
+    /// Its kind.
+    pub kind: OrderKind,
+    /// Its state as a whole.
+    pub state: DraftState,
+    /// The nodes that carry it out, by name.
+    pub nodes: Vec<NodeProgress>,
+}
+
+/// An order on one node.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NodeProgress {
+    /// The node.
+    pub node_id: NodeId,
+    /// Its name; absent if it was removed long ago.
+    pub hostname: Option<Hostname>,
+    /// How far the order is.
+    pub stage: NodeStage,
+    /// With `waiting`: what is in the way, if anything. With `queued` or `running`: why the result may be late.
+    pub waiting: Option<WaitReason>,
+    /// With `refused`: why. With `waiting`: what the node still needs.
+    pub refused: Option<OrderCode>,
+    /// With `ended`: how.
+    pub summary: Option<JobSummary>,
+    /// Whether the call `JobResult` has its result.
+    pub has_result: bool,
+}
+
+/// How far an order is on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeStage {
+    /// The node has not accepted it yet.
+    Waiting,
+    /// The node has accepted the job, which waits for its turn.
+    Queued,
+    /// The job has started.
+    Running,
+    /// The job has ended.
+    Ended,
+    /// The node has carried out an order that is not a job.
+    Done,
+    /// It was refused.
+    Refused,
+    /// It expired before the node reported on it.
+    Expired,
+    /// The node was removed first.
+    Gone,
+}
+
+impl NodeStage {
+    /// Whether there is nothing left to wait for.
+    #[must_use]
+    pub const fn is_over(self) -> bool {
+        match self {
+            Self::Waiting | Self::Queued | Self::Running => false,
+            Self::Ended | Self::Done | Self::Refused | Self::Expired | Self::Gone => true,
+        }
+    }
+}
+
+/// What keeps an order from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum WaitReason {
+    /// The order needs a signature.
+    Unsigned,
+    /// The node has sent no heartbeat for two minutes.
+    Offline,
+    /// Its agent does not know this kind of order.
+    OldAgent,
+    /// Its identity was seen twice.
+    Frozen,
+}
+
+impl WaitReason {
+    /// For a person.
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Unsigned => "the order needs a signature",
+            Self::Offline => "the node is offline",
+            Self::OldAgent => "the agent is too old for this order; update lucia-node-agent on the node",
+            Self::Frozen => "the node is frozen because its identity was seen twice",
+        }
+    }
+}
+
+/// Answer to the call `JobResult`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ResultView {
+    /// The node.
+    pub node_id: NodeId,
+    /// When the controller received it.
+    pub received_at: UnixTime,
+    /// What the node reported.
+    pub result: JobResult,
+}
+
+/// What the audit keeps of a result.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AuditedJob {
+    /// How the job ended.
+    pub end: JobEnd,
+    /// Its exit code.
+    pub exit_code: Option<u8>,
+    /// SHA-256 of the script, for an `exec`.
+    pub script_sha256: Option<Digest>,
+    /// SHA-256 of the output as it was kept.
+    pub output_sha256: Digest,
+}
+
+/// Body of the call `Ask`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AskForm {
+    /// What to ask.
+    pub kind: AskKind,
+    /// Its members as JSON, for example `{"order":"<SHA-256>"}` for `exec-status`.
+    pub body: String,
+}
+
+impl AskForm {
+    /// Asks for the state of a script and its output so far.
+    #[must_use]
+    pub fn exec_status(order: &OrderId) -> Self {
+        Self { kind: AskKind::ExecStatus, body: format!(r#"{{"order":"{order}"}}"#) }
+    }
+}
+
+/// Answer to the call `Ask`: one member, named after the kind.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct AskView {
+    /// Answer to `exec-status`.
+    pub exec_status: Option<ExecProgress>,
+}
+
+/// Whether only owners and the operator may read the body of such an order, because it may hold secrets.
+#[must_use]
+pub fn is_for_owners(kind: OrderKind) -> bool {
+    kind == OrderKind::Exec
+}

@@ -1,0 +1,195 @@
+//! Labels help people choose nodes. They authorise nothing: an order still names each node.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::checked_text;
+use serde::{Deserialize, Serialize};
+
+/// Labels of one node.
+pub const LABELS_MAX: usize = 16;
+
+/// Whether `text` has 1 to `max` letters, digits, `_`, `.` and `-`, and starts with a letter or digit.
+pub(crate) fn is_name(text: &str, max: usize) -> bool {
+    text.len() <= max
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+}
+
+checked_text! {
+    /// The key of a label.
+    LabelKey, BadLabelKey, "a label key of up to 32 letters, digits, '_', '.' and '-', starting with a letter or digit",
+    |text| is_name(text, 32)
+}
+
+checked_text! {
+    /// The value of a label.
+    LabelValue, BadLabelValue, "a label value of up to 63 letters, digits, '_', '.' and '-', starting with a letter or digit",
+    |text| is_name(text, 63)
+}
+
+/// Up to 16 labels. As text: `rack=b,role=db`, with commas or spaces between.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<LabelKey, LabelValue>")]
+pub struct Labels(BTreeMap<LabelKey, LabelValue>);
+
+/// Why these are not labels.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadLabels {
+    /// Not `KEY=VALUE`.
+    #[error("expected KEY=VALUE, for example role=db")]
+    Form,
+    /// An invalid key.
+    #[error("expected {0}")]
+    Key(BadLabelKey),
+    /// An invalid value.
+    #[error("expected {0}")]
+    Value(BadLabelValue),
+    /// One key with two values.
+    #[error("the key {0} is given twice")]
+    Twice(LabelKey),
+    /// Too many.
+    #[error("a node can have at most {LABELS_MAX} labels")]
+    TooMany,
+}
+
+impl Labels {
+    /// These labels after a change: removals first.
+    ///
+    /// # Errors
+    /// [`BadLabels::TooMany`].
+    pub fn changed(&self, form: &LabelsForm) -> Result<Self, BadLabels> {
+        let mut labels = self.0.clone();
+        labels.retain(|key, _| !form.remove.contains(key));
+        labels.extend(form.set.0.clone());
+        labels.try_into()
+    }
+}
+
+impl std::ops::Deref for Labels {
+    type Target = BTreeMap<LabelKey, LabelValue>;
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl TryFrom<BTreeMap<LabelKey, LabelValue>> for Labels {
+    type Error = BadLabels;
+    fn try_from(labels: BTreeMap<LabelKey, LabelValue>) -> Result<Self, BadLabels> {
+        if labels.len() > LABELS_MAX { Err(BadLabels::TooMany) } else { Ok(Self(labels)) }
+    }
+}
+
+impl FromStr for Labels {
+    type Err = BadLabels;
+    fn from_str(text: &str) -> Result<Self, BadLabels> {
+        let mut labels = BTreeMap::new();
+        for pair in text.split([',', ' ']).filter(|pair| !pair.is_empty()) {
+            let (key, value) = pair.split_once('=').ok_or(BadLabels::Form)?;
+            let key: LabelKey = key.parse().map_err(BadLabels::Key)?;
+            if labels.insert(key.clone(), value.parse().map_err(BadLabels::Value)?).is_some() {
+                return Err(BadLabels::Twice(key));
+            }
+        }
+        labels.try_into()
+    }
+}
+
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs: Vec<String> = self.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        f.write_str(&pairs.join(","))
+    }
+}
+
+/// Chooses the nodes that have all of its labels. It is never empty, so an unset variable cannot choose the whole fleet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabelSelector(Labels);
+
+impl LabelSelector {
+    /// Whether it chooses a node with these labels.
+    #[must_use]
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.0.iter().all(|(key, value)| labels.get(key) == Some(value))
+    }
+}
+
+impl FromStr for LabelSelector {
+    type Err = BadLabels;
+    fn from_str(text: &str) -> Result<Self, BadLabels> {
+        let labels: Labels = text.parse()?;
+        if labels.is_empty() { Err(BadLabels::Form) } else { Ok(Self(labels)) }
+    }
+}
+
+impl fmt::Display for LabelSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Body of the call `SetLabels`. Labels that it does not mention stay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LabelsForm {
+    /// Labels to add or replace.
+    #[serde(default)]
+    pub set: Labels,
+    /// Keys to remove.
+    #[serde(default)]
+    pub remove: Vec<LabelKey>,
+}
+
+/// The labels of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NodeLabels {
+    /// The node.
+    pub node_id: NodeId,
+    /// Its name.
+    pub hostname: Hostname,
+    /// Its labels.
+    pub labels: Labels,
+}
+
+/// Answer to the call `Labels`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct LabelsView {
+    /// Every node that has a label, by name.
+    pub nodes: Vec<NodeLabels>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: RQ-30
+    #[test]
+    fn a_selector_chooses_nodes_that_have_all_of_its_labels() {
+        let labels: Labels = "role=db rack=b".parse().unwrap();
+        assert_eq!(labels.to_string(), "rack=b,role=db");
+        let many: String = (0..=LABELS_MAX).map(|n| format!("k{n}=v,")).collect();
+        for (selector, chooses) in [
+            ("role=db", Some(true)),
+            ("role=db,rack=b", Some(true)),
+            ("role=db,rack=a", Some(false)),
+            ("zone=b", Some(false)),
+            ("", None),
+            (" ,", None),
+            ("role", None),
+            ("role=", None),
+            ("role=<b>", None),
+            ("role=web,role=db", None),
+            (&many, None),
+        ] {
+            assert_eq!(selector.parse::<LabelSelector>().ok().map(|it| it.matches(&labels)), chooses, "{selector}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Scripts saved by name, for owners only. Saving one authorises nothing: each run is an order that an owner reads and signs.
+
+use lucia_proto::base::bounded::Label;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::checked_text;
+use lucia_proto::orders::{Interpreter, Script};
+use serde::{Deserialize, Serialize};
+
+use crate::labels::is_name;
+
+/// Saved scripts of a fleet.
+pub const SCRIPTS_MAX: usize = 256;
+
+checked_text! {
+    /// The name of a saved script.
+    ScriptName, BadScriptName, "a script name of up to 64 letters, digits, '_', '.' and '-', starting with a letter or digit",
+    |text| is_name(text, 64)
+}
+
+/// Body of the call `SaveScript`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ScriptForm {
+    /// Its name. A script of the same name is replaced.
+    pub name: ScriptName,
+    /// What reads it.
+    pub interpreter: Interpreter,
+    /// The script.
+    pub script: Script,
+}
+
+/// A saved script in a list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ScriptLine {
+    /// Its name.
+    pub name: ScriptName,
+    /// What reads it.
+    pub interpreter: Interpreter,
+    /// What `sha256sum` prints for its file.
+    pub sha256: Digest,
+    /// Its size.
+    pub bytes: u64,
+    /// When it was last saved.
+    pub saved_at: UnixTime,
+    /// By whom: an owner, or the operator.
+    pub saved_by: Label,
+}
+
+/// Answer to the calls `Script` and `SaveScript`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ScriptView {
+    /// What the list says about it.
+    pub line: ScriptLine,
+    /// The script.
+    pub script: Script,
+}
+
+/// Answer to the calls `Scripts` and `RemoveScript`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ScriptsView {
+    /// Every saved script, by name.
+    pub scripts: Vec<ScriptLine>,
+}
+
+/// What the audit keeps of a saved script.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AuditedScript {
+    /// Its name.
+    pub name: ScriptName,
+    /// Its hash.
+    pub sha256: Digest,
+}
