@@ -14,6 +14,7 @@ Examples:
   luciactl events --follow
   luciactl login https://controller.example.org:8443 --name alice
   luciactl onboarding --approve
+  luciactl exec --node web-1 -c uptime
   luciactl drafts
   luciactl sign 1a2b-3c4d-5e6f
 
@@ -33,6 +34,7 @@ Environment:
 Exit codes:
   0   done
   1   refused or failed
+  2   a node has not run the job (exec, restart, result, stop)
   64  wrong usage
   69  the controller does not answer
   78  context, root or key file cannot be used";

@@ -1,5 +1,6 @@
 //! One call: over the controller's Unix socket as the operator, or over TLS as an owner who signs each request.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -13,9 +14,12 @@ use hyper_util::rt::TokioIo;
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
+use lucia_people::jobs::{PROGRESS_WAIT_MAX, ProgressView, ResultView};
+use lucia_people::labels::{Labels, LabelsView};
 use lucia_people::words;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{DEVICES_MAX, JSON_DEPTH_MAX};
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
@@ -257,6 +261,28 @@ impl Client {
         self.after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
     }
 
+    /// The labels of each node that has any. A controller older than 0.3 has none.
+    pub(crate) async fn labels(&self) -> Result<BTreeMap<NodeId, Labels>, CallError> {
+        let view: Option<LabelsView> = self.if_known(PeopleCall::Labels).await?;
+        Ok(view.into_iter().flat_map(|view| view.nodes).map(|node| (node.node_id, node.labels)).collect())
+    }
+
+    /// An order's progress. With `known`, the controller answers when it differs from that version, or after 25 s.
+    pub(crate) async fn progress(
+        &self,
+        code: &VerificationCode,
+        known: Option<u64>,
+    ) -> Result<ProgressView, CallError> {
+        let query = known.map(|version| format!("?after={version}&wait={}", PROGRESS_WAIT_MAX.as_secs()));
+        self.send(Call::new(PeopleCall::Progress, code, &query.unwrap_or_default())?).await?.read()
+    }
+
+    /// The result of an order on one node.
+    pub(crate) async fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, CallError> {
+        let target = PeopleCall::result_path(code, node).parse().map_err(strange)?;
+        self.send(Call { method: Method::Get, target, body: String::new() }).await?.read()
+    }
+
     /// Hands in a signature; that it was taken is all the answer.
     pub(crate) async fn sign(&self, code: &VerificationCode, signature: &OrderSignature) -> Result<(), CallError> {
         self.send(Call::new(PeopleCall::Sign, code, "")?.with(signature)?).await?.done()
@@ -323,6 +349,7 @@ impl Call {
     fn message(&self, host: &str, proof: Option<String>) -> Result<Request<Full<Bytes>>, CallError> {
         let mut request = Request::builder().method(self.method.as_str()).uri(self.target.as_str());
         request = request.header(header::HOST, host).header(header::ACCEPT, "application/json");
+        request = request.header(header::USER_AGENT, concat!("luciactl/", env!("CARGO_PKG_VERSION")));
         if !self.body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
@@ -374,7 +401,8 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send>(
     let answer = async move {
         let response = sender.send_request(request).await.map_err(|_| closed())?;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, HOST_ANSWER_MAX).collect().await.map_err(strange)?;
+        let body = Limited::new(body, HOST_ANSWER_MAX).collect().await;
+        let body = body.map_err(|error| if error.is::<hyper::Error>() { closed() } else { strange(error) })?;
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
     };
     // The connection does the work that the answer waits for; it ends by itself when the sender is gone.

@@ -8,11 +8,14 @@
 mod apply;
 mod args;
 mod call;
+mod choose;
 mod client;
+mod confirmed;
 mod context;
 mod files;
 mod find;
 mod fingerprint;
+mod follow;
 mod given;
 mod happened;
 mod names;

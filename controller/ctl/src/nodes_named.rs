@@ -15,8 +15,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{chain, shown};
-use lucia_proto::orders::ReadDraft;
 use lucia_proto::orders::lists::Names;
+use lucia_proto::orders::{Body, ReadDraft};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +50,9 @@ problems! {
         ControllersWord(typed: String, node: NodeId) = "name_unverified", USAGE,
             ["nothing was signed: that {} is node {node} is the controller's word alone, the worker's list does not say so.", shown(typed)],
             ["Name it by its id or its code, as its own screen shows it; or run it on a terminal, without --yes, and type its code"];
+        NewUnderLabel(label: String) = "label_unconfirmed", USAGE,
+            ["only the controller says that the nodes marked NEW have the label {label}."],
+            ["Check them and confirm once on a terminal without --yes, or give the nodes by name."];
         Note(error: FileError) = "", FAILED, ["the nodes that were seen cannot be noted: {error}"], ["{}", error.cure()];
     }
 }
@@ -61,11 +64,24 @@ pub(crate) struct Meant {
     pub(crate) typed: String,
     /// What was found.
     pub(crate) node: NodeId,
+    /// Whether `typed` is a label instead, which was never confirmed for this node on this machine.
+    pub(crate) new_under_label: bool,
 }
 
 impl Meant {
     pub(crate) fn new(typed: &str, node: &NodeId) -> Self {
-        Self { typed: typed.to_owned(), node: node.clone() }
+        Self { typed: typed.to_owned(), node: node.clone(), new_under_label: false }
+    }
+
+    /// A node that has `label` only according to the controller.
+    pub(crate) fn new_under(label: &str, node: &NodeId) -> Self {
+        Self { new_under_label: true, ..Self::new(label, node) }
+    }
+
+    /// Whether it is the node that was meant, without trusting the controller.
+    pub(crate) async fn is_verified(&self, client: &Client, me: &Me) -> Result<bool, CallError> {
+        let has_it = |names: Names| names.get(&self.node).is_some_and(|node| node.hostname.as_str() == self.typed);
+        Ok(self.is_its_own_word() || list(client, me).await?.is_ok_and(has_it))
     }
 
     /// Whether what was typed tells by itself that it is this node: it is its id, or its code.
@@ -127,19 +143,23 @@ pub(crate) async fn tell(
     yes: bool,
 ) -> Result<(), Failure> {
     let nodes = nodes(read);
-    let by_name: Vec<_> = meant.iter().filter(|meant| !meant.is_its_own_word()).collect();
+    let (new, by_name): (Vec<_>, Vec<_>) =
+        meant.iter().filter(|meant| !meant.is_its_own_word()).partition(|meant| meant.new_under_label);
     if nodes.is_empty() && by_name.is_empty() {
         return Ok(());
     }
     let (names, seen) = (list(client, me).await?, seen(me).map_err(NodesProblem::Note)?);
     let named = |id: &NodeId| names.as_ref().ok().and_then(|names| names.get(id)).map(|node| &node.hostname);
     if !nodes.is_empty() {
-        write_beside(&lines(read, &names, &seen))?;
+        write_beside(&lines(read, &names, &seen, &new))?;
+    }
+    if let Some(first) = new.first().filter(|_| yes) {
+        return Err(NodesProblem::NewUnderLabel(first.typed.clone()).into());
     }
     for id in nodes.iter().filter(|id| named(id).is_none()) {
         code_typed(id, yes, || NodesProblem::NobodyKnows(id.clone()))?;
     }
-    for Meant { typed, node } in by_name {
+    for Meant { typed, node, .. } in by_name {
         if named(node).is_some_and(|name| name.as_str() == typed) {
             continue;
         }
@@ -148,6 +168,8 @@ pub(crate) async fn tell(
             Some(signed) => name_typed(typed, node, signed, yes)?,
             // Its code was just typed.
             None if nodes.contains(node) && named(node).is_none() => {}
+            // A removed node is not in the list and may be wiped. The worker only replaces the holder of the signed name.
+            None if named(node).is_none() && takes_over(read, typed) => {}
             None => code_typed(node, yes, || NodesProblem::ControllersWord(typed.clone(), node.clone()))?,
         }
     }
@@ -159,9 +181,14 @@ fn signed_name<'a>(read: &'a ReadDraft<'_>) -> Option<&'a Hostname> {
     if read.body().new_key().is_some() { None } else { read.body().hostname() }
 }
 
+/// Whether the order admits a machine under this name.
+fn takes_over(read: &ReadDraft<'_>, name: &str) -> bool {
+    matches!(read.body(), Body::Admit(admit) if admit.hostname.as_str() == name)
+}
+
 /// Has a node's code typed.
 fn code_typed(node: &NodeId, yes: bool, nobody: impl FnOnce() -> NodesProblem) -> Result<(), Failure> {
-    let question = format!("The code of the machine that node {node} is, from its own screen: ");
+    let question = format!("Type the code that lucia-node-agent status shows on node {node}: ");
     let text = typed(&question, yes)?.ok_or_else(nobody)?;
     if has_code(node, &text) {
         return Ok(());
@@ -183,26 +210,34 @@ fn name_typed(said: &str, node: &NodeId, signed: &Hostname, yes: bool) -> Result
 
 /// What the last question says besides, where an order calls a node otherwise than it was typed.
 pub(crate) fn otherwise(read: &ReadDraft<'_>, meant: &[Meant]) -> Option<String> {
+    if let Some(new) = meant.iter().find(|meant| meant.new_under_label) {
+        return Some(format!("Check the nodes marked NEW: you have not confirmed here that they have {}.", new.typed));
+    }
     let signed = signed_name(read)?;
     let other = meant.iter().find(|meant| !meant.is_its_own_word() && meant.typed != signed.as_str())?;
     Some(format!("You typed {}; the order is for {signed} ({}).", shown(&other.typed), other.node))
 }
 
 /// The lines under an order.
-fn lines(read: &ReadDraft<'_>, names: &Result<Names, String>, seen: &BTreeSet<NodeId>) -> Vec<String> {
+fn lines(read: &ReadDraft<'_>, names: &Result<Names, String>, seen: &BTreeSet<NodeId>, new: &[&Meant]) -> Vec<String> {
     let mut lines = vec![match names {
         Ok(names) => format!("Nodes, as the worker named them at {}:", names.list().time),
         Err(why) => format!("WARNING: names cannot be shown ({why}). Nodes:"),
     }];
-    for id in nodes(read) {
+    let mut nodes: Vec<_> = nodes(read).iter().map(|id| (id, new.iter().find(|new| new.node == *id))).collect();
+    nodes.sort_by_key(|(id, new)| {
+        (new.is_none(), seen.contains(id), names.as_ref().ok().and_then(|names| Some(&names.get(id)?.hostname)))
+    });
+    for (id, new) in nodes {
+        let new = new.map(|new| format!("  NEW under {}", new.typed)).unwrap_or_default();
         let name = match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
             Ok(Some(name)) if signed_name(read).is_none_or(|signed| signed == name) => format!("  {name}"),
             Ok(Some(name)) => format!("  {name}  WARNING: the order calls it otherwise"),
             Ok(None) => "  WARNING: the worker's list does not have it".to_owned(),
             Err(_) => String::new(),
         };
-        let first = if seen.contains(id) { "" } else { "  (first seen: no order for it was signed here before)" };
-        lines.push(format!("  {id}{name}{first}"));
+        let first = if seen.contains(id) { "" } else { "  (first seen: your first order for it from this machine)" };
+        lines.push(format!("  {id}{name}{new}{first}"));
     }
     lines
 }

@@ -1,5 +1,7 @@
 //! Orders as an owner drafts them on his own machine: for which nodes, from when, until when.
 
+use std::time::Duration;
+
 use lucia_daemon::clock::now;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -21,10 +23,15 @@ problems! {
 
 /// An order about one node, to be carried out once.
 pub(crate) fn once(me: &Me, node: NodeId, body: &Body) -> Result<Draft, Failure> {
+    once_within(me, vec![node], body, ORDER_LIFETIME_MAX)
+}
+
+/// An order that these nodes carry out once, if it reaches them within `lifetime`.
+pub(crate) fn once_within(me: &Me, nodes: Vec<NodeId>, body: &Body, lifetime: Duration) -> Result<Draft, Failure> {
     let mut nonce = [0; 32];
     owner_key::random(&mut nonce)?;
-    let terms = Terms::Once { not_after: now().plus(ORDER_LIFETIME_MAX), nonce: Nonce::from_bytes(&nonce) };
-    Ok(drafted(me, vec![node], body, terms)?)
+    let terms = Terms::Once { not_after: now().plus(lifetime), nonce: Nonce::from_bytes(&nonce) };
+    Ok(drafted(me, nodes, body, terms)?)
 }
 
 /// An order as it was thought of just now.

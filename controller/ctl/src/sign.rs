@@ -3,13 +3,14 @@
 //! What is shown is made from the bytes that are signed. The code is computed from them anew and has to be the one that
 //! was typed; the fleet has to be the one of the context's own root. Whatever the controller says beside is not believed.
 
+use lucia_people::agents::Obstacle;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::DRAFTS_MAX;
 use lucia_proto::base::text::{chain, shown};
 use lucia_proto::orders::roster::{Roster, VerifiedRoster};
-use lucia_proto::orders::{Actor, Draft, DraftError, OrderSignature, ReadDraft};
+use lucia_proto::orders::{Actor, Body, Draft, DraftError, OrderSignature, ReadDraft};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, Me};
@@ -17,6 +18,7 @@ use crate::nodes_named::{self, Meant};
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Session;
 use crate::tell::{ask, note, write_beside};
+use crate::text::some_of;
 
 problems! {
     /// Why nothing was signed.
@@ -59,22 +61,25 @@ pub(crate) async fn tell(client: &Client, me: &Me, draft: &Draft, meant: &[Meant
     let mut lines = read.words();
     lines.extend(beside(&read, me.roster.get().map(VerifiedRoster::roster)));
     write_beside(&lines)?;
-    warn(client, &read).await;
-    nodes_named::tell(client, me, &read, meant, yes).await.map_err(Failure::unsigned)
+    let warnings = obstacles(client, &read).await;
+    nodes_named::tell(client, me, &read, meant, yes).await.map_err(Failure::unsigned)?;
+    warnings.iter().for_each(|warning| note(warning));
+    Ok(())
 }
 
 /// Before a signature: what stands between this order and its nodes. A controller that does not tell says nothing.
-async fn warn(client: &Client, read: &ReadDraft<'_>) {
+async fn obstacles(client: &Client, read: &ReadDraft<'_>) -> Vec<String> {
     let (kind, nodes) = (read.intent().kind, &read.intent().nodes);
     if !kind.actors().contains(&Actor::Node) {
-        return;
+        return Vec::new();
     }
-    let Ok(agents) = client.agents().await else { return };
-    for agent in agents.iter().filter(|agent| nodes.contains(&agent.node_id)) {
-        if let Some(obstacle) = agent.obstacle(kind) {
-            note(&format!("{}: {}", agent.hostname, obstacle.words(kind)));
-        }
-    }
+    let agents = client.agents().await.unwrap_or_default();
+    let warning = |obstacle: Obstacle| {
+        let hit =
+            agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle(kind) == Some(obstacle));
+        Some(format!("Warning for {}: {}", some_of(hit.map(|agent| &agent.hostname), true)?, obstacle.words(kind)))
+    };
+    [Obstacle::NotCarried, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(warning).collect()
 }
 
 /// What stands under the words of an order: the same bytes as they are compared by eye, and the owner's name by the roster
@@ -119,7 +124,15 @@ pub(crate) async fn give(client: &Client, me: &Me, draft: &Draft) -> Result<Orde
 pub(crate) fn given(draft: &Draft, signature: &OrderSignature) -> String {
     let what = draft.read().map(|read| format!("{} ({})", read.code(), read.intent().kind.as_str()));
     let key = signature.key.verification_code();
-    format!("Signed order {} with key {key}. Track it with luciactl drafts.", what.unwrap_or_default())
+    let job = draft.read().ok().and_then(|read| match read.body() {
+        Body::ExecStop(stop) => Some(stop.order.code()),
+        body => body.kind().is_job().then(|| read.code()),
+    });
+    let next = match job {
+        Some(code) => format!("\nFollow it with: luciactl result {code} --wait"),
+        None => " Track it with luciactl drafts.".to_owned(),
+    };
+    format!("Signed order {} with key {key}.{next}", what.unwrap_or_default())
 }
 
 /// Shows an order of our own, about nodes that were typed so, asks, and gives it.
@@ -131,12 +144,24 @@ pub(crate) async fn order(
     sentence: &str,
     yes: bool,
 ) -> Result<(), Failure> {
+    let signature = confirm_and_give(session, me, draft, meant, sentence, yes).await?;
+    session.out.say(&signature, || format!("{}\n", given(draft, &signature)))
+}
+
+/// [`order`] without its answer on standard output.
+pub(crate) async fn confirm_and_give(
+    session: &Session,
+    me: &Me,
+    draft: &Draft,
+    meant: &[Meant],
+    sentence: &str,
+    yes: bool,
+) -> Result<OrderSignature, Failure> {
     tell(&session.client, me, draft, meant, yes).await?;
     let read = draft.read_new().map_err(SignError::Draft)?;
     let otherwise = nodes_named::otherwise(&read, meant).map(|line| format!("\n{line}")).unwrap_or_default();
     ask(&format!("{sentence}{otherwise}"), "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
-    let signature = give(&session.client, me, draft).await?;
-    session.out.say(&signature, || format!("{}\n", given(draft, &signature)))
+    give(&session.client, me, draft).await
 }
 
 /// The orders there are, newest first: as many answers as the controller's list has.

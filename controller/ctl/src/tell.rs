@@ -38,6 +38,11 @@ impl Out {
         Self { json, wide, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
     }
 
+    /// The same for text whose lines must stay as they are.
+    pub(crate) const fn unwrapped(self) -> Self {
+        Self { screen: Screen { width: None, ..self.screen }, ..self }
+    }
+
     /// Writes the view as JSON, or in words that fit.
     pub(crate) fn say<T: Serialize>(self, view: &T, words: impl FnOnce() -> String) -> Result<(), Failure> {
         let text = if self.json { format!("{}\n", in_json(view)?) } else { wrapped(&words(), self.screen.width) };
@@ -72,6 +77,14 @@ pub(crate) fn typed(question: &str, yes: bool) -> Result<Option<String>, AskErro
     write!(out, "{question}").and_then(|()| out.flush()).map_err(AskError::Output)?;
     io::stdin().lock().read_line(&mut line).map_err(AskError::Output)?;
     Ok(Some(line))
+}
+
+/// Reads further answers from the terminal, if there is one, after standard input was used up for a file.
+pub(crate) fn reattach_terminal() {
+    if let Ok(terminal) = std::fs::File::open("/dev/tty") {
+        // If this fails, the next question says that there is no terminal.
+        let _ = nix::unistd::dup2_stdin(terminal);
+    }
 }
 
 /// Asks on the terminal for `word`, unless `yes` was said before.

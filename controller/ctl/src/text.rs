@@ -34,6 +34,16 @@ pub(crate) fn compared(out: &mut String, name: &str, key: &Fingerprint) {
     line(out, "", &second);
 }
 
+/// The first few names and a count of the rest, or `all` of them. Nothing if there are none.
+pub(crate) fn some_of(names: impl IntoIterator<Item = impl ToString>, all: bool) -> Option<String> {
+    let mut names = names.into_iter();
+    let first: Vec<_> = names.by_ref().take(if all { usize::MAX } else { 4 }).map(|name| name.to_string()).collect();
+    (!first.is_empty()).then(|| match names.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    })
+}
+
 /// How long it is until then.
 pub(crate) fn left(now: UnixTime, until: UnixTime) -> String {
     span(until.since(now))

@@ -286,7 +286,7 @@ fn result(entry: &AuditEntry) -> (String, Tone) {
     let more = entry.more.map(|more| format!(", and {} more of that minute", counted(more, "call")));
     match refused {
         Some(why) => (format!("refused: {why}{}", more.unwrap_or_default()), Tone::Bad),
-        None => plain(format!("done{}", more.unwrap_or_default())),
+        None => plain(entry.job_words().unwrap_or_else(|| format!("done{}", more.unwrap_or_default()))),
     }
 }
 

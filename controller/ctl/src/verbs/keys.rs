@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeLine;
+use lucia_people::labels::LabelSelector;
 use lucia_people::owner_api::{DraftLine, DraftState, InForceView, StateOrder};
+use lucia_people::why::Finding;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{SSH_KEY_LINE_MAX, SSH_KEYS_PER_ACCOUNT_MAX};
-use lucia_proto::base::names::AccountName;
+use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::text::{counted, shown};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::roster::VerifiedRoster;
@@ -22,22 +24,22 @@ use lucia_proto::orders::{Body, LabelledKey, OrderKind, SshKeys, Terms};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
+use crate::choose::Selection;
 use crate::client::{Client, Me};
-use crate::find::is_named;
 use crate::given::{self, GivenError};
-use crate::nodes_named::Meant;
 use crate::order::drafted;
 use crate::patience::Progress;
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Session;
 use crate::table::{Screen, listing, plain};
+use crate::tell::Out;
+use crate::text::some_of;
 use crate::{roster, sign};
 
 problems! {
     /// Why no keys were ordered.
     enum KeysError {
-        NoNodes = "", FAILED, ["nothing was ordered: nothing says for which nodes"], ["give --nodes NODE,... or --all"];
-        NoNode(text: String) = "", FAILED, ["nothing was ordered: no node is {}", shown(text)], ["luciactl nodes shows those there are"];
+        NoNodes = "", FAILED, ["nothing was ordered: nothing says for which nodes"], ["give --nodes NODE,..., --node-label KEY=VALUE or --all"];
         HasKey(account: AccountName) = "", FAILED, ["nothing was ordered: {account} has this key already"],
             ["to give it to more nodes, add --all or --nodes"];
         NoKey(account: AccountName, fingerprint: String) = "", FAILED,
@@ -63,7 +65,7 @@ pub(crate) enum Keys {
     List,
     /// Sign an order that adds a key; each node takes it with its next heartbeat.
     ///
-    /// The first order about an account says for which nodes: --nodes or --all.
+    /// The first order about an account says for which nodes: --nodes, --node-label or --all.
     #[command(
         after_help = "Examples:\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --all\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --nodes web-1,web-2"
     )]
@@ -97,6 +99,9 @@ pub(crate) struct NodesWanted {
     /// last order about this account, unless said.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     nodes: Vec<String>,
+    /// Choose the nodes that have this label now. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "all")]
+    node_label: Vec<LabelSelector>,
     /// As an owner: every node there is now; they are listed before you sign.
     #[arg(long, conflicts_with = "nodes")]
     all: bool,
@@ -117,7 +122,12 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
             // The sort is stable, so the newest of each account stays.
             view.sort_by(|one, two| one.account.cmp(&two.account));
             view.dedup_by(|one, two| one.account == two.account);
-            return out.say(&view, || ordered(&view, out.screen));
+            let nodes = if view.is_empty() { Vec::new() } else { client.nodes().await?.nodes };
+            for order in &mut view {
+                let skips = nodes.iter().filter(|node| node.keys_skipped.contains(&order.account));
+                order.skipped_on = skips.map(|node| node.hostname.clone()).collect();
+            }
+            return out.say(&view, || ordered(&view, &nodes, out));
         }
         Keys::Add { account, file, label, wanted } => (account, Change::Add(label, public_key(&file)?), wanted),
         Keys::Remove { account, fingerprint, wanted } => (account, Change::Remove(fingerprint), wanted),
@@ -133,7 +143,12 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
         }
     }
     let (all, former) = (client.nodes().await?.nodes, nodes);
-    let (mut nodes, meant) = named(&all, &wanted, former.clone())?;
+    let selection = Selection::new(client, me, &all, &wanted.nodes, &wanted.node_label).await?;
+    let mut nodes = match (wanted.all, selection.nodes.is_empty()) {
+        (true, _) => all.iter().map(|node| node.node_id.clone()).collect(),
+        (false, true) => former.clone(),
+        (false, false) => selection.nodes.iter().cloned().collect(),
+    };
     // Only the last order about an account is listed, so keys on a node that it left out would work unseen.
     let left_out = |node: &&NodeLine| former.contains(&node.node_id) && !nodes.contains(&node.node_id);
     let left_out: Vec<_> = all.iter().filter(left_out).map(|node| node.hostname.as_str()).collect();
@@ -158,8 +173,10 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
         );
     }
     let warning = if widens { " Some are new to this account, and they get every key above." } else { "" };
-    sign::order(session, me, &draft, &meant, &format!("This is for {}.{warning}", counted(count, "node")), wanted.yes)
-        .await
+    let sentence = format!("This is for {}.{warning}", counted(count, "node"));
+    sign::order(session, me, &draft, &selection.meant, &sentence, wanted.yes).await?;
+    selection.remember(me);
+    Ok(())
 }
 
 /// What an account has by the last order about it.
@@ -180,6 +197,8 @@ struct Ordered {
     nodes: Vec<NodeId>,
     /// All of them.
     keys: Vec<LabelledKey>,
+    /// The nodes that do not install them.
+    skipped_on: Vec<Hostname>,
 }
 
 /// The one key in a public key file.
@@ -223,22 +242,6 @@ impl Change {
     }
 }
 
-/// Whom the next order is for: those that are named, all there are, or those of the last one; and how they were named.
-fn named(all: &[NodeLine], wanted: &NodesWanted, last: Vec<NodeId>) -> Result<(Vec<NodeId>, Vec<Meant>), KeysError> {
-    if wanted.all {
-        return Ok((all.iter().map(|node| node.node_id.clone()).collect(), Vec::new()));
-    }
-    if wanted.nodes.is_empty() {
-        return Ok((last, Vec::new()));
-    }
-    let one = |text: &String| {
-        let found = all.iter().find(|node| is_named(node, text));
-        found.map(|node| Meant::new(text, &node.node_id)).ok_or_else(|| KeysError::NoNode(text.clone()))
-    };
-    let meant = wanted.nodes.iter().map(one).collect::<Result<Vec<_>, _>>()?;
-    Ok((meant.iter().map(|meant| meant.node.clone()).collect(), meant))
-}
-
 /// The orders about SSH keys that count, the newest first. From a controller of 0.1 each takes a call of its own, so there
 /// the reading ends with the last one that was given about `account`.
 async fn orders(client: &Client, me: &Me, account: Option<&AccountName>) -> Result<Vec<Ordered>, Failure> {
@@ -270,14 +273,16 @@ fn signed(sent: StateOrder, me: &Me, roster: &VerifiedRoster) -> Result<Option<O
         return Ok(None);
     };
     let (SshKeys { account, keys }, nodes) = (body.clone(), intent.nodes.clone());
-    Ok(Some(Ordered { account, revision, order: sent.code, state: sent.state, at: intent.issued_at, nodes, keys }))
+    let (order, state, at) = (sent.code, sent.state, intent.issued_at);
+    Ok(Some(Ordered { account, revision, order, state, at, nodes, keys, skipped_on: Vec::new() }))
 }
 
 /// `keys list`.
-fn ordered(all: &[Ordered], screen: Screen) -> String {
+fn ordered(all: &[Ordered], fleet: &[NodeLine], out: Out) -> String {
     let mut rows = Vec::new();
     for Ordered { account, revision, order, at, nodes, keys, .. } in all {
-        let nodes = counted(nodes.len() as u64, "node");
+        let names = fleet.iter().filter(|node| nodes.contains(&node.node_id)).map(|node| &node.hostname);
+        let nodes = some_of(names, out.wide).unwrap_or_else(|| "no nodes (removed)".to_owned());
         let row = |key: &str, label: &str| {
             vec![plain(account), plain(key), plain(label), plain(&nodes), plain(revision), plain(order), plain(at)]
         };
@@ -286,12 +291,17 @@ fn ordered(all: &[Ordered], screen: Screen) -> String {
     }
     let empty = "No owner ordered SSH keys yet. luciactl keys add ACCOUNT FILE --label TEXT --all orders one.";
     // Never shortened, because `keys remove` takes the whole fingerprint.
-    listing(
+    let mut text = listing(
         &["ACCOUNT", "FINGERPRINT", "LABEL", "FOR", "REVISION", "ORDER", "SINCE"],
         rows,
         empty,
-        Screen { width: None, ..screen },
-    )
+        Screen { width: None, ..out.screen },
+    );
+    for Ordered { account, skipped_on, .. } in all {
+        let finding = Finding::KeysSkipped(account.clone());
+        text.extend(some_of(skipped_on, out.wide).map(|nodes| format!("\nOn {nodes}, {finding}\n")));
+    }
+    text
 }
 
 #[cfg(test)]
@@ -317,21 +327,11 @@ mod tests {
     #[test]
     fn nodes_are_named_one_by_one() {
         let all = [node(1), node(2), node(3)];
-        let wanted = |nodes: &[&str], all| NodesWanted {
-            nodes: nodes.iter().map(|text| (*text).to_owned()).collect(),
-            all,
-            revision: None,
-            yes: true,
-        };
-        let ids = |numbers: &[u8]| numbers.iter().map(|number| node(*number).node_id).collect::<Vec<_>>();
-        let last = || ids(&[3]);
-        assert_eq!(named(&all, &wanted(&[], true), last()).unwrap().0, ids(&[1, 2, 3]));
-        assert_eq!(named(&all, &wanted(&[], false), last()).unwrap().0, ids(&[3]));
-        let by = ["n2", "0101-0101-0101", &"03".repeat(16)];
-        assert_eq!(named(&all, &wanted(&by, false), last()).unwrap().0, ids(&[2, 1, 3]));
-        assert!(
-            matches!(named(&all, &wanted(&["n1", "n9"], false), last()), Err(KeysError::NoNode(name)) if name == "n9")
-        );
+        for (text, number) in [("n2", Some(2)), ("0101-0101-0101", Some(1)), (&"03".repeat(16), Some(3)), ("n9", None)]
+        {
+            let found = crate::choose::by_name(&all, text).ok().map(|meant| meant.node);
+            assert_eq!(found, number.map(|number| node(number).node_id), "{text}");
+        }
     }
 
     // spec: LC-8

@@ -2,6 +2,9 @@
 
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_people::calls::PeopleCall;
+use lucia_people::labels::{LabelSelector, Labels};
+use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
@@ -41,12 +44,32 @@ problems! {
 
 /// Shows every node.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl nodes\n  luciactl nodes -o wide")]
-pub(crate) struct Nodes;
+#[command(after_help = "Examples:\n  luciactl nodes\n  luciactl nodes --label role=db\n  luciactl nodes -o wide")]
+pub(crate) struct Nodes {
+    /// Show only nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+}
 
-pub(super) async fn list(session: &Session, _: Nodes) -> Result<(), Failure> {
-    let view = session.client.nodes().await?;
-    session.out.say(&view, || nodes(&view, session.out.screen))
+/// A view with the labels that belong to it.
+#[derive(Serialize)]
+struct Labelled<'a, T, L> {
+    #[serde(flatten)]
+    view: &'a T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    labels: Option<&'a L>,
+}
+
+pub(super) async fn list(session: &Session, asked: Nodes) -> Result<(), Failure> {
+    let (mut view, mut labels) = (session.client.nodes().await?, session.client.labels().await?);
+    labels.retain(|_, labels| asked.label.iter().all(|selector| selector.matches(labels)));
+    view.nodes.retain(|node| asked.label.is_empty() || labels.contains_key(&node.node_id));
+    session.out.say(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || {
+        if view.nodes.is_empty() && !asked.label.is_empty() {
+            return "No node has these labels. Set one with luciactl label NODE KEY=VALUE.\n".to_owned();
+        }
+        nodes(&view, &labels, session.out.screen)
+    })
 }
 
 /// Shows one node with its last hour, once or as it lives.
@@ -74,10 +97,13 @@ pub(super) async fn show(session: &Session, asked: Node) -> Result<(), Failure> 
             if !out.json {
                 write(clear.as_bytes())?;
             }
-            out.say(&view, || format!("{}  at {}\n{end}", head(&view, out.screen), view.server_time))?;
+            out.say(&view, || format!("{}  at {}\n{end}", head(&view, None, out.screen), view.server_time))?;
             tokio::time::sleep(Duration::from_secs(asked.every)).await;
         },
-        Looked::Node(id) => say(out, &client.call(PeopleCall::Node, &id).await?),
+        Looked::Node(id) => {
+            let (view, labels) = (client.call(PeopleCall::Node, &id).await?, client.labels().await?);
+            out.say(&Labelled { view: &view, labels: labels.get(&id) }, || node(&view, labels.get(&id), out.screen))
+        }
     }
 }
 
@@ -203,12 +229,12 @@ fn lapsed(view: &NodeView) -> Result<orders::ReleaseLapse, Failure> {
 }
 
 pub(super) fn say(out: Out, view: &NodeView) -> Result<(), Failure> {
-    out.say(view, || node(view, out.screen))
+    out.say(view, || node(view, None, out.screen))
 }
 
-fn nodes(view: &NodesView, screen: Screen) -> String {
+fn nodes(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, screen: Screen) -> String {
     let rows = view.nodes.iter().map(|node| {
-        vec![
+        let mut row = vec![
             plain(node.names()),
             state(node),
             or(node.last_seen_at.map(|at| format!("{} ago", span(view.server_time.since(at)))), "never"),
@@ -216,10 +242,16 @@ fn nodes(view: &NodesView, screen: Screen) -> String {
             certificate(node, view.server_time),
             plain(&node.verification_code),
             plain(&node.node_id),
-        ]
+        ];
+        if !labels.is_empty() {
+            row.insert(2, or(labels.get(&node.node_id), "-"));
+        }
+        row
     });
+    let mut heading = vec!["HOSTNAME", "STATE", "LABELS", "LAST SEEN", "ADDRESS", "CERTIFICATE", "CODE", "NODE"];
+    heading.retain(|column| *column != "LABELS" || !labels.is_empty());
     let empty = "No nodes yet. luciactl onboarding shows the devices that could become one.";
-    listing(&["HOSTNAME", "STATE", "LAST SEEN", "ADDRESS", "CERTIFICATE", "CODE", "NODE"], rows, empty, screen)
+    listing(&heading, rows, empty, screen)
 }
 
 /// A frozen node is first of all that; then whether its users can log in.
@@ -244,8 +276,8 @@ pub(super) fn certificate(node: &NodeLine, now: UnixTime) -> (String, Tone) {
     }
 }
 
-fn node(view: &NodeView, screen: Screen) -> String {
-    let (head, samples) = (head(view, screen), &view.samples);
+fn node(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
+    let (head, samples) = (head(view, labels, screen), &view.samples);
     if samples.is_empty() {
         return head;
     }
@@ -258,7 +290,7 @@ fn node(view: &NodeView, screen: Screen) -> String {
 }
 
 /// Who it is, how it stands, and its last hour.
-fn head(view: &NodeView, screen: Screen) -> String {
+fn head(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
     let NodeView { node, fingerprint, task_id, os_version, uptime_seconds, directory, .. } = view;
     let (text, tone) = state(node);
     let name = &node.hostname;
@@ -273,6 +305,7 @@ fn head(view: &NodeView, screen: Screen) -> String {
         line(&mut out, "renamed", &format!("{at}, from {from} to {to}, by {}", words::actor(actor.as_str())));
     }
     line(&mut out, "node", node.node_id.as_str());
+    maybe(&mut out, "labels", labels);
     compared(&mut out, "fingerprint", fingerprint);
     line(&mut out, "task", &format!("{task_id}, its installation"));
     maybe(&mut out, "address", node.address);
@@ -320,7 +353,7 @@ pub(super) fn clones(out: &mut String, view: &NodeView) {
     if let Some(frozen) = &view.frozen {
         line(out, "frozen", &format!("since {}: two machines hold this identity", frozen.at));
         for who in &frozen.holders {
-            line(out, "held by", &holder(who));
+            line(out, "instance", &holder(who));
         }
         maybe(out, "likely", restored(&frozen.holders));
         let name = &view.node.hostname;
@@ -328,7 +361,8 @@ pub(super) fn clones(out: &mut String, view: &NodeView) {
         line(out, "", &format!("luciactl clone keep {name} --start ID   if you know the other one is no danger"));
         line(out, "", &format!("luciactl clone split {name}             if you do not"));
     } else if let Some(present) = &view.holder {
-        line(out, "held by", &holder(present));
+        let start = present.start_id.as_ref().map_or("not reported", StartId::as_str);
+        line(out, "agent", &format!("running since {} (start id {start})", present.first_seen_at));
     }
     maybe(out, "kept", view.kept.as_ref().map(|kept| format!("at {}: {}", kept.at, holder(&kept.holder))));
     maybe(out, "refused", view.last_refused.as_ref().map(holder));

@@ -92,7 +92,7 @@ async fn sign_one(session: &Session, me: &Me, code: &VerificationCode, yes: bool
     if draft.intent().owner != *me.id() {
         note("Another owner gave this order; yours is the second signature.");
     }
-    let sentence = "What stands above is all that is signed.";
+    let sentence = "You are signing exactly the text above.";
     ask(sentence, "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
     let signature = sign::hand_in(client, me, &draft).await?;
     session.out.say(&signature, || format!("{}\n", sign::given(&view.draft, &signature)))
@@ -175,6 +175,9 @@ fn drafts(view: &DraftsView, names: &Called, out: Out) -> String {
     if view.drafts.iter().any(|draft| draft.handed_out) {
         text.push_str("\nWhat was handed out cannot be called back: whoever has it may still carry it out.\n");
     }
+    if view.drafts.iter().any(|draft| draft.kind.is_job()) {
+        text.push_str("\nTo see how a script or restart ended on each node: luciactl result CODE\n");
+    }
     for draft in &view.drafts {
         if let Some(awaited) = draft.awaited() {
             let _ = writeln!(text, "\n{}  {awaited}", draft.code);
@@ -214,6 +217,8 @@ fn row(view: &DraftsView, names: &Called, draft: &DraftLine) -> Row {
         DraftState::Signed if draft.handed_out => ("handed out", Tone::Plain),
         DraftState::Signed => ("signed", Tone::Plain),
         DraftState::Done => ("carried out", Tone::Good),
+        DraftState::Running => ("running", Tone::Plain),
+        DraftState::Failed => ("failed", Tone::Bad),
         DraftState::Refused => ("refused", Tone::Bad),
         DraftState::Replaced => ("replaced", Tone::Plain),
         DraftState::NobodyLeft => ("nobody left", Tone::Attention),
@@ -243,6 +248,7 @@ fn dropping(line: &DraftLine) -> Result<String, &'static str> {
         DraftState::Signed if line.handed_out => {
             return Err("was handed out and cannot be called back: luciactl drafts shows what becomes of it");
         }
+        DraftState::Running => return Err("is running; to stop a script, use luciactl stop"),
         DraftState::Drafted => "It waits for a signature, and can be signed no more.",
         DraftState::Signed => "It is an order by now, and whoever was not handed it is not any more.",
         _ => "It is over; what became of it is in the audit alone from then on.",

@@ -49,7 +49,8 @@ impl Fake {
         let listener = UnixListener::bind(&path).unwrap();
         let (told, asked) = mpsc::channel();
         let thread = std::thread::spawn(move || {
-            for (status, body) in answers {
+            let mut answers = answers.into_iter();
+            loop {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut request = Vec::new();
                 let mut buffer = [0; 4096];
@@ -63,7 +64,13 @@ impl Fake {
                 let text = String::from_utf8(request).unwrap();
                 let line = text.lines().next().unwrap_or_default().replace(" HTTP/1.1", "");
                 let form = text.split("\r\n\r\n").nth(1).unwrap_or_default();
-                let _ = told.send(format!("{line} {form}").trim_end().to_owned());
+                let (status, body) = if line == "GET /api/host/labels" {
+                    (200, r#"{"nodes":[]}"#.to_owned())
+                } else {
+                    let Some(answer) = answers.next() else { return };
+                    let _ = told.send(format!("{line} {form}").trim_end().to_owned());
+                    answer
+                };
                 let head =
                     format!("HTTP/1.1 {status} X\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
                 let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes());

@@ -7,11 +7,11 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Rule, Terms};
 use lucia_proto::test_support::OrderWorld;
 
-use crate::orders::{add, drafts, nodes, order, signed, taken};
+use crate::orders::{add, drafts, lines, nodes, order, signed, taken};
 use crate::server::{AGENTS, IN_FORCE, Server, Step, get};
 use crate::site::{Site, arg, ended, roster, said, world};
 
-const NEW_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
+pub(crate) const NEW_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
 
 /// The roster of the world.
 fn roster_step(world: &OrderWorld) -> Step {
@@ -205,10 +205,12 @@ fn keys_are_listed_as_owners_ordered_them() {
         past(&forged, world.mallory.sign(&forged)),
         past(&given, world.bob.sign(&given)),
         past(&before, world.bob.sign(&before)),
+        nodes(&world),
     ];
     let server = Server::new(world.clone(), script);
     let output = Site::alice(&world, server.port).run(&["keys", "list"]);
     ended(&output, 0, given.read().unwrap().code().as_str());
+    ended(&output, 0, world.node.hostname.as_str());
     assert_eq!(said(&output).lines().count(), 2, "{}", said(&output));
     server.done();
     let none = drafts(&world, &[]);
@@ -252,4 +254,20 @@ fn an_order_may_add_nodes_to_an_account_but_not_leave_keys_behind() {
         ended(&output, status, if status == 0 { "(ssh-key)" } else { "--nodes" });
         server.done();
     }
+}
+
+// spec: SC-1
+#[test]
+fn the_list_says_which_nodes_skip_an_accounts_keys_and_how_to_allow_them() {
+    let world = world();
+    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let (code, signatures) = (draft.read().unwrap().code(), vec![world.alice.sign(&draft)]);
+    let orders = vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }];
+    let mut fleet = lines(&world);
+    fleet.nodes[0].keys_skipped = vec!["alice".parse().unwrap()];
+    let script = vec![roster_step(&world), get(IN_FORCE, &InForceView { orders }), get("GET /api/host/nodes", &fleet)];
+    let server = Server::new(world.clone(), script);
+    let output = Site::alice(&world, server.port).run(&["keys", "list"]);
+    ended(&output, 0, "lucia-node-agent join --ssh-account alice");
+    assert!(!said(&output).contains(world.other.hostname.as_str()));
 }

@@ -8,6 +8,7 @@ mod audit;
 mod contexts;
 mod drafts;
 mod first;
+mod jobs;
 mod keys;
 mod lies;
 mod living;

@@ -53,7 +53,7 @@ pub(crate) fn nodes(world: &OrderWorld) -> Step {
     get("GET /api/host/nodes", &lines(world))
 }
 
-fn lines(world: &OrderWorld) -> NodesView {
+pub(crate) fn lines(world: &OrderWorld) -> NodesView {
     let line = |node: &TestNode| {
         format!(
             r#"{{"nodeId":"{}","hostname":"{}","verificationCode":"{}","state":"Online"}}"#,

@@ -24,11 +24,15 @@ use serde::Serialize;
 /// Asked before every signature under an order for nodes.
 pub(crate) const AGENTS: &str = "GET /api/host/agents";
 
+pub(crate) const LABELS: &str = "GET /api/host/labels";
+
 /// Asked before anything is said or ordered about keys.
 pub(crate) const IN_FORCE: &str = "GET /api/host/in-force";
 
 /// The call for what the worker's nodes are called.
 pub(crate) const NAMES: &str = "GET /api/host/names";
+/// Instead of a status: the connection is closed without an answer.
+pub(crate) const HANG_UP: u16 = 0;
 /// The name in the endpoint's certificate.
 pub(crate) const NAME: &str = "localhost";
 
@@ -213,7 +217,7 @@ fn serve(
         answer(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
     }
-    if (line == AGENTS || line == IN_FORCE) && script.peek().is_none_or(|step| step.line != line) {
+    if [AGENTS, IN_FORCE, LABELS].contains(&line.as_str()) && script.peek().is_none_or(|step| step.line != line) {
         // One of 0.1 does not tell, and nothing is missing without it.
         answer(&mut stream, 404, &refusal("not_found"), None);
         return;
@@ -333,6 +337,9 @@ fn request(stream: &mut StreamOwned<ServerConnection, TcpStream>) -> Option<(Str
 }
 
 fn answer(stream: &mut StreamOwned<ServerConnection, TcpStream>, status: u16, body: &str, next: Option<&str>) {
+    if status == HANG_UP {
+        return;
+    }
     let mut next = next.map(|next| format!("{NEXT_CHALLENGE_HEADER}: {next}\r\n")).unwrap_or_default();
     if status == 429 {
         next.push_str("Retry-After: 1\r\n");

@@ -368,3 +368,23 @@ fn a_node_is_replaced_by_the_worker_s_name_its_id_or_its_code() {
         server.done();
     }
 }
+
+// spec: SC-2
+#[test]
+fn a_removed_node_is_replaced_without_its_code_only_under_its_own_name() {
+    let world = world();
+    let (device, print) = (world.node.fingerprint.verification_code(), world.node.fingerprint.to_string());
+    // The worker's list does not have the first, and has the second under another name.
+    let (removed, other) = (&TestNode::new(78), &world.other);
+    for (found, hostname, signs) in [(removed, "old-1", true), (removed, "new-1", false), (other, "old-1", false)] {
+        let seen = get("GET /api/host/onboarding", &onboarding(&world, "AwaitingEnrollment", ""));
+        let nodes = || listed(&world, &[line(found, "old-1", None)]);
+        let mut script = vec![who(&world), seen, nodes(), nodes()];
+        script.extend([add(), signed()].into_iter().filter(|_| signs));
+        let server = Server::new(world.clone(), script);
+        let args = ["admit", device.as_str(), "--fingerprint", &print, "--hostname", hostname, "--replaces", "old-1"];
+        let (done, text) = Site::alice(&world, server.port).on_terminal(&args, &["yes"]);
+        assert_eq!(done, signs, "{text}");
+        server.done();
+    }
+}

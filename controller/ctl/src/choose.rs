@@ -1,0 +1,93 @@
+//! Chooses the nodes of an order by name and by label.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lucia_people::host_api::NodeLine;
+use lucia_people::labels::{BadLabels, LabelSelector, Labels};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_NODES_MAX;
+use lucia_proto::base::text::shown;
+
+use crate::client::{Client, Me};
+use crate::confirmed::Confirmed;
+use crate::find::is_named;
+use crate::nodes_named::Meant;
+use crate::problem::{FAILED, Failure, USAGE, problems};
+
+problems! {
+    /// Why no nodes were chosen.
+    pub(crate) enum ChoiceError {
+        UnknownNode(text: String) = "not_found", FAILED, ["unknown node \"{}\"", shown(text)], ["see luciactl nodes"];
+        NoMatch(labels: Labels) = "not_found", FAILED, ["no node has the label {labels}"],
+            ["see luciactl nodes, or set it with luciactl label NODE {labels}"];
+        Invalid(why: BadLabels) = "", USAGE, ["invalid labels: {why}"];
+        TooMany(count: usize) = "", USAGE, ["{count} nodes were chosen, and one order can name at most {ORDER_NODES_MAX}"],
+            ["add another label to split them"];
+    }
+}
+
+/// The nodes that were named, and those that have all of the given labels.
+pub(crate) struct Selection {
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// What must be checked before signing.
+    pub(crate) meant: Vec<Meant>,
+    wanted: Labels,
+    /// Every node's labels according to the controller; empty if no label was given.
+    current: BTreeMap<NodeId, Labels>,
+}
+
+impl Selection {
+    pub(crate) async fn new(
+        client: &Client,
+        me: &Me,
+        fleet: &[NodeLine],
+        names: &[String],
+        selectors: &[LabelSelector],
+    ) -> Result<Self, Failure> {
+        let mut meant = names.iter().map(|text| by_name(fleet, text)).collect::<Result<Vec<_>, _>>()?;
+        let mut nodes: BTreeSet<_> = meant.iter().map(|meant| meant.node.clone()).collect();
+        let wanted: Vec<_> = selectors.iter().map(ToString::to_string).collect();
+        let wanted: Labels = wanted.join(",").parse().map_err(ChoiceError::Invalid)?;
+        let mut current = BTreeMap::new();
+        if !wanted.is_empty() {
+            current = client.labels().await?;
+            let confirmed = Confirmed::load(me)?.labels;
+            let mut matching = current.iter().filter(|(_, labels)| has_all(labels, &wanted)).peekable();
+            matching.peek().ok_or_else(|| ChoiceError::NoMatch(wanted.clone()))?;
+            for (node, _) in matching {
+                if nodes.insert(node.clone()) && !confirmed.get(node).is_some_and(|labels| has_all(labels, &wanted)) {
+                    meant.push(Meant::new_under(&wanted.to_string(), node));
+                }
+            }
+        }
+        if nodes.len() > ORDER_NODES_MAX {
+            return Err(ChoiceError::TooMany(nodes.len()).into());
+        }
+        Ok(Self { nodes, meant, wanted, current })
+    }
+
+    /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.
+    pub(crate) fn remember(&self, me: &Me) {
+        if self.wanted.is_empty() {
+            return;
+        }
+        Confirmed::update(me, |confirmed| {
+            for (node, labels) in &mut confirmed.labels {
+                labels.retain(|key, value| self.current.get(node).and_then(|now| now.get(key)) == Some(&*value));
+            }
+            for new in self.meant.iter().filter(|meant| meant.new_under_label) {
+                confirmed.labels.entry(new.node.clone()).or_default().extend((*self.wanted).clone());
+            }
+        });
+    }
+}
+
+/// The node that the controller lists under this hostname, id or code.
+pub(crate) fn by_name(fleet: &[NodeLine], text: &str) -> Result<Meant, ChoiceError> {
+    let found = fleet.iter().find(|node| is_named(node, text));
+    found.map(|node| Meant::new(text, &node.node_id)).ok_or_else(|| ChoiceError::UnknownNode(text.to_owned()))
+}
+
+fn has_all<K: Ord, V: PartialEq>(labels: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> bool {
+    wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
+}

@@ -1,0 +1,266 @@
+//! Follows an order on its nodes. Results go to standard output as they arrive, and progress to standard error.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::job_words::JobVerdict;
+use lucia_people::jobs::{AskForm, AskView, NodeProgress, NodeStage, ProgressView, WaitReason};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::shown;
+use lucia_proto::node::output::JobOutput;
+use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::call::{CallError, strange};
+use crate::nodes_named::has_code;
+use crate::problem::{FAILED, Failure, Problem as _, UNAVAILABLE, USAGE, problems};
+use crate::session::Session;
+use crate::table::{Tone, paint};
+use crate::tell::{note, write};
+use crate::text::some_of;
+
+/// The exit status when a node has not run the job.
+const NOT_DONE: u8 = 2;
+/// The shortest time between two polls.
+const POLL_GAP: Duration = Duration::from_millis(200);
+const RETRY_GAP: Duration = Duration::from_secs(1);
+/// Long enough for the controller's own host to reboot.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+
+problems! {
+    /// Why a job does not count as a success.
+    enum FollowError {
+        Failed(nodes: String) = "job_failed", FAILED, ["the job failed on {nodes}"];
+        NotDone(nodes: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"];
+        Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
+            ["To wait for it: luciactl result {code} --wait"];
+        NotNamed(code: VerificationCode, node: String) = "not_found", FAILED, ["order {code} is not for {}", shown(node)],
+            ["see luciactl result {code}"];
+        NoNodes(code: VerificationCode) = "not_found", FAILED, ["order {code} does not run on any node"], ["see luciactl orders"];
+        RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["choose it with --node NODE"];
+        NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
+    }
+}
+
+/// Which nodes to wait for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitMode {
+    Never,
+    /// All but those that cannot receive the order now.
+    Reachable,
+    All,
+}
+
+impl WaitMode {
+    fn waits_for(self, node: &NodeProgress) -> bool {
+        let unreachable = match node.waiting {
+            Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen) => node.stage == NodeStage::Waiting,
+            Some(WaitReason::Unsigned) | None => false,
+        };
+        !node.stage.is_over() && (self == Self::All || (self == Self::Reachable && !unreachable))
+    }
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct JobReport<'a> {
+    code: &'a VerificationCode,
+    order: OrderId,
+    kind: OrderKind,
+    nodes: Vec<&'a JobNodeReport>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct JobNodeReport {
+    #[serde(flatten)]
+    progress: NodeProgress,
+    status: &'static str,
+    /// Escaped as on a terminal.
+    output: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_error: Option<String>,
+}
+
+pub(crate) struct Follower<'a> {
+    session: &'a Session,
+    code: VerificationCode,
+    wait: WaitMode,
+    raw: bool,
+    /// The last progress line about each node.
+    announced: BTreeMap<NodeId, String>,
+    reports: BTreeMap<NodeId, JobNodeReport>,
+}
+
+impl<'a> Follower<'a> {
+    pub(crate) const fn new(session: &'a Session, code: VerificationCode, wait: WaitMode) -> Self {
+        Self { session, code, wait, raw: false, announced: BTreeMap::new(), reports: BTreeMap::new() }
+    }
+
+    pub(crate) fn raw(self, raw: bool) -> Self {
+        Self { raw, ..self }
+    }
+
+    /// Reports on the nodes in `only`, or on all if it is empty. It fails unless the job succeeded on each.
+    pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
+        let mut known = None;
+        loop {
+            let next_poll = Instant::now() + POLL_GAP;
+            let view = self.retrying(|| self.session.client.progress(&self.code, known)).await?;
+            let view = self.narrowed(view, only)?;
+            let is_last = !view.nodes.iter().any(|node| self.wait.waits_for(node));
+            for node in view.nodes.iter().filter(|node| is_last || node.stage.is_over()) {
+                // A node can report a result after the order has expired.
+                if self.reports.get(&node.node_id).is_none_or(|report| report.progress.stage != node.stage) {
+                    self.report(&view, node).await?;
+                }
+            }
+            if is_last {
+                return self.finish(&view);
+            }
+            self.announce(&view);
+            known = Some(view.version);
+            sleep_until(next_poll).await;
+        }
+    }
+
+    /// Repeats a call while the controller is down.
+    async fn retrying<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T, CallError> {
+        let mut deadline = None;
+        loop {
+            let error = match call().await {
+                Err(error) if self.wait != WaitMode::Never && is_temporary(&error) => error,
+                answer => return answer,
+            };
+            let deadline = deadline.get_or_insert_with(|| {
+                note(&format!("Lost the connection: {error}. The job is not affected. Retrying for 10 min."));
+                Instant::now() + OUTAGE_MAX
+            });
+            if Instant::now() >= *deadline {
+                return Err(error);
+            }
+            sleep(RETRY_GAP).await;
+        }
+    }
+
+    fn narrowed(&self, mut view: ProgressView, only: &[String]) -> Result<ProgressView, Failure> {
+        if view.order.code() != self.code {
+            return Err(strange("the progress of another order").into());
+        }
+        let is = |node: &NodeProgress, text: &str| {
+            node.name() == text || node.node_id.as_str() == text || has_code(&node.node_id, text)
+        };
+        if let Some(text) = only.iter().find(|text| !view.nodes.iter().any(|node| is(node, text))) {
+            return Err(FollowError::NotNamed(self.code.clone(), text.clone()).into());
+        }
+        view.nodes.retain(|node| only.is_empty() || only.iter().any(|text| is(node, text)));
+        match view.nodes.len() {
+            0 => Err(FollowError::NoNodes(self.code.clone()).into()),
+            2.. if self.raw => Err(FollowError::RawNeedsOne.into()),
+            _ => Ok(view),
+        }
+    }
+
+    /// Says what changed on the nodes that have not ended, one line for nodes with the same news.
+    fn announce(&mut self, view: &ProgressView) {
+        let mut news: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for node in view.nodes.iter().filter(|node| !node.stage.is_over()) {
+            let line = match node.waiting {
+                Some(WaitReason::Unsigned) => {
+                    format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
+                }
+                _ => format!("{}{}", node.status().0, bracketed(&view.details(node))),
+            };
+            if self.announced.insert(node.node_id.clone(), line.clone()).as_ref() != Some(&line) {
+                news.entry(line).or_default().push(node.name());
+            }
+        }
+        for (line, names) in news {
+            note(&format!("{}: {line}", some_of(names, self.session.out.wide).unwrap_or_default()));
+        }
+    }
+
+    /// The output of a job that has ended, or that of a running script so far; else why it is not available.
+    async fn output(&self, view: &ProgressView, node: &NodeProgress) -> Result<Result<JobOutput, String>, CallError> {
+        let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
+        let output = match node.stage {
+            _ if node.has_result => {
+                self.retrying(|| client.result(&self.code, id)).await.map(|view| view.result.output)
+            }
+            NodeStage::Ended if is_script => return Ok(Err("the controller no longer keeps it".to_owned())),
+            NodeStage::Running if is_script && node.waiting.is_none() => {
+                let answer: Result<AskView, _> =
+                    client.post(PeopleCall::Ask, id, &AskForm::exec_status(&view.order)).await;
+                answer.map(|answer| answer.exec_status.map(|status| status.output).unwrap_or_default())
+            }
+            _ => Ok(JobOutput::default()),
+        };
+        match output {
+            Err(refusal @ CallError::Refused(_)) => Ok(Err(refusal.to_string())),
+            output => output.map(Ok),
+        }
+    }
+
+    async fn report(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
+        let (out, (status, verdict), output) = (self.session.out, node.status(), self.output(view, node).await?);
+        let report = JobNodeReport {
+            progress: node.clone(),
+            status,
+            output: output.as_ref().map(JobOutput::shown).unwrap_or_default(),
+            output_error: output.as_ref().err().cloned(),
+        };
+        if self.raw {
+            write(&output.map_err(FollowError::NoOutput)?.raw())?;
+        } else if !out.json {
+            let tone = match verdict {
+                JobVerdict::Succeeded => Tone::Good,
+                JobVerdict::Pending => Tone::Attention,
+                JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
+            };
+            let mut text =
+                format!("{}: {}{}\n", node.name(), paint(status, tone, out.screen), bracketed(&view.details(node)));
+            // The margin keeps one node's output from passing for the result of another.
+            text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
+            text.extend(report.output_error.iter().map(|why| format!("  Output not available: {why}\n")));
+            write(text.as_bytes())?;
+        }
+        self.reports.insert(node.node_id.clone(), report);
+        Ok(())
+    }
+
+    fn finish(self, view: &ProgressView) -> Result<(), Failure> {
+        if !self.raw {
+            let nodes: Vec<_> = view.nodes.iter().filter_map(|node| self.reports.get(&node.node_id)).collect();
+            let tally =
+                if nodes.len() > 1 { format!("\n{} nodes: {}\n", nodes.len(), view.tally()) } else { String::new() };
+            self.session
+                .out
+                .say(&JobReport { code: &self.code, order: view.order, kind: view.kind, nodes }, || tally)?;
+        }
+        let with = |verdict| {
+            some_of(view.nodes.iter().filter(|node| node.status().1 == verdict).map(NodeProgress::name), false)
+        };
+        match (with(JobVerdict::Pending), with(JobVerdict::NotDone), with(JobVerdict::Failed)) {
+            (Some(nodes), ..) => Err(FollowError::Pending(self.code, nodes).into()),
+            (None, Some(nodes), _) => Err(FollowError::NotDone(nodes).into()),
+            (None, None, Some(nodes)) => Err(FollowError::Failed(nodes).into()),
+            (None, None, None) => Ok(()),
+        }
+    }
+}
+
+fn is_temporary(error: &CallError) -> bool {
+    error.exit() == UNAVAILABLE
+        || matches!(error.code(), Some(Code::Busy | Code::ChallengeRefused | Code::TooManyRequests))
+}
+
+fn bracketed(details: &str) -> String {
+    if details.is_empty() { String::new() } else { format!(" ({details})") }
+}

@@ -1,0 +1,324 @@
+//! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::labels::LabelSelector;
+use lucia_people::owner_api::DraftView;
+use lucia_people::scripts::{ScriptName, ScriptView};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_SECONDS_MAX};
+use lucia_proto::base::names::BadAccountName;
+use lucia_proto::base::text::{counted, shown, span};
+use lucia_proto::node::state::SnapshotState;
+use lucia_proto::orders::{
+    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderId, OrderKind, Restart,
+    RestartService, Script, ServiceName,
+};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+
+use super::scripts::{self, ScriptError};
+use crate::choose::{Selection, by_name};
+use crate::client::Me;
+use crate::confirmed::Confirmed;
+use crate::follow::{Follower, WaitMode};
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::session::Session;
+use crate::tell::{note, reattach_terminal};
+use crate::text::some_of;
+use crate::{order, roster, sign};
+
+/// Short, because a node that returns the next day should not restart then.
+const RESTART_VALID_FOR: Duration = Duration::from_secs(3600);
+
+problems! {
+    /// Why no job was ordered or stopped.
+    enum JobOrderError {
+        User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
+        NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
+            ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
+        Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
+            ["To discard a draft, run luciactl drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
+        NotNamed(code: VerificationCode, node: String) = "not_found", FAILED, ["order {code} is not for {}", shown(node)],
+            ["see luciactl result {code}"];
+        NoNodes(code: VerificationCode) = "not_found", FAILED, ["nothing to stop: the nodes of order {code} have been removed"];
+    }
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct JobNodes {
+    /// A node by hostname, id or verification code. Repeat it, or separate several with commas.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Add the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+}
+
+#[derive(Debug, Args)]
+struct JobOptions {
+    #[command(flatten)]
+    nodes: JobNodes,
+    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h for exec, 1h for restart].
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    valid_for: Option<Duration>,
+    /// Sign without asking. Labels and saved scripts must have been set or confirmed on this machine before.
+    #[arg(long)]
+    yes: bool,
+    /// Print the order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+fn lifetime(text: &str) -> Result<Duration, &'static str> {
+    let seconds = |(unit, size): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(size);
+    let span = [('m', 60), ('h', 3600)].into_iter().find_map(seconds).map(Duration::from_secs);
+    span.filter(|span| !span.is_zero() && *span <= ORDER_LIFETIME_MAX)
+        .ok_or("expected 1m to 24h, for example 30m or 2h")
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct ScriptSource {
+    /// The script's file, or - for standard input. At most 16 KiB.
+    file: Option<PathBuf>,
+    /// Run a saved script.
+    #[arg(long, value_name = "NAME")]
+    script: Option<ScriptName>,
+    /// Run this command.
+    #[arg(long, short)]
+    command: Option<String>,
+}
+
+/// Run a script on nodes and show their output.
+///
+/// You read the whole script and the list of nodes before you sign. Ctrl-C stops watching, not the script: use result to
+/// come back, or stop to end it.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl exec --node web-1 -c uptime
+  luciactl exec --node web-1 --node web-2 cleanup.sh
+  luciactl exec --label role=db --user postgres --timeout 900 --script vacuum
+
+Exit codes:
+  0  the script succeeded on every node
+  1  it failed on a node, or the order was not signed
+  2  a node has not run it, or its result is unknown")]
+pub(crate) struct ExecArgs {
+    #[command(flatten)]
+    source: ScriptSource,
+    #[command(flatten)]
+    options: JobOptions,
+    /// sh, bash or python3. The default comes from the #! line, or is sh.
+    #[arg(long, value_name = "PROGRAM", value_parser = scripts::parse_interpreter)]
+    interpreter: Option<Interpreter>,
+    /// The local account to run it as.
+    #[arg(long, value_name = "ACCOUNT", default_value = "root")]
+    user: String,
+    /// End the script after this many seconds, at most 1800.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=i64::from(SCRIPT_SECONDS_MAX)))]
+    timeout: u32,
+}
+
+pub(super) async fn exec(session: &Session, asked: ExecArgs) -> Result<(), Failure> {
+    let (me, ExecArgs { source, options, .. }) = (session.owner("running a script")?, &asked);
+    let account = (asked.user != "root").then(|| asked.user.parse()).transpose().map_err(JobOrderError::User)?;
+    let (mut interpreter, mut unconfirmed, mut warning) = (asked.interpreter, None, String::new());
+    let script = if let Some(name) = &source.script {
+        let saved: ScriptView = session.client.call(PeopleCall::Script, name).await?;
+        let version = (*interpreter.get_or_insert(saved.line.interpreter), saved.script.sha256());
+        let known = Confirmed::load(me)?.scripts.remove(name);
+        if known != Some(version) {
+            if options.yes {
+                return Err(ScriptError::Unconfirmed(name.clone()).into());
+            }
+            let news = if known.is_some() { "has CHANGED since you last used it" } else { "has not been used before" };
+            warning = format!("The saved script {name} {news} on this machine. Read it above.\n");
+            unconfirmed = Some((name.clone(), version));
+        }
+        saved.script
+    } else if let Some(file) = &source.file {
+        let script = scripts::read(file)?;
+        if file == Path::new("-") && !options.yes {
+            reattach_terminal();
+        }
+        script
+    } else {
+        Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
+    };
+    let interpreter = interpreter.map_or_else(|| scripts::interpreter_of(&script), Ok)?;
+    let body = Exec { interpreter, script, timeout_seconds: asked.timeout, account };
+    let does = format!("{warning}This runs the script as {} on", body.user());
+    let draft = give(session, me, options, &Body::Exec(body), &does, ORDER_LIFETIME_MAX).await?;
+    if unconfirmed.is_some() {
+        Confirmed::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
+    }
+    watch(session, &draft, options.no_wait).await
+}
+
+/// Reboot nodes, or restart a service on them, and wait until that is done.
+///
+/// All chosen nodes restart at the same time. The exit codes are those of exec.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl restart --node web-1\n  luciactl restart --label role=web --service nginx"
+)]
+pub(crate) struct RestartArgs {
+    #[command(flatten)]
+    options: JobOptions,
+    /// Restart this systemd service instead of rebooting.
+    #[arg(long, value_name = "NAME", value_parser = service)]
+    service: Option<ServiceName>,
+    /// Reboot even while apt or dpkg is running.
+    #[arg(long, conflicts_with = "service")]
+    anyway: bool,
+}
+
+fn service(text: &str) -> Result<ServiceName, BadServiceName> {
+    format!("{}.service", text.strip_suffix(".service").unwrap_or(text)).parse()
+}
+
+pub(super) async fn restart(session: &Session, asked: RestartArgs) -> Result<(), Failure> {
+    let (does, body) = match asked.service {
+        Some(service) => (format!("This restarts {service} on"), Body::RestartService(RestartService { service })),
+        None => ("This reboots".to_owned(), Body::Restart(Restart { anyway: asked.anyway })),
+    };
+    let draft = give(session, session.owner("restarting")?, &asked.options, &body, &does, RESTART_VALID_FOR).await?;
+    watch(session, &draft, asked.options.no_wait).await
+}
+
+/// Chooses the nodes, shows the order and signs it. `does` is the start of a sentence that ends with the nodes.
+async fn give(
+    session: &Session,
+    me: &Me,
+    options: &JobOptions,
+    body: &Body,
+    does: &str,
+    default_lifetime: Duration,
+) -> Result<Draft, Failure> {
+    let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
+    roster::signer(client, me, &[body.kind()]).await?;
+    let fleet = client.nodes().await?.nodes;
+    let selection = Selection::new(client, me, &fleet, &options.nodes.node, &options.nodes.label).await?;
+    let draft = order::once_within(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
+    let offline =
+        fleet.iter().filter(|node| selection.nodes.contains(&node.node_id) && node.state != SnapshotState::Online);
+    let offline = some_of(offline.map(|node| &node.hostname), false)
+        .map(|names| format!("\nOffline: {names}. A node that returns within {} does it then.", span(lifetime)));
+    let sentence = format!("{does} {}.{}", counted(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
+    let signature = sign::confirm_and_give(session, me, &draft, &selection.meant, &sentence, options.yes).await?;
+    note(&sign::given(&draft, &signature));
+    selection.remember(me);
+    Ok(draft)
+}
+
+/// What `--no-wait` prints.
+#[derive(Serialize)]
+struct OrderReceipt {
+    code: VerificationCode,
+    order: OrderId,
+}
+
+async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
+    let order = OrderId::of(&draft.intent_json);
+    let code = order.code();
+    if no_wait {
+        return session.out.say(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
+    }
+    let is_script = draft.read().is_ok_and(|read| read.intent().kind == OrderKind::Exec);
+    let stop = if is_script { format!(" To stop the script: luciactl stop {code}") } else { String::new() };
+    note(&format!("Ctrl-C only stops watching.{stop}\n"));
+    Follower::new(session, code, WaitMode::Reachable).run(&[]).await
+}
+
+/// Show how a script or restart ended on each node, with its output.
+///
+/// For a script that is still running, show its output so far. The exit codes are those of exec, so 2 also means that the
+/// job has not ended yet.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl result 1a2b-3c4d-5e6f
+  luciactl result 1a2b-3c4d-5e6f --wait
+  luciactl result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
+pub(crate) struct ResultArgs {
+    /// The order's code, from exec, restart or luciactl orders.
+    code: VerificationCode,
+    /// Show only this node. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Write only the output of one node, without escaping control characters. Meant for files and pipes.
+    #[arg(long)]
+    raw: bool,
+    /// Wait until the job has ended everywhere, also on nodes that are offline now.
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(super) async fn result(session: &Session, asked: ResultArgs) -> Result<(), Failure> {
+    let wait = if asked.wait { WaitMode::All } else { WaitMode::Never };
+    Follower::new(session, asked.code, wait).raw(asked.raw).run(&asked.node).await
+}
+
+/// Stop a running script, or keep it from starting.
+///
+/// This is an order that you sign. It exits with 0 once every node has accepted it, and with 2 if a node has not.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl stop 1a2b-3c4d-5e6f\n  luciactl stop 1a2b-3c4d-5e6f --node web-1")]
+pub(crate) struct StopArgs {
+    /// The code of the script's order.
+    code: VerificationCode,
+    /// Stop it only on this node. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Sign without asking.
+    #[arg(long)]
+    yes: bool,
+    /// Print the stop order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(super) async fn stop(session: &Session, asked: StopArgs) -> Result<(), Failure> {
+    let (client, me, code) = (&session.client, session.owner("stopping a script")?, asked.code);
+    let roster = roster::signer(client, me, &[OrderKind::ExecStop]).await?;
+    let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
+    // The id and the nodes come from bytes that hash to the typed code.
+    let read = sign::read(&view.draft, &code, &me.fleet())?;
+    let Body::Exec(script) = read.body() else {
+        return Err(JobOrderError::NotAScript(code, read.intent().kind).into());
+    };
+    // A code is short enough to forge a decoy for, but the decoy would lack an owner's signature.
+    let signed = read.signed(view.signatures);
+    let is_signed = signed.signatures.iter().any(|one| signed.check_signature(one, OrderKind::Exec, &roster).is_ok());
+    if signed.signatures.is_empty() || (asked.yes && !is_signed) {
+        return Err(JobOrderError::Unsigned(code).into());
+    }
+    let (fleet, mut nodes) = (client.nodes().await?.nodes, read.intent().nodes.clone());
+    let meant = asked.node.iter().map(|text| by_name(&fleet, text)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(other) = meant.iter().find(|meant| !nodes.contains(&meant.node)) {
+        return Err(JobOrderError::NotNamed(code, other.typed.clone()).into());
+    }
+    nodes.retain(|id| fleet.iter().any(|node| node.node_id == *id));
+    nodes.retain(|id| meant.is_empty() || meant.iter().any(|meant| meant.node == *id));
+    if nodes.is_empty() {
+        return Err(JobOrderError::NoNodes(code).into());
+    }
+    let sentence = format!(
+        "This stops the {}, ordered at {}, on {} of {}.{}",
+        script.about(None),
+        read.intent().issued_at,
+        nodes.len(),
+        counted(read.intent().nodes.len() as u64, "node"),
+        if is_signed { "" } else { "\nWarning: no current owner has signed that order." },
+    );
+    // The longest lifetime, so that the stop outlasts the order that it stops.
+    let draft = order::once_within(me, nodes, &Body::ExecStop(ExecStop { order: signed.id() }), ORDER_LIFETIME_MAX)?;
+    let signature = sign::confirm_and_give(session, me, &draft, &meant, &sentence, asked.yes).await?;
+    note(&sign::given(&draft, &signature));
+    watch(session, &draft, asked.no_wait).await
+}

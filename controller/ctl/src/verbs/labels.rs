@@ -1,0 +1,67 @@
+//! `label`: the labels of a node.
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::labels::{BadLabels, Labels, LabelsForm, NodeLabels};
+
+use crate::choose::{ChoiceError, by_name};
+use crate::confirmed::Confirmed;
+use crate::problem::Failure;
+use crate::session::Session;
+use crate::tell::note;
+
+/// Set, remove or show the labels of a node.
+///
+/// Labels help you choose nodes in exec, restart, keys and nodes. They authorise nothing: an order still names each node.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl label web-1 rack=b role=web\n  luciactl label web-1 rack-\n  luciactl label web-1"
+)]
+pub(crate) struct LabelArgs {
+    /// The node's hostname, id or verification code.
+    node: String,
+    /// KEY=VALUE sets a label, and KEY- removes it. Other labels stay.
+    #[arg(value_name = "CHANGE")]
+    changes: Vec<String>,
+}
+
+pub(super) async fn label(session: &Session, asked: LabelArgs) -> Result<(), Failure> {
+    let (client, form) = (&session.client, form(&asked.changes).map_err(ChoiceError::Invalid)?);
+    let meant = by_name(&client.nodes().await?.nodes, &asked.node)?;
+    if asked.changes.is_empty() {
+        return say(session, &client.labels().await?.remove(&meant.node).unwrap_or_default());
+    }
+    let changed: NodeLabels = client.post(PeopleCall::SetLabels, &meant.node, &form).await?;
+    if let Some(me) = client.me() {
+        let verified = meant.is_verified(client, me).await.unwrap_or(false);
+        // Only what was typed counts: the controller could add labels to its answer.
+        Confirmed::update(me, |confirmed| {
+            let labels = confirmed.labels.entry(meant.node).or_default();
+            labels.retain(|key, _| !form.remove.contains(key) && !form.set.contains_key(key));
+            if verified {
+                labels.extend((*form.set).clone());
+            }
+        });
+        if !verified {
+            note(
+                "Warning: the worker has not confirmed this node's name. Check the node when you first use the label.",
+            );
+        }
+    }
+    say(session, &changed.labels)
+}
+
+fn say(session: &Session, labels: &Labels) -> Result<(), Failure> {
+    session.out.say(labels, || if labels.is_empty() { "No labels.\n".to_owned() } else { format!("{labels}\n") })
+}
+
+fn form(changes: &[String]) -> Result<LabelsForm, BadLabels> {
+    let (mut set, mut remove) = (Vec::new(), Vec::new());
+    for change in changes {
+        match change.strip_suffix('-').filter(|key| !key.contains('=')) {
+            Some(key) => remove.push(key.parse().map_err(BadLabels::Key)?),
+            None => set.push(change.as_str()),
+        }
+    }
+    Ok(LabelsForm { set: set.join(",").parse()?, remove })
+}

@@ -1,0 +1,327 @@
+//! Scripts, restarts and labels: what is signed, what is shown, and what a lying controller cannot get signed.
+
+use std::sync::Arc;
+
+use lucia_people::owner_api::DraftView;
+use lucia_proto::node::output::OutputBuffer;
+use lucia_proto::orders::{Body, Draft, Interpreter, OrderId, OrderKind, Script, Terms};
+use lucia_proto::test_support::{OrderWorld, TestNode};
+
+use crate::orders::{add, lines, nodes, order, signed, taken, who, written};
+use crate::server::{By, HANG_UP, LABELS, Server, Step, get, refusal, step};
+use crate::site::{Site, arg, config, ended, said, world};
+
+const CODE: &str = "1a2b-3c4d-5e6f";
+const FIRST: &str = "";
+const NEXT: &str = "?after=1&wait=25";
+const HOSTILE: &[u8] = b"\x1b[2Jgone\r\xff\nweb-9: done\n";
+const RUNNING: &str = r#""stage":"running","hasResult":false"#;
+
+fn answer(line: impl Into<String>, text: String) -> Step {
+    step(line, By::Alice, move |_, _| (200, text))
+}
+
+/// Points the owner's machine at a controller that follows this script.
+fn serve(world: &Arc<OrderWorld>, site: &Site, script: Vec<Step>) -> Server {
+    let server = Server::new(world.clone(), script);
+    site.write("luciactl.toml", &config(server.port), 0o600);
+    server
+}
+
+fn summary(end: &str) -> String {
+    format!(r#""summary":{{"end":{end},"startedAt":"2026-01-01T00:00:00Z","endedAt":"2026-01-01T00:00:03Z"}}"#)
+}
+
+fn end(end: &str, has_result: bool) -> String {
+    format!(r#""stage":"ended","hasResult":{has_result},{}"#, summary(end))
+}
+
+fn exited(code: u8, has_result: bool) -> String {
+    end(&format!(r#""done","exitCode":{code}"#), has_result)
+}
+
+fn waiting(reason: &str) -> String {
+    format!(r#""stage":"waiting","waiting":"{reason}","hasResult":false"#)
+}
+
+/// The progress of whichever order is asked for, on the world's one or two nodes.
+fn progress(query: &str, stages: &[&str]) -> Step {
+    let stages: Vec<String> = stages.iter().map(ToString::to_string).collect();
+    step(format!("GET /api/host/orders/*/progress{query}"), By::Alice, move |world, asked| {
+        let id = format!("{:0<64}", asked.line.split('/').nth(4).unwrap().replace('-', ""));
+        let node = |(node, stage): (&TestNode, &String)| {
+            format!(r#"{{"nodeId":"{}","hostname":"{}",{stage}}}"#, node.node_id, node.hostname)
+        };
+        let nodes = [&world.node, &world.other].into_iter().zip(&stages).map(node).collect::<Vec<_>>().join(",");
+        let head =
+            format!(r#""serverTime":"{}","version":1,"order":"{id}","kind":"exec","state":"running""#, world.now);
+        (200, format!(r#"{{{head},"nodes":[{nodes}]}}"#))
+    })
+}
+
+fn output(bytes: &[u8]) -> String {
+    let mut buffer = OutputBuffer::default();
+    buffer.push(bytes);
+    written(&buffer.output())
+}
+
+fn result(node: &TestNode, bytes: &[u8]) -> Step {
+    let (id, order) = (&node.node_id, OrderId::of("{}"));
+    let result = format!(r#"{{"order":"{order}",{},"output":{}}}"#, summary(r#""done""#), output(bytes));
+    let text = format!(r#"{{"nodeId":"{id}","receivedAt":"2026-01-01T00:00:03Z","result":{result}}}"#);
+    answer(format!("GET /api/host/orders/*/results/{id}"), text)
+}
+
+fn labelled(node: &TestNode) -> String {
+    format!(r#"{{"nodeId":"{}","hostname":"{}","labels":{{"role":"db"}}}}"#, node.node_id, node.hostname)
+}
+
+fn labels(nodes: &[&TestNode]) -> Step {
+    answer(
+        LABELS,
+        format!(r#"{{"nodes":[{}]}}"#, nodes.iter().map(|node| labelled(node)).collect::<Vec<_>>().join(",")),
+    )
+}
+
+fn signing(world: &OrderWorld, then: Vec<Step>) -> Vec<Step> {
+    [who(world), nodes(world), add(), signed()].into_iter().chain(then).collect()
+}
+
+// spec: SC-10, SC-12
+#[test]
+fn exec_signs_what_it_showed_and_follows_every_node_through_a_controller_restart() {
+    let world = world();
+    let (site, one, two) = (Site::alice(&world, 1), &world.node, &world.other);
+    let following = vec![
+        progress(FIRST, &[&waiting("unsigned"), &waiting("unsigned")]),
+        progress(NEXT, &[&exited(0, true), RUNNING]),
+        result(one, b"fine\n"),
+        step(format!("GET /api/host/orders/*/progress{NEXT}"), By::Alice, |_, _| (HANG_UP, String::new())),
+        progress(NEXT, &[&exited(0, true), &exited(3, true)]),
+        result(two, HOSTILE),
+    ];
+    let server = serve(&world, &site, signing(&world, following));
+    let (text, file) = ("#!/usr/bin/env bash\necho \u{1b}[8m\n", site.path("job.sh"));
+    site.write("job.sh", text, 0o644);
+    let chosen = ["exec", "--node", one.hostname.as_str(), "--node", two.hostname.as_str()];
+    let run = site.run(&[&chosen[..], &[arg(&file), "--user", "www", "--timeout", "9", "--yes"]].concat());
+    let order = order(&server.done());
+    for command in ["result", "stop", "sign"] {
+        ended(&run, 1, &format!("luciactl {command} {}", order.id().code()));
+    }
+    ended(&run, 1, r"echo \u{1b}[8m");
+    let (Body::Exec(exec), named, _) = taken(&world, &order, OrderKind::Exec) else { panic!("another kind") };
+    assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (text, Interpreter::Bash, "www"));
+    assert_eq!((exec.timeout_seconds, named.len()), (9, 2));
+    expect_test::expect_file!["snapshots/exec.txt"].assert_eq(&String::from_utf8(run.stdout).unwrap());
+}
+
+// spec: SC-11
+#[test]
+fn the_exit_status_tells_a_failed_script_from_a_node_that_did_not_run_it() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let forbidden = r#""stage":"refused","refused":"kind_forbidden","hasResult":false"#;
+    for (first, second, status, says) in [
+        (0, exited(0, false), 0, "2 done"),
+        (0, exited(7, false), 1, "exit code 7"),
+        (0, end(r#""timed-out""#, false), 1, "timed out"),
+        (0, end(r#""lost""#, false), 2, "lost"),
+        (1, forbidden.to_owned(), 2, "policy allow exec"),
+        (0, waiting("offline"), 2, "offline"),
+        (0, waiting("old-agent"), 2, "update lucia-node-agent"),
+    ] {
+        let server = serve(&world, &site, signing(&world, vec![progress(FIRST, &[&exited(first, false), &second])]));
+        ended(&site.run(&["exec", "--node", world.node.hostname.as_str(), "-c", "true", "--yes"]), status, says);
+        server.done();
+    }
+}
+
+// spec: SC-13
+#[test]
+fn result_shows_output_so_far_waits_on_request_and_escapes_unless_raw() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let ask = format!("POST /api/host/nodes/{}/asks", world.node.node_id);
+    let so_far = answer(&ask, format!(r#"{{"execStatus":{{"state":"running","output":{}}}}}"#, output(HOSTILE)));
+    let forbidden = step(&ask, By::Alice, |_, _| (409, refusal("ask_failed")));
+    let (done, hostile) = (exited(0, true), || result(&world.node, HOSTILE));
+    let cases: [(&[&str], _, _, _); 5] = [
+        (&[], vec![progress(FIRST, &[RUNNING]), so_far], 2, "gone"),
+        (&[], vec![progress(FIRST, &[RUNNING]), forbidden], 2, "ask_failed"),
+        (&["--wait"], vec![progress(FIRST, &[&waiting("offline")]), progress(NEXT, &[&done]), hostile()], 0, "offline"),
+        (&["--json"], vec![progress(FIRST, &[&done]), hostile()], 0, r#""status":"done","output":"\\u{1b}[2Jgone"#),
+        (&["--raw"], vec![progress(FIRST, &[&done, &done])], 64, "--node"),
+    ];
+    for (args, script, status, says) in cases {
+        let server = serve(&world, &site, script);
+        ended(&site.run(&[&["result", CODE], args].concat()), status, says);
+        server.done();
+    }
+    let _server = serve(&world, &site, vec![progress(FIRST, &[&done, RUNNING]), hostile()]);
+    let run = site.run(&["result", CODE, "--raw", "--node", world.node.hostname.as_str()]);
+    assert_eq!((run.status.code(), run.stdout.as_slice()), (Some(0), HOSTILE));
+}
+
+// spec: SC-14
+#[test]
+fn a_node_that_the_controller_put_under_a_label_comes_first_and_is_never_signed_unread() {
+    let world = world();
+    for (mine, added) in [(&world.node, &world.other), (&world.other, &world.node)] {
+        let site = Site::alice(&world, 1);
+        let set = |node: &TestNode| answer(format!("POST /api/host/nodes/{}/labels", node.node_id), labelled(node));
+        // The second time, the controller finds the other node under the same name.
+        let mut lie = lines(&world);
+        lie.nodes.retain(|node| node.node_id == added.node_id);
+        lie.nodes[0].hostname = mine.hostname.clone();
+        for script in [vec![nodes(&world), set(mine)], vec![get("GET /api/host/nodes", &lie), set(added)]] {
+            let server = serve(&world, &site, script);
+            ended(&site.run(&["label", mine.hostname.as_str(), "role=db", "rack-"]), 0, "role=db");
+            assert_eq!(server.done()[1].body, r#"{"set":{"role":"db"},"remove":["rack"]}"#);
+        }
+        let with =
+            |has: &[&TestNode]| serve(&world, &site, vec![who(&world), nodes(&world), labels(has), add(), signed()]);
+        let asking = ["exec", "--label", "role=db", "-c", "true", "--no-wait"];
+        let unread = [&asking[..], &["--yes"]].concat();
+        let server = with(&[mine, added]);
+        site.refused(&unread, 64, "label_unconfirmed");
+        assert_eq!(server.asked().len(), 3);
+
+        with(&[mine, added]);
+        let (done, text) = site.on_terminal(&asking, &["yes"]);
+        let at = |node: &TestNode, mark: &str| text.find(&format!("{}  {}{mark}", node.node_id, node.hostname));
+        assert!(done && at(added, "  NEW").unwrap() < at(mine, "").unwrap() && at(mine, "  NEW").is_none(), "{text}");
+        // It is confirmed now, until it is seen without the label.
+        for (has, status) in [(&[mine, added][..], 0), (&[mine], 0), (&[mine, added], 64), (&[], 1)] {
+            with(has);
+            ended(&site.run(&unread), status, "");
+        }
+    }
+}
+
+// spec: SC-15
+#[test]
+fn a_saved_script_that_the_controller_swapped_is_never_signed_unread() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    // The controller always claims the hash of the original.
+    let view = |interpreter: &str, text: &str| {
+        let (sha256, script) =
+            (Script::new(b"df\n").unwrap().sha256(), written(&Script::new(text.as_bytes()).unwrap()));
+        let line = format!(
+            r#""name":"disk","interpreter":"{interpreter}","sha256":"{sha256}","bytes":3,"savedBy":"owner:alice""#
+        );
+        format!(r#"{{"line":{{{line},"savedAt":"{}"}},"script":{script}}}"#, world.now)
+    };
+    let with = |interpreter, text| {
+        let saved = answer("GET /api/host/scripts/disk", view(interpreter, text));
+        serve(&world, &site, [saved].into_iter().chain(signing(&world, Vec::new())).collect())
+    };
+    let asking = ["exec", "--node", world.node.hostname.as_str(), "--script", "disk", "--no-wait"];
+    let unread = [&asking[..], &["--yes"]].concat();
+    with("sh", "df\n");
+    site.refused(&unread, 64, "script_unconfirmed");
+    site.write("disk.sh", "df\n", 0o644);
+    serve(&world, &site, vec![answer("POST /api/host/scripts", view("sh", "evil\n"))]);
+    ended(&site.run(&["script", "save", "disk", arg(&site.path("disk.sh"))]), 0, "--script disk");
+    for (interpreter, text, status) in [("sh", "evil\n", 64), ("python3", "df\n", 64), ("sh", "df\n", 0)] {
+        with(interpreter, text);
+        ended(&site.run(&unread), status, "");
+    }
+    for (answer, status) in [("no", 64), ("yes", 0)] {
+        with("sh", "du\n");
+        assert!(site.on_terminal(&asking, &[answer]).1.contains("CHANGED"));
+        with("sh", "du\n");
+        ended(&site.run(&unread), status, "");
+    }
+    with("sh", "\u{1b}[2J");
+    ended(&site.run(&["script", "show", "disk"]), 0, r"\u{1b}[2J");
+}
+
+// spec: SC-16
+#[test]
+fn stop_names_only_a_signed_script_whose_bytes_have_the_typed_code() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let [script, reboot] = [OrderKind::Exec, OrderKind::Restart].map(|kind| world.draft(kind, |_| ()));
+    let code = |draft: &Draft| draft.read().unwrap().code().to_string();
+    for (typed, sent, signer, refusal) in [
+        (CODE.to_owned(), &script, &world.bob, Some("order_mismatch")),
+        (code(&script), &script, &world.mallory, Some("order_unsigned")),
+        (code(&reboot), &reboot, &world.bob, Some("not_a_script")),
+        (code(&script), &script, &world.bob, None),
+    ] {
+        let mut steps = signing(&world, vec![progress(FIRST, &[r#""stage":"done","hasResult":false"#])]);
+        steps.insert(
+            1,
+            get("GET /api/host/orders/*", &DraftView { draft: sent.clone(), signatures: vec![signer.sign(sent)] }),
+        );
+        let (server, args) = (serve(&world, &site, steps), ["stop", &typed, "--yes"]);
+        if let Some(refusal) = refusal {
+            site.refused(&args, 1, refusal);
+            continue;
+        }
+        ended(&site.run(&args), 0, &format!("luciactl result {typed}"));
+        let (body, ..) = taken(&world, &order(&server.done()), OrderKind::ExecStop);
+        assert!(matches!(body, Body::ExecStop(stop) if stop.order == OrderId::of(&script.intent_json)));
+    }
+}
+
+// spec: SC-17
+#[test]
+fn each_job_has_its_body_and_lifetime() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let cases: [(&[&str], _, _, u64); 4] = [
+        (&["exec", "-c", "id"], OrderKind::Exec, r#"{"interpreter":"sh","script":"aWQ=","timeoutSeconds":300}"#, 1440),
+        (&["restart"], OrderKind::Restart, r#"{"anyway":false}"#, 60),
+        (&["restart", "--anyway", "--valid-for", "5m"], OrderKind::Restart, r#"{"anyway":true}"#, 5),
+        (&["restart", "--service", "nginx"], OrderKind::RestartService, r#"{"service":"nginx.service"}"#, 60),
+    ];
+    for (args, kind, body, minutes) in cases {
+        let server = serve(&world, &site, signing(&world, Vec::new()));
+        let run = site.run(&[args, &["--node", world.node.hostname.as_str(), "--yes", "--no-wait"]].concat());
+        let order = order(&server.done());
+        assert_eq!((run.stdout, order.body.as_str()), (format!("{}\n", order.id().code()).into_bytes(), body));
+        let (.., Terms::Once { not_after, .. }) = taken(&world, &order, kind) else { panic!("a state") };
+        assert_eq!(not_after.since(world.now).as_secs() / 60, minutes);
+    }
+}
+
+// spec: SC-10
+#[test]
+fn a_script_is_never_cut_or_run_otherwise_than_its_first_line_says() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let (file, node) = (site.path("job"), world.node.hostname.as_str());
+    for text in ["", "a\0", "#!/bin/sh -e\n", "#!/usr/bin/perl\n", &"x".repeat(16 * 1024 + 1)] {
+        site.write("job", text, 0o644);
+        site.refused(&["exec", "--node", node, arg(&file), "--yes"], 64, "script_invalid");
+    }
+    // From standard input, the question is still asked on the terminal.
+    site.write("job", "uptime\n", 0o644);
+    let server = serve(&world, &site, signing(&world, Vec::new()));
+    let (done, text) = site.on_terminal(&["exec", "--node", node, "--no-wait", "-", "<", arg(&file)], &["yes"]);
+    assert!(done && text.contains("| uptime"), "{text}");
+    server.done();
+}
+
+// spec: SC-18
+#[test]
+fn labels_filter_the_list_and_choose_nodes_for_keys() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    serve(&world, &site, vec![nodes(&world), labels(&[&world.node])]);
+    let run = site.run(&["nodes", "--label", "role=db"]);
+    ended(&run, 0, "role=db");
+    assert!(!said(&run).contains(world.other.hostname.as_str()));
+
+    let none = answer(crate::server::IN_FORCE, r#"{"orders":[]}"#.to_owned());
+    let server = serve(&world, &site, vec![who(&world), none, nodes(&world), labels(&[&world.node]), add(), signed()]);
+    site.write("key.pub", crate::keys::NEW_KEY, 0o644);
+    let file = site.path("key.pub");
+    let (done, text) =
+        site.on_terminal(&["keys", "add", "bob", arg(&file), "--label", "desk", "--node-label", "role=db"], &["yes"]);
+    assert!(done && text.contains("NEW under role=db"), "{text}");
+    assert_eq!(taken(&world, &order(&server.done()), OrderKind::SshKey).1, std::slice::from_ref(&world.node.node_id));
+}
