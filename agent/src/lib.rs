@@ -1,7 +1,7 @@
 //! The agent of Lucia Nodes: makes the key, proves it, and runs on every node.
 //!
 //! Reading order, each naming only those to its left:
-//! host < units < directory, keys < client < identity < owners < inventory, install < managed < join < cli
+//! host < units < directory, keys < client < identity < owners < asks < inventory, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | [`identity`] | key, CSR, answer and certificate; enrolment and renewal decided from times alone |
 //! | [`owners`] | who may order this node, and what became of it |
 //! | [`orders`] | what each kind of order does here, and what is in force |
+//! | [`asks`] | reads that need no order |
 //! | [`inventory`] | what the machine is |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |
 //! | [`join`] | how a running server joins and leaves |
@@ -20,8 +21,9 @@
 //! | [`cli`] | verbs, help, exit codes |
 //!
 //! Two rules hold everywhere. No answer of any kind makes the agent delete a key or a certificate (design.md I5).
-//! The daemon starts no program (design.md N1); only `install -- COMMAND` does, as root typed it.
+//! The daemon starts no program (design.md N1); only `job` does, under PID 1, and `install -- COMMAND`, as root typed it.
 
+pub mod asks;
 pub mod cli;
 pub mod client;
 pub mod directory;

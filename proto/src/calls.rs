@@ -8,8 +8,8 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::base::code::Code;
-use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX};
-use crate::node::{answer, challenge, first_contact, heartbeat, report};
+use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, REQUESTS_HELD, RESULTS_CALL_MAX};
+use crate::node::{answer, challenge, first_contact, heartbeat, report, requests};
 
 /// One call; `W` says who may make it.
 #[derive(Clone, Copy, Debug)]
@@ -142,10 +142,11 @@ macro_rules! calls {
                 self.row().path
             }
 
-            /// The path with this id or code in its place.
+            /// The path with this id, code or name in its place.
             #[must_use]
             pub fn path_for(self, at: &impl ToString) -> String {
-                self.path().replace("{id}", &at.to_string()).replace("{code}", &at.to_string())
+                let at = at.to_string();
+                self.path().replace("{id}", &at).replace("{code}", &at).replace("{name}", &at)
             }
 
             /// Longest body in bytes: 0 takes none.
@@ -229,6 +230,10 @@ calls! {
     Renew: "POST" "/api/nodes/{id}/renew", Node, BODY_MAX, report::NodeCall => answer::SignedAnswer;
     /// A node leaves the fleet; its report is a [`report::Question`]. Safe to repeat.
     Leave: "POST" "/api/nodes/{id}/leave", Node, BODY_MAX, report::NodeCall => first_contact::Accepted;
+    /// A node waits for its owners; its report is a [`requests::RequestsReport`].
+    Requests: "POST" "/api/nodes/{id}/requests", Node, BODY_MAX, report::NodeCall => requests::RequestsReply as Answer::Held(REQUESTS_HELD);
+    /// A node reports on jobs and answers asks; the body is a [`ResultsBody`](crate::node::results::ResultsBody). Safe to repeat.
+    Results: "POST" "/api/nodes/{id}/results", Node, RESULTS_CALL_MAX, report::BodyCall => first_contact::Accepted;
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ use lucia_proto::node::enrollment::{
     EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal, agrees,
     request_hash,
 };
-use lucia_proto::node::first_contact;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{
     BodyProof, DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, Progress, Proof,
     Purpose, Question,
 };
+use lucia_proto::node::{first_contact, requests, results};
 use lucia_proto::pki::bundle::{Bundle, SignedBundle};
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::NodePublicKey;
@@ -75,6 +75,9 @@ round_trips! {
     "answer.json": Answer,
     "body-proof.json": BodyProof,
     "bundle.json": Bundle,
+    "requests-reply.json": requests::RequestsReply,
+    "requests-report.json": requests::RequestsReport,
+    "results-body.json": results::ResultsBody,
     "challenge.json": Challenge,
     "device-call.json": DeviceCall,
     "device-state-new.json": first_contact::DeviceState,

@@ -192,7 +192,7 @@ fn what_is_asked_of_orders_is_changed_by_a_yes_and_told_first() {
     for (rules, word) in [
         (&["admit"][..], "KIND=RULE"),
         (&["admit=yes"], "two-owners"),
-        (&["exec=allow"], "\"exec\""),
+        (&["later=allow"], "\"later\""),
         (&["admit=forbid", "Admit=allow"], "\"Admit\""),
         (&[], "<KIND=RULE>"),
     ] {

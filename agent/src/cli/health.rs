@@ -332,7 +332,7 @@ impl<'a> Facts<'a> {
     fn held_up(&self, last: &Refusal) -> String {
         // A clock that was put back since makes a time that is still to come, which says nothing.
         let since = last.since.filter(|at| *at <= self.now).map(|at| format!(" since {at}")).unwrap_or_default();
-        format!("{} is held up{since}: {}", last.call, last.what.trim_end_matches('.'))
+        format!("Problem with {}{since}: {}", last.call, last.what.trim_end_matches('.'))
     }
 
     /// How far this machine's clock is off, where that is worth a word.

@@ -314,7 +314,7 @@ mod tests {
         let code = |file: Option<&Path>| given_policy(&root, file).map_err(|exit| exit.code);
         assert_eq!(code(None), Ok(None));
         assert_eq!(code(Some(&file)), Err(CONFIG));
-        scratch.put("mine.toml", "exec = \"allow\"\n");
+        scratch.put("mine.toml", "later = \"allow\"\n");
         assert_eq!(code(Some(&file)), Err(CONFIG));
         let good = "ssh-key = \"two-owners\"\n";
         scratch.put("mine.toml", good);

@@ -10,7 +10,7 @@ use nix::sys::signal::{SigSet, Signal};
 use super::installer::{Session, block_on, require_root};
 use super::show::print;
 use crate::directory::change::{ChangeError, needs_drop_in};
-use crate::directory::sshd;
+use crate::directory::{files, sshd};
 use crate::host::chain;
 use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
@@ -126,8 +126,13 @@ fn admit(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts
     let Session { state, client, trust, .. } = &mut session;
     let joining = Joining { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
     let joined = block_on(async { tokio::time::timeout(limit, joining).await })?;
-    Ok(joined
-        .map_err(|_| Exit::said(NOT_IN_TIME, "not admitted in time. Run the same command again to continue"))??)
+    let facts = joined
+        .map_err(|_| Exit::said(NOT_IN_TIME, "not admitted in time. Run the same command again to continue"))??;
+    // The daemon would remove the settings only after `join` has returned, and would leave the cached accounts.
+    if !facts.uses_directory() && files::kept(state).is_some_and(|had| had.sssd.is_some()) {
+        block_on(remove_identity::withdraw_directory(root, state, &Pid1))??;
+    }
+    Ok(facts)
 }
 
 /// The daemon's status once a heartbeat was accepted; nothing if the daemon ends first.

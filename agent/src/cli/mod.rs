@@ -3,6 +3,7 @@
 mod health;
 mod install;
 mod installer;
+mod job;
 mod join;
 mod leave;
 mod managed;
@@ -175,6 +176,13 @@ enum Verb {
     },
     /// Runs as the node's daemon; started by its service only
     ManagedRun,
+    /// Run the job of a signed order; systemd does this at the daemon's request
+    #[command(hide = true)]
+    Job {
+        /// The order's id
+        #[arg(value_name = "ID")]
+        order: lucia_proto::orders::OrderId,
+    },
 }
 
 /// The command line's grammar, for man pages and completions.
@@ -219,6 +227,7 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::DescribeRelease { package_version } => releases::describe(root, &package_version),
         Verb::Man { into } => lucia_manual::run(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
+        Verb::Job { order } => job::run(root, order),
     }
 }
 

@@ -1,10 +1,11 @@
 //! `policy`: what owners may order this node to do, shown and changed.
 
 use clap::Subcommand;
-use clap::builder::{PossibleValuesParser, TypedValueParser as _, ValueParser};
-use lucia_daemon::exit::{CONFIG, Exit};
+use clap::builder::PossibleValuesParser;
+use lucia_daemon::exit::{CONFIG, Exit, USAGE};
 use lucia_proto::base::json;
 use lucia_proto::node::agent::carried;
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::orders::{OrderKind, Rule};
 use serde::Serialize;
 
@@ -16,6 +17,7 @@ use crate::owners::policy::{self, PolicyError, RuleInForce, RuleSource, edit};
 const EXAMPLES: &str = "\
 Example:
   lucia-node-agent policy show
+  lucia-node-agent policy allow exec exec-stop exec-status
   lucia-node-agent policy two-owners ssh-key
   lucia-node-agent policy forbid remove-identity
 
@@ -31,11 +33,11 @@ pub(super) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Let one owner order a kind
+    /// Let one owner order these kinds, or answer these asks
     Allow(Kind),
     /// Require the signatures of two owners for a kind
     TwoOwners(Kind),
-    /// Let nobody order a kind
+    /// Refuse these kinds or asks
     Forbid(Kind),
     /// Print the policy that staging lays where none is given
     Default,
@@ -43,14 +45,13 @@ pub(super) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Kind {
-    /// A kind of order that a node carries out
-    #[arg(value_name = "KIND", value_parser = kinds())]
-    kind: OrderKind,
+    /// Kinds of order, or asks
+    #[arg(value_name = "KIND", value_parser = kinds(), required = true)]
+    words: Vec<String>,
 }
 
-fn kinds() -> ValueParser {
-    let words = PossibleValuesParser::new(carried().map(OrderKind::as_str));
-    words.try_map(|word| OrderKind::of_word(&word).ok_or("not a kind of order")).into()
+fn kinds() -> PossibleValuesParser {
+    PossibleValuesParser::new(carried().map(OrderKind::as_str).chain(AskKind::ALL.iter().map(|ask| ask.as_str())))
 }
 
 /// The rules as `--json` shows them.
@@ -59,6 +60,7 @@ struct Shown {
     rules: Vec<RuleInForce>,
     #[serde(rename = "localAccounts")]
     accounts: Vec<String>,
+    asks: Vec<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<String>,
 }
@@ -66,9 +68,9 @@ struct Shown {
 pub(super) fn run(root: &Root, verb: Verb) -> Result<(), Exit> {
     match verb {
         Verb::Show { json } => show(root, json),
-        Verb::Allow(Kind { kind }) => set(root, kind, Rule::Allow),
-        Verb::TwoOwners(Kind { kind }) => set(root, kind, Rule::TwoOwners),
-        Verb::Forbid(Kind { kind }) => set(root, kind, Rule::Forbid),
+        Verb::Allow(Kind { words }) => set(root, &words, Rule::Allow),
+        Verb::TwoOwners(Kind { words }) => set(root, &words, Rule::TwoOwners),
+        Verb::Forbid(Kind { words }) => set(root, &words, Rule::Forbid),
         Verb::Default => {
             print(&edit::default_text());
             Ok(())
@@ -87,12 +89,17 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     let rules: Vec<_> = policy.in_force().collect();
     let refused = policy.refused.as_ref().map(|error| chain(error));
     let accounts: Vec<_> = policy.local_accounts.iter().map(ToString::to_string).collect();
+    let asks: Vec<_> = policy.asks.iter().map(|ask| ask.as_str()).collect();
     if json {
-        print(&json::to_string(&Shown { rules, accounts, refused })?);
+        print(&json::to_string(&Shown { rules, accounts, asks, refused })?);
     } else {
         let line =
             |one: &RuleInForce| (one.kind.as_str(), Some(format!("{:<10}  {}", one.rule.as_str(), from(one.from))));
         print(&rows(&rules.iter().map(line).collect::<Vec<_>>()));
+        print(&format!(
+            "Asks that this node answers: {}",
+            if asks.is_empty() { "none".to_owned() } else { asks.join(", ") }
+        ));
         if !accounts.is_empty() {
             print(&format!("Local accounts that may get SSH keys: {}", accounts.join(", ")));
         }
@@ -116,12 +123,19 @@ const fn from(source: RuleSource) -> &'static str {
     }
 }
 
-fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), Exit> {
-    edit::set(root, kind, rule).map_err(|error| match error {
-        edit::EditError::Policy(_) => Exit::said(CONFIG, format!("{}; {}", chain(&error), policy::CURE)),
-        error => Exit::from(error),
-    })?;
-    print(&format!("{} = {}, from the next order on", kind.as_str(), rule.as_str()));
+fn set(root: &Root, words: &[String], rule: Rule) -> Result<(), Exit> {
+    if let Some(ask) = words.iter().find(|word| rule == Rule::TwoOwners && AskKind::of_word(word).is_some()) {
+        return Err(Exit::said(USAGE, format!("{ask} is an ask, which nobody signs; allow or forbid it")));
+    }
+    for word in words {
+        let as_order = OrderKind::of_word(word).map(|kind| edit::set(root, kind, rule));
+        let edited = as_order.or_else(|| Some(edit::set_ask(root, AskKind::of_word(word)?, rule == Rule::Allow)));
+        edited.transpose().map_err(|error| match error {
+            edit::EditError::Policy(_) => Exit::said(CONFIG, format!("{}; {}", chain(&error), policy::CURE)),
+            error => Exit::from(error),
+        })?;
+        print(&format!("{word} = {}, effective now", rule.as_str()));
+    }
     Ok(())
 }
 
@@ -136,7 +150,7 @@ mod tests {
         let scratch = Scratch::new();
         let root = scratch.root();
         let code = |verb| run(&root, verb).map_err(|exit| exit.code);
-        let kind = || Kind { kind: OrderKind::SshKey };
+        let kind = || Kind { words: vec!["ssh-key".to_owned()] };
         assert_eq!(code(Verb::Show { json: true }), Ok(()));
         scratch.put("etc/lucia/agent-policy.toml", &edit::default_text());
         for (verb, rule) in [
@@ -147,7 +161,7 @@ mod tests {
             assert_eq!(code(verb), Ok(()));
             assert_eq!(policy::read(&root).rules.rule(OrderKind::SshKey), rule);
         }
-        scratch.put("etc/lucia/agent-policy.toml", "exec = \"allow\"\n");
+        scratch.put("etc/lucia/agent-policy.toml", "later = \"allow\"\n");
         assert_eq!(code(Verb::Show { json: false }), Ok(()), "a later kind is forbidden, and the rest counts");
         scratch.put("etc/lucia/agent-policy.toml", "exec: allow\n");
         assert_eq!(code(Verb::Show { json: false }), Err(CONFIG));
@@ -158,11 +172,16 @@ mod tests {
     #[test]
     fn what_json_shows_names_each_kind_with_its_rule_and_where_that_is_from() {
         let rule = RuleInForce { kind: OrderKind::SshKey, rule: Rule::TwoOwners, from: RuleSource::BuiltIn };
-        let shown =
-            json::to_string(&Shown { rules: vec![rule], accounts: vec!["admin".into()], refused: None }).unwrap();
+        let shown = json::to_string(&Shown {
+            asks: Vec::new(),
+            rules: vec![rule],
+            accounts: vec!["admin".into()],
+            refused: None,
+        })
+        .unwrap();
         assert_eq!(
             shown,
-            r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}],"localAccounts":["admin"]}"#
+            r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}],"localAccounts":["admin"],"asks":[]}"#
         );
     }
 }

@@ -91,7 +91,7 @@ fn text<T: ToString>(value: Option<&T>) -> Option<String> {
 }
 
 fn table(facts: &Facts<'_>, health: &Health) -> String {
-    let mut all = vec![("health", Some(health.message.clone())), ("to cure it", health.cure.clone())];
+    let mut all = vec![("health", Some(health.message.clone())), ("fix", health.cure.clone())];
     let Some(status) = facts.status else { return rows(&all) };
     all.extend([
         ("state", Some(status.line())),
@@ -117,7 +117,7 @@ fn table(facts: &Facts<'_>, health: &Health) -> String {
     }
     for last in health::refusals(status, facts.certificate_ended()) {
         let refused = format!("{}: {} (at {})", last.call, last.what, last.at);
-        all.extend([("held up", Some(refused)), ("to cure it", Some(last.cure.clone()))]);
+        all.extend([("problem", Some(refused)), ("fix", Some(last.cure.clone()))]);
     }
     rows(&all)
 }
@@ -178,8 +178,9 @@ fn owners_rows(owners: &OwnersStatus, facts: &Facts<'_>) -> Vec<(&'static str, O
 fn order_line(order: &OrderSeen) -> String {
     let kind = order.kind.map_or("unreadable", lucia_proto::orders::OrderKind::as_str);
     let became = match order.refused {
+        None if order.kind.is_some_and(|kind| kind.is_job()) => "accepted as a job".to_owned(),
         None => "carried out".to_owned(),
-        Some(code) => format!("refused, {}; to cure it: {}", code.as_str(), code.cure()),
+        Some(code) => format!("refused, {}. Fix: {}", code.as_str(), code.cure()),
     };
     format!("{} {kind} at {}: {became}", order.code, order.at)
 }
@@ -198,7 +199,7 @@ fn directory(report: &DirectoryReport) -> String {
 fn sentence(facts: &Facts<'_>, health: &Health) -> String {
     let mut sentence = health.message.clone();
     if let Some(cure) = &health.cure {
-        sentence.push_str(&format!("; to cure it: {cure}"));
+        sentence.push_str(&format!(". Fix: {cure}"));
     }
     let newest = facts.status.and_then(|status| status.owners.as_ref()?.orders.last());
     if let Some(order) = newest.filter(|order| order.refused.is_some()) {

@@ -16,14 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_proto::base::code::{Code, ErrorBody};
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, CHALLENGE_LIFETIME, JSON_DEPTH_MAX};
 use lucia_proto::base::time::{Clock, UnixTime};
-use lucia_proto::calls::{Caller, Endpoint};
+use lucia_proto::calls::{Answer, Caller, Endpoint};
 use lucia_proto::node::challenge::{Challenge, NextChallenge};
-use lucia_proto::node::report::{DeviceCall, DiscoverCall, HeaderProof, NodeCall, Proof, ProofError, Report};
+use lucia_proto::node::report::{
+    BodyCall, BodyProof, DeviceCall, DiscoverCall, HeaderProof, NodeCall, Proof, ProofError, Purpose, Report,
+};
 use lucia_proto::pki::key::NodeKey;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
@@ -186,28 +190,53 @@ impl<T: Transport> Client<T> {
         report: &R,
         certificate: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
-        match self.sign_and_send(call, report, certificate).await {
-            // The refusal brought the next challenge; it is used on the same connection, once.
-            Err(CallError::Refused { code: Code::ChallengeRefused, .. }) => {
-                self.sign_and_send(call, report, certificate).await
-            }
-            other => other,
-        }
+        self.call_beside(call, report, certificate, None).await
     }
 
-    async fn sign_and_send<R: Report>(
+    /// Sends a body that is too large to sign, beside its signed hash.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn send_body(
+        &mut self,
+        call: Endpoint,
+        purpose: Purpose,
+        body: &impl Serialize,
+        certificate: &str,
+    ) -> Result<ControllerAnswer, CallError> {
+        let body = json::to_string(body).map_err(|error| CallError::Unsigned(ProofError::Report(error)))?;
+        let report = BodyProof { node_id: self.node_id.clone(), purpose, body_sha256: Digest::of(body.as_bytes()) };
+        self.call_beside(call, &report, Some(certificate), Some(&body)).await
+    }
+
+    async fn call_beside<R: Report>(
         &mut self,
         call: Endpoint,
         report: &R,
         certificate: Option<&str>,
+        body: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
-        let held = self.take_or_fetch(call).await?;
-        let proof = Proof::sign(report, &held.challenge, &self.key).map_err(CallError::Unsigned)?;
-        let request = self.request(call, proof, certificate)?;
-        self.send(call, &request).await
+        let mut is_first = true;
+        loop {
+            let held = self.take_or_fetch(call).await?;
+            let proof = Proof::sign(report, &held.challenge, &self.key).map_err(CallError::Unsigned)?;
+            let request = self.request(call, proof, certificate, body)?;
+            match self.send(call, &request).await {
+                // The refusal brought the next challenge; it is used on the same connection, once.
+                Err(CallError::Refused { code: Code::ChallengeRefused, .. }) if is_first => is_first = false,
+                other => return other,
+            }
+        }
     }
 
-    fn request(&self, call: Endpoint, proof: Proof, certificate: Option<&str>) -> Result<Request, CallError> {
+    fn request(
+        &self,
+        call: Endpoint,
+        proof: Proof,
+        certificate: Option<&str>,
+        body: Option<&str>,
+    ) -> Result<Request, CallError> {
+        let held = if let Answer::Held(span) = call.row().answer { span } else { Duration::ZERO };
         let path = call.path_for(&self.node_id);
         let certificate_pem = match (call.caller(), certificate) {
             (Caller::Node, None) => return Err(CallError::NoCertificate),
@@ -216,10 +245,13 @@ impl<T: Transport> Client<T> {
         };
         if call.method() == "GET" {
             let proof = HeaderProof { certificate_pem, proof }.to_header();
-            return Ok(Request { method: call.method(), path, proof: Some(proof), body: None });
+            return Ok(Request { method: call.method(), path, proof: Some(proof), body: None, held });
         }
         let text = match certificate_pem {
-            Some(certificate_pem) => json::to_string(&NodeCall { certificate_pem, proof }),
+            Some(certificate_pem) => match body {
+                Some(body) => json::to_string(&BodyCall { certificate_pem, proof, body: body.to_owned() }),
+                None => json::to_string(&NodeCall { certificate_pem, proof }),
+            },
             None if call == Endpoint::Discover => json::to_string(&DiscoverCall {
                 challenge_id: proof.challenge_id,
                 public_key_pem: self.key.public().to_pem(),
@@ -229,7 +261,7 @@ impl<T: Transport> Client<T> {
             None => json::to_string(&DeviceCall { proof }),
         };
         let text = text.map_err(|source| CallError::BadAnswer(call, source))?;
-        Ok(Request { method: call.method(), path, proof: None, body: Some(text.into_bytes()) })
+        Ok(Request { method: call.method(), path, proof: None, body: Some(text.into_bytes()), held })
     }
 
     async fn take_or_fetch(&mut self, call: Endpoint) -> Result<UnusedChallenge, CallError> {
@@ -247,7 +279,13 @@ impl<T: Transport> Client<T> {
             Caller::Node => Endpoint::NodeChallenge,
             _ => Endpoint::DeviceChallenge,
         };
-        let request = Request { method: ask.method(), path: ask.path_for(&self.node_id), proof: None, body: None };
+        let request = Request {
+            method: ask.method(),
+            path: ask.path_for(&self.node_id),
+            proof: None,
+            body: None,
+            held: Duration::ZERO,
+        };
         let challenge: Challenge = self.send(ask, &request).await?.json()?;
         // It was made a moment ago, so its end says the controller's time.
         self.server.measure(challenge.expires_at.minus(CHALLENGE_LIFETIME), self.clock.as_ref());

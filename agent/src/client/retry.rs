@@ -70,7 +70,7 @@ impl Pace {
 /// one lost connection undo the hourly pace of an identity that was refused all day.
 #[derive(Debug)]
 pub struct Backoff {
-    /// One entry a pace, of which there are five.
+    /// One entry a pace.
     failures: Vec<(Pace, u32)>,
     random: u64,
 }

@@ -257,7 +257,8 @@ impl TlsTransport {
 
 impl Transport for TlsTransport {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
-        tokio::time::timeout(TRY, self.exchange(request)).await.unwrap_or(Err(TransportError::Timeout(TRY)))
+        let limit = TRY + request.held;
+        tokio::time::timeout(limit, self.exchange(request)).await.unwrap_or(Err(TransportError::Timeout(limit)))
     }
 }
 

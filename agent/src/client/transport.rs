@@ -18,6 +18,8 @@ pub struct Request {
     pub proof: Option<String>,
     /// JSON body of a POST.
     pub body: Option<Vec<u8>>,
+    /// How long the controller may hold it before it answers.
+    pub held: Duration,
 }
 
 /// An answer, whoever gave it.
@@ -88,6 +90,13 @@ impl TransportError {
 
 /// Sends one request over the one connection that is kept.
 pub trait Transport {
-    /// Waits for the whole answer, 15 s at most.
+    /// Waits for the whole answer, at most 15 s longer than the request may be held.
     fn send(&mut self, request: &Request) -> impl Future<Output = Result<Response, TransportError>>;
+}
+
+/// Loops that share a connection take turns.
+impl<T: Transport> Transport for &tokio::sync::Mutex<T> {
+    async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
+        self.lock().await.send(request).await
+    }
 }

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// Where the agent must lie on an installed system.
 pub const AGENT_BINARY: &str = "/usr/lib/lucia/agent/lucia-node-agent";
+/// Where jobs record their start, output and end.
+pub const JOBS: &str = "/var/lib/lucia/agent/jobs";
 
 /// The directory that stands for `/`.
 #[derive(Clone, Debug)]
@@ -53,6 +55,8 @@ paths! {
     config: "etc/lucia/agent.toml";
     /// What must outlive a reboot: key, CSR, certificate, installation.
     state: "var/lib/lucia/agent";
+    /// See [`JOBS`].
+    jobs: JOBS;
     /// What may vanish at a reboot: the status as it is now.
     runtime: "run/lucia/agent";
     /// The name the machine has given itself.

@@ -84,7 +84,11 @@ state_files! {
 impl StateFile {
     /// The newest format that this agent reads; a file without a number has the first.
     const fn format(self) -> Format {
-        Format::schema(if matches!(self, Self::Orders | Self::Installed) { 2 } else { 1 })
+        Format::schema(match self {
+            Self::Orders => 3,
+            Self::Installed => 2,
+            _ => 1,
+        })
     }
 
     const fn cure(self) -> &'static str {
@@ -322,6 +326,20 @@ impl State {
         match self.writable()?.read(&name, StateFile::Key.max(), FileRules::private()).map_err(StateError::Read)? {
             Loaded::Found(there) if there == bytes => Ok(()),
             _ => self.dir.create_new(&name, bytes, MODE).map_err(StateError::Write),
+        }
+    }
+
+    /// Removes what jobs recorded, which belongs to the identity that ran them.
+    ///
+    /// # Errors
+    /// [`StateError::Dir`], [`StateError::ReadOnly`].
+    pub fn remove_jobs(&self) -> Result<(), StateError> {
+        let path = self.writable()?.path().join("jobs");
+        match std::fs::remove_dir_all(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+                Err(StateError::Dir(DirError::Failed { doing: "remove", path, source }))
+            }
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 

@@ -114,6 +114,7 @@ pub fn rekey(state: &mut State) -> Result<Rekeyed, Failed> {
     for file in OF_A_KEY {
         state.remove(file)?;
     }
+    state.remove_jobs()?;
     crash_point!("agent/identity-cleared", state.path())?;
     key::replace(state, &key)?;
     let aside = former.map(|(name, _)| name);

@@ -16,7 +16,7 @@ use crate::host::state::{State, StateFile};
 use crate::host::status::{Doing, Status, StatusFile};
 use crate::orders::remove_identity;
 use crate::owners::policy;
-use crate::units::Runner;
+use crate::units::{JobRunner, Runner};
 
 /// Tells the controller that this node leaves. Returns false if the controller does not count it as a node anyway.
 ///
@@ -36,7 +36,7 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Re
 ///
 /// # Errors
 /// [`Failed`] when a file cannot be removed.
-pub async fn wipe(root: &Root, state: &State, runner: &impl Runner) -> Result<(), Failed> {
+pub async fn wipe(root: &Root, state: &State, runner: &(impl Runner + JobRunner)) -> Result<(), Failed> {
     state.replace(StateFile::Leaving, b"{}")?;
     // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
     if !policy::read(root).local_accounts.is_empty()

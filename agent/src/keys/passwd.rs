@@ -59,6 +59,27 @@ pub fn local(root: &Root, listed: &BTreeSet<AccountName>) -> Option<Local> {
     Some(local)
 }
 
+/// A line of `/etc/passwd`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalAccount {
+    /// Its user id.
+    pub uid: u32,
+    /// Its primary group.
+    pub gid: u32,
+    /// Its home directory.
+    pub home: String,
+}
+
+/// The local account of this name. The directory is not asked, since its host could answer with any uid.
+#[must_use]
+pub fn account(root: &Root, name: &str) -> Option<LocalAccount> {
+    let text = whole(root, "etc/passwd")?;
+    let mut fields = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
+    let (uid, gid) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
+    // To the kernel, uid -1 means "stay who you are".
+    (uid != u32::MAX).then_some(LocalAccount { uid, gid, home: fields.nth(1)?.to_owned() })
+}
+
 /// Whether `/etc/group` has a group of this name. It comes before the directory's (nsswitch.conf: `files sss`), so its
 /// members pass for the directory's.
 #[must_use]

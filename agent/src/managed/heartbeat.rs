@@ -6,12 +6,13 @@ use std::time::Duration;
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
+use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields};
 use lucia_proto::node::report::Purpose;
+use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::orders::exchange::OrdersReport;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -41,6 +42,9 @@ const NO_READINGS: Duration = Duration::from_secs(5);
 
 /// Time between two tries to say the last word of an identity that is removed, or of a holder that stops.
 const FAREWELL_EVERY: Duration = Duration::from_secs(10);
+
+/// After a restart, queued jobs wait for the worker's time, which comes in a later reply.
+const AWAITING_TIME: Pace = Pace { base: Duration::from_secs(1), cap: HEARTBEAT_INTERVAL, jitter: false };
 
 /// What cures a start that cannot be written.
 const STARTS_CURE: &str = "free space on the disk of /var/lib/lucia; it is tried again";
@@ -133,7 +137,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             let _ = timeout(LISTEN, standing.changed()).await;
             return Ok(Duration::ZERO);
         }
-        match self.beat(&certificate).await {
+        let beaten = self.beat(&certificate).await;
+        if !matches!(beaten, Ok(Some(_))) {
+            self.shared.contact.send_replace(None);
+        }
+        match beaten {
             Ok(Some(pause)) => Ok(pause),
             Ok(None) => {
                 // The certificate loop recovers it; until then nothing but its renewal is sent.
@@ -162,7 +170,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let policy = self.owners.borrow().policy();
         let Some(report) = self.report(&certificate.hostname, &policy)? else { return Ok(Some(NO_READINGS)) };
         let answer = self.client.call(Endpoint::Heartbeat, &report, Some(&certificate.pem)).await?;
-        let Reply { chain, frozen, hostname, orders, .. } = answer.json()?;
+        let Reply { chain, frozen, hostname, orders, extensions, .. } = answer.json()?;
         names::told(self.shared, &certificate.hostname, hostname);
         let offer = orders.as_ref().map(Offer::of).unwrap_or_default();
         self.owners(&certificate.hostname, report.orders.as_ref(), offer)?;
@@ -195,8 +203,21 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             // A full disk costs nothing here: this start goes on as one that was not answered, or as it is.
             grown.or_else(tolerate)?;
         }
-        self.backoff.reset();
-        Ok(Some(self.backoff.around(HEARTBEAT_INTERVAL)))
+        self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
+        Ok(Some(self.pause(since_boot)))
+    }
+
+    /// The time from an accepted heartbeat to the next.
+    fn pause(&mut self, since_boot: Duration) -> Duration {
+        let mut owners = self.owners.borrow_mut();
+        if owners.take_news() {
+            HEARTBEAT_GAP
+        } else if owners.jobs_need_time(since_boot) {
+            self.backoff.next(AWAITING_TIME, None)
+        } else {
+            self.backoff.reset();
+            self.backoff.around(HEARTBEAT_INTERVAL)
+        }
     }
 
     /// What is to be said, with a start that is on the disk.
@@ -213,7 +234,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let drawn = owners.asks(since_boot).then(random::bytes).transpose();
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::chain(error))).ok().flatten();
         let orders = owners.report(drawn.as_deref(), since_boot);
-        let told = (Some(orders), agent::extensions(env!("CARGO_PKG_VERSION"), &policy.rules));
+        let extensions = agent::extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
+        let skipped = self.shared.keys_skipped.borrow();
+        let told = (
+            Some(orders),
+            if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
+        );
         let report = heartbeat(self.client.node_id(), hostname, &readings, Some(starts), directory, told);
         let unsent = |error: &OutOfBounds| tracing::warn!("this machine's readings cannot be sent: {error}");
         Ok(report.inspect_err(unsent).ok())
@@ -231,14 +257,10 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let machine = names::machine(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();
         let me = Facts { hostname, machine, start_id, former_starts, since_boot: clock.since_boot(), now: clock.now() };
-        let before = self.shared.status();
         for note in owners.take(state, offer, me)? {
             match note.refused {
                 Some(error) => self.shared.refused(note.call, crate::host::chain(&error), error.cure()),
-                None if before.refusals.iter().any(|last| last.call == note.call) => {
-                    self.shared.succeeded(note.call, |_| {});
-                }
-                None => {}
+                None => self.shared.recovered(note.call),
             }
         }
         Ok(())
@@ -262,7 +284,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             // The last word is said soon, or not at all.
             let pause = if self.owners.borrow().is_leaving() { pause.min(FAREWELL_EVERY) } else { pause };
             self.shared.expect_within("heartbeat", pause);
-            sleep(pause).await;
+            // However often the controller wakes it, the node sends at most five a second.
+            sleep(pause.min(HEARTBEAT_GAP)).await;
+            let _ = timeout(pause.saturating_sub(HEARTBEAT_GAP), self.shared.wake.notified()).await;
         }
     }
 }

@@ -31,8 +31,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// Time until an account that the directory did not have is asked for again.
 const ASK_AGAIN: Duration = Duration::from_secs(120);
 /// What cures an entry that was left out.
-const DROPPED_CURE: &str = "compare `luciactl keys list` with the accounts of the directory and of this machine; what is \
-     right is used, and the rest is tried again with each heartbeat";
+const DROPPED_CURE: &str =
+    "create or allow the account, or revoke its keys (see `luciactl keys list`); the agent retries with each heartbeat";
 /// What cures a directory of keys that cannot be used.
 const FILES_CURE: &str = "put /etc/ssh/lucia-authorized-keys right as the message says (restarting the agent makes \
      it), then `systemctl restart lucia-node-agent`";
@@ -42,6 +42,8 @@ const AGE_CURE: &str = "look at the controller: whoever lost a key since then ca
 
 /// How keys that were removed, because no order gave them, come back. `luciactl` asks for a signature.
 pub const UNORDERED_CURE: &str = "to give them again, on an owner's machine: luciactl keys add ACCOUNT FILE --all";
+/// As many account names as always fit into one extension of the heartbeat.
+const SKIPPED_NAMED: usize = 7;
 /// Most removed accounts that the status names.
 const REMOVED_SHOWN: usize = 16;
 
@@ -164,6 +166,10 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             let names = brought.unordered.join(", ");
             tracing::warn!("keys: removed the SSH keys of {names}: no owner's order gave them; {UNORDERED_CURE}");
         }
+        let is_ordered =
+            |name: &&str| ordered.accounts.iter().any(|(account, keys)| account.as_str() == *name && !keys.is_empty());
+        let skipped = brought.dropped.iter().map(|one| one.account.as_str()).filter(is_ordered);
+        self.shared.keys_skipped.send_replace(skipped.take(SKIPPED_NAMED).collect::<Vec<_>>().join(" "));
         let (accounts, left_out) = (u64::try_from(brought.held.len()).ok(), told(&brought.dropped));
         let count = |status: &mut Status| {
             status.ssh_accounts = accounts;

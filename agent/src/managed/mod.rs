@@ -7,6 +7,9 @@
 //! | `directory` | sets sssd and sshd up as the worker's answer says | 15 min ± a tenth, or its back-off |
 //! | `heartbeat` | says that the node is alive | 30 s ± a tenth, or its back-off |
 //! | `keys` | writes the SSH keys that owners signed, and removes all others | at the start and with each reply |
+//! | `requests` | waits at the controller, wakes the heartbeat loop, answers asks | held for up to 25 s |
+//! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
+//! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
 //! | `watchdog` | tells systemd that the loops make progress | half of `WatchdogSec=` |
 //!
 //! A loop that ends ends the daemon; systemd starts it again, unless an owner's word ended it. The daemon has no settings
@@ -15,9 +18,12 @@
 pub mod certificate;
 pub mod directory;
 pub mod heartbeat;
+mod jobs;
 pub mod keys;
 mod names;
 mod reply;
+mod requests;
+mod results;
 pub mod shared;
 pub mod start;
 pub mod usage;
@@ -28,11 +34,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_proto::pki::key::NodeKey;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use self::certificate::CertificateLoop;
 use self::directory::DirectoryLoop;
 use self::heartbeat::HeartbeatLoop;
+use self::jobs::JobsLoop;
 use self::keys::KeysLoop;
 use self::shared::Shared;
 use self::start::Installed;
@@ -49,7 +57,7 @@ use crate::identity::Identity;
 use crate::orders::remove_identity;
 pub use crate::owners::Ending;
 use crate::owners::Owners;
-use crate::units::Runner;
+use crate::units::{JobRunner, Runner};
 
 /// Time between two readings.
 const SAMPLE_EVERY: Duration = Duration::from_secs(30);
@@ -83,13 +91,16 @@ pub struct Daemon<F, R, D> {
 /// Runs until a loop ends, which is why the daemon must: says which and why. The proof is what lets it start.
 pub async fn run<T: Transport>(
     installed: &Installed,
-    daemon: Daemon<impl Fn() -> T, impl Runner, impl Directory>,
+    daemon: Daemon<impl Fn() -> T, impl Runner + JobRunner, impl Directory>,
 ) -> Ending {
     let Daemon { shared, key, mut identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
     if !installed.facts().uses_directory() {
         identity.decline_directory();
     }
-    let client = || Client::new(transport(), Arc::clone(&key), Arc::clone(&shared.clock), Arc::clone(&shared.server));
+    // Results share the heartbeat's connection, so that a node keeps two and not three.
+    let [for_certificate, for_reports, for_requests] = std::array::from_fn(|_| Mutex::new(transport()));
+    let client =
+        |connection| Client::new(connection, Arc::clone(&key), Arc::clone(&shared.clock), Arc::clone(&shared.server));
     let backoff = |factor, offset| Backoff::new(seed.wrapping_mul(factor).wrapping_add(offset));
     let (trust, node_id) = (identity.root().clone(), identity.node_id().clone());
     let mut owners = Owners::open(&shared.state, &root, trust, node_id, identity.bundle().cloned());
@@ -100,7 +111,7 @@ pub async fn run<T: Transport>(
     shared.update(|status| status.owners = Some(owners.status(&owners.policy())));
     let owners = RefCell::new(owners);
 
-    let certificate = CertificateLoop::new(client(), identity, backoff(3, 0), &shared, &owners);
+    let certificate = CertificateLoop::new(client(&for_certificate), identity, backoff(3, 0), &shared, &owners);
     let ground = Ground { root: &root, state: &shared.state, runner: &runner, directory: &directory };
     let directory = DirectoryLoop::new(ground, &root_file, &key, backoff(7, 2), &shared);
     if installed.facts().joined.is_some() {
@@ -110,7 +121,10 @@ pub async fn run<T: Transport>(
     let keys = KeysLoop::new(&runner, &root, &shared);
     // What owners signed holds whether or not the controller answers, and so does that they signed nothing.
     shared.keys.send_replace(owners.borrow().keys());
-    let heartbeat = HeartbeatLoop::new(client(), backoff(5, 1), &shared, &owners);
+    let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &owners);
+    let requests = requests::run(client(&for_requests), backoff(11, 3), &root, &shared, &owners);
+    let jobs = JobsLoop::new(&runner, &root, &shared, &owners);
+    let results = results::run(client(&for_reports), backoff(13, 4), &root, &shared, &owners);
 
     shared.notify.ready();
     shared.notify.status(shared.status().headline());
@@ -123,6 +137,9 @@ pub async fn run<T: Transport>(
         why = Box::pin(directory.run()) => broke("directory", why),
         ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
         why = Box::pin(keys.run()) => broke("keys", why),
+        why = Box::pin(requests) => broke("requests", why),
+        why = Box::pin(jobs.run()) => broke("jobs", why),
+        why = Box::pin(results) => broke("results", why),
         why = watchdog(&shared) => broke("watchdog", why),
     };
     match ending {

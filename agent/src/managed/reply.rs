@@ -26,9 +26,9 @@ pub(super) struct Reply {
     pub(super) hostname: Option<Hostname>,
     /// What the node lacks of who may order, and the next order: each is looked at by itself.
     pub(super) orders: Option<Value>,
-    /// Of a later controller: nothing here is known.
-    #[serde(default, rename = "extensions")]
-    _extensions: Extensions,
+    /// What the controller can do; unknown members are ignored.
+    #[serde(default)]
+    pub(super) extensions: Extensions,
 }
 
 #[cfg(test)]

@@ -5,9 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lucia_daemon::notify::Notify;
+use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::time::Clock;
+use lucia_proto::base::time::{Clock, UnixTime};
+use lucia_proto::node::asks::AskAnswer;
 use lucia_proto::node::heartbeat::DirectoryReport;
+use lucia_proto::orders::OrderId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -32,6 +35,17 @@ pub struct DirectoryStanding {
     pub report: Option<DirectoryReport>,
 }
 
+/// What is reported in `results` calls.
+#[derive(Clone, Debug, Default)]
+pub struct Outbox {
+    /// Jobs that are running.
+    pub running: Vec<OrderId>,
+    /// Jobs whose result is not acknowledged, with the time of their end, oldest first.
+    pub ended: Vec<(UnixTime, OrderId)>,
+    /// Answers to asks, oldest first.
+    pub answers: Vec<AskAnswer>,
+}
+
 /// Shared by all loops of one daemon.
 pub struct Shared {
     /// The private directory, held for as long as the daemon runs.
@@ -52,6 +66,14 @@ pub struct Shared {
     pub keys: watch::Sender<Arc<OrderedKeys>>,
     /// What `/etc/hostname` says, once the controller said that it is the approved name and no certificate is for it yet.
     pub approved: watch::Sender<Option<Hostname>>,
+    /// Accounts whose ordered SSH keys are not installed, as heartbeats report them.
+    pub keys_skipped: watch::Sender<String>,
+    /// This instance, while heartbeats succeed and the controller takes requests and results. Sent with each heartbeat.
+    pub contact: watch::Sender<Option<StartId>>,
+    /// Asks for a heartbeat now.
+    pub wake: tokio::sync::Notify,
+    /// What the results loop has to send.
+    pub outbox: watch::Sender<Outbox>,
     /// Tells systemd.
     pub notify: Notify,
     status: Mutex<(StatusFile, Status)>,
@@ -72,9 +94,33 @@ impl Shared {
             standing: watch::Sender::new(DirectoryStanding::default()),
             keys: watch::Sender::new(Arc::new(OrderedKeys::unknown())),
             approved: watch::Sender::new(None),
+            keys_skipped: watch::Sender::default(),
+            contact: watch::Sender::default(),
+            wake: tokio::sync::Notify::new(),
+            outbox: watch::Sender::default(),
             notify,
             status: Mutex::new((file, status)),
             due: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    /// Waits until the controller takes requests and results, and returns what those calls carry.
+    pub async fn in_contact(&self) -> (StartId, Arc<Certificate>) {
+        let mut contact = self.contact.subscribe();
+        loop {
+            let both = contact.borrow_and_update().clone().zip(self.certificate.borrow().clone());
+            match both {
+                Some(both) => return both,
+                None => drop(contact.changed().await),
+            }
+        }
+    }
+
+    /// Notes that a call works, without writing the status unless it had failed.
+    pub fn recovered(&self, call: &'static str) {
+        let had_failed = lock(&self.status).1.refusals.iter().any(|last| last.call == call);
+        if had_failed {
+            self.succeeded(call, |_| {});
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{OrderBody, OrderCode, OrderRefusal};
+use lucia_proto::orders::{OrderBody, OrderCode, OrderId, OrderRefusal};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -49,6 +49,9 @@ pub enum NotDone {
     /// The node has a name that the order does not know.
     #[error("the order is about {0}, and this node has another name by now")]
     OtherNode(Hostname),
+    /// Too many jobs are queued.
+    #[error("this node's job queue is full; wait for jobs to end or stop some, then sign a new order")]
+    QueueFull,
 }
 
 impl NotDone {
@@ -57,13 +60,26 @@ impl NotDone {
     pub const fn code(&self) -> OrderCode {
         match self {
             Self::Refused(refusal) => refusal.code(),
-            Self::FormerStart | Self::MachineName(_) => OrderCode::NotPossible,
+            Self::FormerStart | Self::MachineName(_) | Self::QueueFull => OrderCode::NotPossible,
             Self::OtherNode(_) => OrderCode::NameDiffers,
         }
     }
 }
 
-/// What a one-shot order leaves to do, kept by the order's id. A new one needs a new format of `orders.json`.
+/// What an order leaves to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OrderPlan {
+    /// Nothing beyond being stored.
+    Nothing,
+    /// This instance or its identity ends.
+    End(Act),
+    /// A job is queued.
+    Job,
+    /// The script of this other order stops, or never starts.
+    Stop(OrderId),
+}
+
+/// How an order ends this instance, kept by the order's id. A new one needs a new format of `orders.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Act {
@@ -90,7 +106,7 @@ pub trait Carry: OrderBody {
     ///
     /// # Errors
     /// When it is not to be carried out after all.
-    fn plan(&self, facts: &Facts<'_>) -> Result<Option<Act>, NotDone>;
+    fn plan(&self, facts: &Facts<'_>) -> Result<OrderPlan, NotDone>;
 
     /// Adds a state that is in force to what the loops go by: at each start, and whenever an order was stored.
     fn run(self, _: &mut InForce) {}

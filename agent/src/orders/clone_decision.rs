@@ -2,20 +2,22 @@
 
 use lucia_proto::orders::{CloneDecision, Decision};
 
-use super::carry::{Act, Carry, Facts, NotDone};
+use super::carry::{Act, Carry, Facts, NotDone, OrderPlan};
 use super::record::OpenOrder;
 
 impl Carry for CloneDecision {
-    fn plan(&self, facts: &Facts<'_>) -> Result<Option<Act>, NotDone> {
+    fn plan(&self, facts: &Facts<'_>) -> Result<OrderPlan, NotDone> {
         match self.decision {
-            Decision::Keep if facts.start_id.is_some() && self.start_id.as_ref() == facts.start_id => Ok(None),
+            Decision::Keep if facts.start_id.is_some() && self.start_id.as_ref() == facts.start_id => {
+                Ok(OrderPlan::Nothing)
+            }
             // What came before the present start may be the other machine's past as well, so this says of neither
             // that it goes on; and the machine that was meant may have rebooted since, so it ends neither.
             Decision::Keep if self.start_id.as_ref().is_some_and(|kept| facts.former_starts.contains(kept)) => {
                 Err(NotDone::FormerStart)
             }
-            Decision::Keep => Ok(Some(Act::OtherGoesOn)),
-            Decision::Split => Ok(Some(Act::NoneGoesOn)),
+            Decision::Keep => Ok(OrderPlan::End(Act::OtherGoesOn)),
+            Decision::Split => Ok(OrderPlan::End(Act::NoneGoesOn)),
         }
     }
 }

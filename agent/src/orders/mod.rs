@@ -4,31 +4,42 @@
 //! | module | holds |
 //! |---|---|
 //! | [`carry`] | the trait of a kind, and what an order can leave to do |
+//! | [`job`] | orders that outlive the daemon: their states, their files and their process |
 //! | [`record`] | `orders.json`: states in force, and one-shot orders that leave something to do |
 //! | [`remove_identity`] | the way back to a plain machine |
 
 pub mod carry;
 pub mod clone_decision;
+mod exec;
+mod exec_stop;
+pub mod job;
 pub mod record;
 pub mod remove_identity;
 mod rename;
+mod restart;
+mod restart_service;
 mod ssh_key;
 
-use lucia_proto::orders::{Actor, Body, OrderRefusal};
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::{Actor, Body, OrderId, OrderRefusal};
 
-use self::carry::{Act, Carry as _, Facts, InForce, NotDone};
+use self::carry::{Carry as _, Facts, InForce, NotDone, OrderPlan};
+use self::job::process::{JobProcess, Work as _};
 use self::record::Record;
+use crate::host::failed::Failed;
+use crate::units::job::Job;
 
 /// The table of who carries a kind out: this node, or somebody else.
 macro_rules! carried {
-    ($($kind:ident)*; elsewhere $($other:ident)*) => {
+    ($($kind:ident)*; jobs $($job:ident)*; elsewhere $($other:ident)*) => {
         /// See [`carry::Carry::plan`].
         ///
         /// # Errors
         /// When the order is not to be carried out here.
-        pub fn plan(body: &Body, facts: &Facts<'_>) -> Result<Option<Act>, NotDone> {
+        pub fn plan(body: &Body, facts: &Facts<'_>) -> Result<OrderPlan, NotDone> {
             match body {
                 $(Body::$kind(body) => body.plan(facts),)*
+                $(Body::$job(_))|* => Ok(OrderPlan::Job),
                 $(Body::$other(_))|* => {
                     Err(OrderRefusal::KindElsewhere { kind: body.kind(), actor: Actor::Node }.into())
                 }
@@ -38,13 +49,37 @@ macro_rules! carried {
         fn run(body: Body, to: &mut InForce) {
             match body {
                 $(Body::$kind(body) => body.run(to),)*
-                $(Body::$other(_))|* => {}
+                $(| Body::$job(_))* $(| Body::$other(_))* => {}
+            }
+        }
+
+        /// The job of an order, if its kind has one.
+        #[must_use]
+        pub fn job_of(order: OrderId, body: &Body) -> Option<Job> {
+            match body {
+                $(Body::$job(work) => Some(Job { order, kind: body.kind(), limits: work.limits() }),)*
+                $(| Body::$kind(_))* $(| Body::$other(_))* => None,
+            }
+        }
+
+        /// See [`job::process::Work::work`].
+        ///
+        /// # Errors
+        /// When nothing was done.
+        pub async fn work(body: &Body, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+            match body {
+                $(Body::$job(body) => body.work(process).await,)*
+                $(| Body::$kind(_))* $(| Body::$other(_))* => Err(Failed::new("this kind of order has no job")),
             }
         }
     };
 }
 
-carried! { SshKey CloneDecision RemoveIdentity Rename; elsewhere Admit ReleaseLapse }
+carried! {
+    SshKey CloneDecision RemoveIdentity Rename ExecStop;
+    jobs Exec Restart RestartService;
+    elsewhere Admit ReleaseLapse
+}
 
 /// What the loops go by. Of an order that cannot be read any more, what it gave stays as it is on the disk.
 #[must_use]

@@ -6,11 +6,12 @@
 //! kind and subject; a text that it does not name counts for nothing.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, NODE_ORDERS_MAX, OUTCOMES_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, NODE_ORDERS_MAX, ORDER_LIFETIME_MAX, OUTCOMES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::NodeOutcome;
 use lucia_proto::orders::{
@@ -19,13 +20,18 @@ use lucia_proto::orders::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::carry::{Act, NotDone};
+use super::carry::{Act, NotDone, OrderPlan};
 use crate::host::state::{State, StateError, StateFile};
 use crate::host::status::ORDERS_SHOWN;
 
 /// What cures a file that cannot be written.
 pub const CURE: &str =
     "free space on the disk of /var/lib/lucia; the controller offers it again with the next heartbeat";
+
+/// Jobs that are queued or running: their orders must leave room in the file for orders that stop or revoke.
+const QUEUE_MAX: usize = 64;
+/// How long a stop is remembered: twice the longest life of an order.
+const STOP_KEPT: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
 
 /// An order is not carried out, and the record in which that is remembered, where it is to be.
 #[derive(Debug)]
@@ -52,6 +58,14 @@ pub struct OpenOrder {
     pub act: Act,
 }
 
+/// A script that an owner stopped. It may arrive later than its stop.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ScriptStop {
+    order: OrderId,
+    until: UnixTime,
+}
+
 /// An order that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -68,7 +82,8 @@ pub struct Done {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Record {
-    schema_version: Version<2>,
+    /// 2 until the first order about a job, so that going back to 0.2 stays possible; then 3.
+    schema_version: u8,
     memory: OrderMemory,
     /// A record before this one was lost then: what was ordered before may be older than what held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -76,6 +91,11 @@ pub struct Record {
     /// The order of each state in force.
     states: Vec<SignedOrder>,
     once: Vec<OpenOrder>,
+    /// Jobs that are queued or running, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    jobs: Vec<SignedOrder>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stops: Vec<ScriptStop>,
     /// Carried out, and not told yet.
     untold: Vec<NodeOutcome>,
     /// The last that were carried out, oldest first.
@@ -152,11 +172,13 @@ impl Record {
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
         Self {
-            schema_version: Version,
+            schema_version: 2,
             memory,
             lost_at,
             states: Vec::new(),
             once: Vec::new(),
+            jobs: Vec::new(),
+            stops: Vec::new(),
             untold: Vec::new(),
             done: Vec::new(),
         }
@@ -204,7 +226,7 @@ impl Record {
         &self,
         signed: &SignedOrder,
         verified: VerifiedOrder,
-        plan: impl FnOnce(&Body) -> Result<Option<Act>, NotDone>,
+        plan: impl FnOnce(&Body) -> Result<OrderPlan, NotDone>,
         at: UnixTime,
     ) -> Result<Self, Refused> {
         // The memory of one-shot orders begins anew by itself; of a state nobody knows any more what held.
@@ -214,14 +236,28 @@ impl Record {
         let mut next = self.clone();
         let order = next.memory.remember(verified)?;
         let is_state = matches!(order.intent().terms, Terms::State { .. });
-        match plan(order.body()) {
+        let plan = plan(order.body()).and_then(|plan| match plan {
+            OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(NotDone::QueueFull),
+            plan => Ok(plan),
+        });
+        match plan {
             // A state that is not in force is not remembered, so that it may come again.
             Err(why) if is_state => return Err(Refused { why, next: None }),
             Err(why) => {
                 next.memory.note_refused(order.id(), order.intent(), why.code());
                 return Err(Refused { why, next: Some(Box::new(next.fitting()?)) });
             }
-            Ok(act) => next.once.extend(act.map(|act| OpenOrder { intent: order.id(), act })),
+            Ok(OrderPlan::Nothing) => {}
+            Ok(OrderPlan::End(act)) => next.once.push(OpenOrder { intent: order.id(), act }),
+            Ok(OrderPlan::Job) => next.jobs.push(signed.clone()),
+            Ok(OrderPlan::Stop(order)) => {
+                next.stops.push(ScriptStop { order, until: next.memory.floor().plus(STOP_KEPT) })
+            }
+        }
+        let floor = next.memory.floor();
+        next.stops.retain(|stop| stop.until >= floor);
+        if !next.jobs.is_empty() || !next.stops.is_empty() {
+            next.schema_version = 3;
         }
         if is_state {
             next.states.push(signed.clone());
@@ -279,6 +315,32 @@ impl Record {
         }
     }
 
+    /// The orders whose jobs are queued or running, oldest first.
+    #[must_use]
+    pub fn jobs(&self) -> &[SignedOrder] {
+        &self.jobs
+    }
+
+    /// The order of a job that is queued or running.
+    #[must_use]
+    pub fn job(&self, id: OrderId) -> Option<&SignedOrder> {
+        self.jobs.iter().find(|order| order.id() == id)
+    }
+
+    /// Whether an owner stopped this job. `exec-stop` stops nothing but scripts.
+    #[must_use]
+    pub fn is_stopped(&self, kind: OrderKind, id: OrderId) -> bool {
+        kind == OrderKind::Exec && self.stops.iter().any(|stop| stop.order == id)
+    }
+
+    /// The record without a job that has ended; nothing when that changes nothing.
+    #[must_use]
+    pub fn without_job(&self, id: OrderId) -> Option<Self> {
+        let mut next = self.job(id).map(|_| self.clone())?;
+        next.jobs.retain(|order| order.id() != id);
+        Some(next)
+    }
+
     /// The order by which this instance ends, if one was given: nothing more is taken then.
     #[must_use]
     pub fn ending(&self) -> Option<OpenOrder> {
@@ -304,13 +366,14 @@ impl Record {
     pub fn states(&self) -> impl Iterator<Item = Result<Body, OrderId>> {
         self.memory.states().map(|id| {
             let order = self.states.iter().find(|order| order.id() == id);
-            order.and_then(read).ok_or(id)
+            order.and_then(signed_body).ok_or(id)
         })
     }
 }
 
 /// The body of an order, if it is the one that was signed.
-fn read(order: &SignedOrder) -> Option<Body> {
+#[must_use]
+pub fn signed_body(order: &SignedOrder) -> Option<Body> {
     let intent = OrderHead::parse(&order.intent_json).ok()?;
     let is_signed = intent.body_sha256 == Digest::of(order.body.as_bytes());
     Body::parse(intent.kind, &order.body).ok().filter(|_| is_signed)

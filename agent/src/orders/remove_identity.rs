@@ -16,18 +16,18 @@ use std::path::Path;
 use lucia_durable::DirError;
 use lucia_proto::orders::RemoveIdentity;
 
-use super::carry::{Act, Carry, Facts, NotDone};
+use super::carry::{Act, Carry, Facts, NotDone, OrderPlan};
 use super::record::{Loaded, OpenOrder, Record};
 use crate::directory::files::{self, FilesError, SetUpFile};
 use crate::host::chain;
 use crate::host::etc::EtcDir;
-use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::failed::{Failed, OrFailed as _, tolerate};
 use crate::host::root::Root;
 use crate::host::state::{State, StateFile};
 use crate::identity::running;
 use crate::keys::OrderedKeys;
 use crate::keys::files::{Files, KeysError};
-use crate::units::{Program, Runner, ServiceAct};
+use crate::units::{JobRunner, Program, Runner, ServiceAct};
 
 /// What became of the node, for people.
 pub const REMOVED: &str = "this node's identity was removed: key, certificate, directory and SSH keys of the fleet are gone, \
@@ -39,8 +39,8 @@ const LAST: [StateFile; 6] =
     [StateFile::Key, StateFile::Leaving, StateFile::Orders, StateFile::Installed, StateFile::System, StateFile::Status];
 
 impl Carry for RemoveIdentity {
-    fn plan(&self, _: &Facts<'_>) -> Result<Option<Act>, NotDone> {
-        Ok(Some(Act::Remove))
+    fn plan(&self, _: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+        Ok(OrderPlan::End(Act::Remove))
     }
 }
 
@@ -57,7 +57,7 @@ pub fn is_under_way(root: &Root) -> bool {
 ///
 /// # Errors
 /// [`Failed`]; another call goes on from where this one ended.
-pub async fn remove<R: Runner>(root: &Root, state: &State, runner: &R) -> Result<(), Failed> {
+pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &State, runner: &R) -> Result<(), Failed> {
     if !is_leaving(state) {
         let Loaded::Held(record) = Record::load(state) else { return Err(Failed::new(NOT_ORDERED)) };
         let wiping = record.wiping().ok_or_else(|| Failed::new(NOT_ORDERED))?;
@@ -72,17 +72,31 @@ pub async fn remove<R: Runner>(root: &Root, state: &State, runner: &R) -> Result
     if withdraw_ssh(root)? || had.sshd.is_some() {
         notify(runner, ServiceAct::ReloadSshd).await;
     }
-    if take_back(root, SetUpFile::Sssd)? || had.sssd.is_some() {
-        if !runner.run(&Program::ClearSssdCache).await.is_ok_and(|ended| ended.succeeded()) {
-            tracing::warn!("cannot clear sssd's cache; run `rm /var/lib/sss/db/*_lucia.ldb`");
-        }
-        notify(runner, ServiceAct::RestartSssd).await;
-    }
+    withdraw_directory(root, state, runner).await?;
+    state.remove_jobs()?;
     state.remove_all_but(&LAST)?;
     state.remove(StateFile::Key)?;
     state.forget_key()?;
     for file in [StateFile::Installed, StateFile::Orders, StateFile::Leaving] {
         state.remove(file)?;
+    }
+    // Last, because `leave` may itself be running in a script. PID 1's time limit ends a job that this misses.
+    for unit in runner.job_units().await.unwrap_or_default().live.keys() {
+        runner.stop_job(unit).await.or_else(tolerate)?;
+    }
+    Ok(())
+}
+
+/// Removes the fleet's directory from sssd, and its accounts from sssd's cache.
+///
+/// # Errors
+/// [`Failed`] when sssd.conf cannot be changed.
+pub async fn withdraw_directory(root: &Root, state: &State, runner: &impl Runner) -> Result<(), Failed> {
+    if take_back(root, SetUpFile::Sssd)? || files::kept(state).is_some_and(|had| had.sssd.is_some()) {
+        if !runner.run(&Program::ClearSssdCache).await.is_ok_and(|ended| ended.succeeded()) {
+            tracing::warn!("cannot clear sssd's cache; run `rm /var/lib/sss/db/*_lucia.ldb`");
+        }
+        notify(runner, ServiceAct::RestartSssd).await;
     }
     Ok(())
 }

@@ -2,10 +2,10 @@
 
 use lucia_proto::orders::RenameNode;
 
-use super::carry::{Act, Carry, Facts, NotDone};
+use super::carry::{Carry, Facts, NotDone, OrderPlan};
 
 impl Carry for RenameNode {
-    fn plan(&self, facts: &Facts<'_>) -> Result<Option<Act>, NotDone> {
+    fn plan(&self, facts: &Facts<'_>) -> Result<OrderPlan, NotDone> {
         // By then the certificate may be under either name.
         if ![&self.hostname, &self.new_hostname].contains(&facts.hostname) {
             return Err(NotDone::OtherNode(self.hostname.clone()));
@@ -13,7 +13,7 @@ impl Carry for RenameNode {
         if facts.machine != Some(&self.new_hostname) {
             return Err(NotDone::MachineName(self.new_hostname.clone()));
         }
-        Ok(None)
+        Ok(OrderPlan::Nothing)
     }
 }
 
@@ -32,8 +32,8 @@ mod tests {
         let name = |text: &str| text.parse::<Hostname>().unwrap();
         let order = RenameNode { hostname: name("old"), new_hostname: name("new") };
         for (hostname, machine, want) in [
-            ("old", Some("new"), "Ok(None)"),
-            ("new", Some("new"), "Ok(None)"),
+            ("old", Some("new"), "Ok(Nothing)"),
+            ("new", Some("new"), "Ok(Nothing)"),
             ("old", Some("old"), "Err(MachineName"),
             ("old", None, "Err(MachineName"),
             ("other", Some("new"), "Err(OtherNode"),

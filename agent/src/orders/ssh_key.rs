@@ -2,11 +2,11 @@
 
 use lucia_proto::orders::SshKeys;
 
-use super::carry::{Act, Carry, Facts, InForce, NotDone};
+use super::carry::{Carry, Facts, InForce, NotDone, OrderPlan};
 
 impl Carry for SshKeys {
-    fn plan(&self, _: &Facts<'_>) -> Result<Option<Act>, NotDone> {
-        Ok(None)
+    fn plan(&self, _: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+        Ok(OrderPlan::Nothing)
     }
 
     fn run(self, to: &mut InForce) {

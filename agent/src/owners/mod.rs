@@ -20,6 +20,7 @@ use std::time::Duration;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::OUTCOMES_MAX;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::freshness::{Freshness, FreshnessError, SignedFreshness};
@@ -39,6 +40,7 @@ use crate::keys::OrderedKeys;
 use crate::orders;
 use crate::orders::carry::{Act, Facts, NotDone};
 use crate::orders::clone_decision::stopped_by;
+use crate::orders::job::Clearance;
 use crate::orders::record::{Loaded, Record, Refused, keep_last};
 
 /// Tries to say a last word before the identity is removed.
@@ -79,6 +81,9 @@ pub struct Owners {
     untold: Vec<NodeOutcome>,
     keys: Arc<OrderedKeys>,
     farewells: u32,
+    has_news: bool,
+    /// The last order that came again, so that repeating it once more is no news.
+    repeated: Option<OrderId>,
 }
 
 impl Owners {
@@ -117,6 +122,8 @@ impl Owners {
             untold: Vec::new(),
             keys: Arc::new(OrderedKeys::unknown()),
             farewells: 0,
+            has_news: false,
+            repeated: None,
         };
         if let Some(bundle) = bundle {
             owners.hold(bundle);
@@ -266,7 +273,8 @@ impl Owners {
                 self.keep(state, next)?;
                 self.refused.retain(|(intent, _)| *intent != signed.id());
                 self.untold.retain(|outcome| outcome.intent != signed.id());
-                tracing::info!("order {} is carried out", signed.id().code());
+                self.has_news = true;
+                tracing::info!("order {} is accepted", signed.id().code());
             }
             Err(Refused { why, next }) => {
                 // Before it is told: whoever heard of the refusal may give another order, and this one is not to follow it.
@@ -279,28 +287,83 @@ impl Owners {
         Ok(())
     }
 
-    /// The record in which this order is remembered and holds, if it is an owner's for this node, now.
-    fn judge(&self, signed: &SignedOrder, me: Facts<'_>) -> Result<Record, Refused> {
-        let time = self.freshness.time(me.since_boot);
-        let (Some(record), Some(bundle)) = (&self.record, &self.bundle) else {
-            return Err(OrderRefusal::NoFreshness.into());
-        };
+    /// What an order is checked against now.
+    fn checker<'a>(
+        &'a self,
+        policy: &'a Policy,
+        hostname: &'a Hostname,
+        since_boot: Duration,
+    ) -> Result<(&'a Record, Checker<'a>), OrderRefusal> {
+        let time = self.freshness.time(since_boot);
+        let (Some(record), Some(bundle)) = (&self.record, &self.bundle) else { return Err(OrderRefusal::NoFreshness) };
         let Some(roster) = self.roster.roster() else {
             let behind = |current| OrderRefusal::RosterBehind { held: 0, current };
-            return Err(time.map_or(OrderRefusal::NoFreshness, |time| behind(time.roster_version())).into());
+            return Err(time.map_or(OrderRefusal::NoFreshness, |time| behind(time.roster_version())));
         };
-        let policy = policy::read(&self.root);
         let checker = Checker {
             actor: Actor::Node,
             policy: &policy.rules,
             fleet: &self.fleet,
             node: &self.node_id,
-            hostname: me.hostname,
+            hostname,
             roster,
             bundle_version: bundle.bundle().version,
             time,
             memory: record.memory(),
         };
+        Ok((record, checker))
+    }
+
+    /// What owners ordered, unless it was lost.
+    #[must_use]
+    pub const fn record(&self) -> Option<&Record> {
+        self.record.as_ref()
+    }
+
+    /// Checks a queued job's order again: its time, the roster or the policy may have changed while it waited.
+    #[must_use]
+    pub fn clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
+        let policy = self.policy();
+        let Ok((record, checker)) = self.checker(&policy, hostname, since_boot) else { return Clearance::Later };
+        let Some(signed) = record.job(order).filter(|_| record.ending().is_none()) else { return Clearance::Later };
+        match signed.check(&checker) {
+            // The memory is checked last, and it has had this order since it was queued.
+            Ok(_) | Err(OrderRefusal::AlreadyDone) => Clearance::Granted,
+            Err(OrderRefusal::NoFreshness | OrderRefusal::BundleBehind { .. } | OrderRefusal::RosterBehind { .. }) => {
+                Clearance::Later
+            }
+            Err(OrderRefusal::Expired { not_after, .. }) => {
+                Clearance::Withdrawn(format!("the order expired at {not_after}, before its turn came"))
+            }
+            Err(refusal) => Clearance::Withdrawn(crate::host::chain(&refusal)),
+        }
+    }
+
+    /// Takes a job that has ended off the queue.
+    ///
+    /// # Errors
+    /// [`StateError`]: it stays there, and its file keeps it from starting again.
+    pub fn dequeue(&mut self, state: &State, order: OrderId) -> Result<(), StateError> {
+        let next = self.record.as_ref().and_then(|record| record.without_job(order));
+        next.map_or(Ok(()), |next| self.keep(state, next))
+    }
+
+    /// Whether jobs are in the queue while the worker's time is not known.
+    #[must_use]
+    pub fn jobs_need_time(&self, since_boot: Duration) -> bool {
+        self.freshness.time(since_boot).is_none()
+            && self.record.as_ref().is_some_and(|record| !record.jobs().is_empty())
+    }
+
+    /// Whether an order has had a new outcome since this was last asked: the next heartbeat then follows at once.
+    pub fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news)
+    }
+
+    /// The record in which this order is remembered and holds, if it is an owner's for this node, now.
+    fn judge(&self, signed: &SignedOrder, me: Facts<'_>) -> Result<Record, Refused> {
+        let policy = self.policy();
+        let (record, checker) = self.checker(&policy, me.hostname, me.since_boot)?;
         match signed.check(&checker) {
             Ok(verified) => record.after(signed, verified, |body| orders::plan(body, &me), me.now),
             Err(refusal) => {
@@ -318,8 +381,12 @@ impl Owners {
         self.untold.retain(|outcome| outcome.intent != intent);
         self.untold.push(NodeOutcome { intent, refused: told });
         keep_last(&mut self.untold, OUTCOMES_MAX);
-        let Some(code) = told else { return };
+        let Some(code) = told else {
+            self.has_news |= self.repeated.replace(intent) != Some(intent);
+            return;
+        };
         if !self.refused.iter().any(|(known, seen)| *known == intent && seen.refused == Some(code)) {
+            self.has_news = true;
             let why = lucia_proto::base::text::shown(&crate::host::chain(refusal));
             tracing::warn!("order {} is refused ({}): {why}; {}", intent.code(), code.as_str(), code.cure());
         }

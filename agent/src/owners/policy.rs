@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use lucia_durable::{DirError, FileName};
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::orders::{LaterKind, OpenPolicy, OrderKind, OrderPolicy, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -53,6 +54,8 @@ pub struct Policy {
     pub rules: OrderPolicy,
     /// The local accounts that orders may give SSH keys.
     pub local_accounts: BTreeSet<AccountName>,
+    /// The asks that the node answers.
+    pub asks: BTreeSet<AskKind>,
     /// Why it could not be read, or what of it is not known here.
     pub refused: Option<PolicyError>,
     /// Where rules for kinds that it does not name are from.
@@ -89,6 +92,7 @@ impl Policy {
         Self {
             rules: OrderPolicy::forbid_all(),
             local_accounts: BTreeSet::new(),
+            asks: BTreeSet::new(),
             refused: Some(error),
             rest: RuleSource::Unusable,
         }
@@ -111,9 +115,13 @@ impl Policy {
 #[must_use]
 pub fn read(root: &Root) -> Policy {
     match text(root) {
-        Ok(None) => {
-            Policy { rules: built_in(), local_accounts: BTreeSet::new(), refused: None, rest: RuleSource::BuiltIn }
-        }
+        Ok(None) => Policy {
+            rules: built_in(),
+            asks: BTreeSet::new(),
+            local_accounts: BTreeSet::new(),
+            refused: None,
+            rest: RuleSource::BuiltIn,
+        },
         Ok(Some(text)) => parse(&text).map_or_else(Policy::unusable, known),
         Err(error) => Policy::unusable(error),
     }
@@ -141,13 +149,13 @@ pub fn text(root: &Root) -> Result<Option<String>, PolicyError> {
 }
 
 /// What counts of it here. The order that brings a later agent back must not be refused for a kind of that agent's.
-fn known(PolicyFile { rules, local_accounts }: PolicyFile) -> Policy {
+fn known(PolicyFile { rules, local_accounts, asks }: PolicyFile) -> Policy {
     let kinds: Vec<String> = rules.later().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::unusable(PolicyError::LaterByDefault(kinds));
     }
     let refused = (!kinds.is_empty()).then_some(PolicyError::Later(kinds));
-    Policy { rules, local_accounts, refused, rest: RuleSource::Default }
+    Policy { rules, local_accounts, asks, refused, rest: RuleSource::Default }
 }
 
 /// What the file says.
@@ -155,6 +163,7 @@ fn known(PolicyFile { rules, local_accounts }: PolicyFile) -> Policy {
 struct PolicyFile {
     rules: OrderPolicy,
     local_accounts: BTreeSet<AccountName>,
+    asks: BTreeSet<AskKind>,
 }
 
 #[derive(Default, Deserialize)]
@@ -171,8 +180,12 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     let invalid = |error: toml::de::Error| PolicyError::Form(first_line(error.message()));
     let mut table: toml::Table = toml::from_str(text).map_err(invalid)?;
     let ssh_keys = table.remove("ssh-keys").map(SshKeysTable::deserialize).transpose().map_err(invalid)?;
+    // Anything but "allow" forbids an ask, so the asks and rules of later versions do no harm here.
+    let asks = table.remove("asks");
+    let is_allowed = |ask: &AskKind| asks.as_ref().and_then(|asks| asks.get(ask.as_str())?.as_str()) == Some("allow");
+    let asks = AskKind::ALL.iter().copied().filter(is_allowed).collect();
     let OpenPolicy(rules) = table.try_into().map_err(invalid)?;
-    Ok(PolicyFile { rules, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
+    Ok(PolicyFile { rules, asks, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
 }
 
 fn first_line(text: &str) -> String {
@@ -275,7 +288,7 @@ mod tests {
                 assert_eq!((one.rule, one.from), want, "{:?}", one.kind);
             }
         }
-        for bad in ["ssh-key = 1\n", "default = \"allow\"\nexec = \"allow\"\n"] {
+        for bad in ["ssh-key = 1\n", "default = \"allow\"\nlater = \"allow\"\n"] {
             scratch.put(PATH, bad);
             assert_eq!(from(&read(&scratch.root())), all(Rule::Forbid, RuleSource::Unusable), "{bad}");
         }
@@ -291,15 +304,16 @@ mod tests {
             read(&scratch.root())
         };
         for default in ["", "default = \"forbid\"\n"] {
-            let Policy { rules, refused, .. } = read(&format!("{default}exec = \"allow\"\nssh-key = \"two-owners\"\n"));
-            assert!(matches!(refused, Some(PolicyError::Later(kinds)) if kinds == ["exec"]));
+            let Policy { rules, refused, .. } =
+                read(&format!("{default}later = \"allow\"\nssh-key = \"two-owners\"\n"));
+            assert!(matches!(refused, Some(PolicyError::Later(kinds)) if kinds == ["later"]));
             for kind in OrderKind::ALL {
                 let want = if *kind == OrderKind::SshKey { Rule::TwoOwners } else { Rule::Forbid };
                 assert_eq!(rules.rule(*kind), want, "{kind:?}");
             }
         }
         for default in ["allow", "two-owners"] {
-            let Policy { rules, refused, .. } = read(&format!("default = \"{default}\"\nexec = \"forbid\"\n"));
+            let Policy { rules, refused, .. } = read(&format!("default = \"{default}\"\nlater = \"forbid\"\n"));
             assert!(matches!(refused, Some(PolicyError::LaterByDefault { .. })));
             assert!(OrderKind::ALL.iter().all(|kind| rules.rule(*kind) == Rule::Forbid), "{default}");
         }

@@ -3,7 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::{Ended, Program, Runner, ServiceAct, UnitError};
+use super::job::Job;
+use super::{Ended, JobRunner, JobUnits, Program, Runner, ServiceAct, UnitError};
+use crate::host::failed::Failed;
 
 /// What a test is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl FakeRunner {
 }
 
 fn away(doing: &'static str) -> UnitError {
-    crate::host::failed::Failed::of(doing, zbus::Error::InterfaceNotFound).into()
+    Failed::of(doing, zbus::Error::InterfaceNotFound).into()
 }
 
 impl Runner for FakeRunner {
@@ -78,5 +80,19 @@ impl Runner for FakeRunner {
             Said::Ends(..) => Err(UnitError::Job { doing: act.job().2, result: "failed".to_owned() }),
             Said::Away => Err(away(act.job().2)),
         }
+    }
+}
+
+impl JobRunner for FakeRunner {
+    async fn job_units(&self) -> Result<JobUnits, Failed> {
+        Ok(JobUnits::default())
+    }
+
+    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+        panic!("{job:?} was not scripted")
+    }
+
+    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+        panic!("stopping {unit} was not scripted")
     }
 }

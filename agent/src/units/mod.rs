@@ -7,15 +7,20 @@
 //! | module | holds |
 //! |---|---|
 //! | [`program`] | the closed lists: programs, and services that are restarted or reloaded |
+//! | [`job`] | the unit of an order's job, and the sandboxes |
 //! | [`pid1`] | the one way to run them: PID 1 |
 
 #[cfg(test)]
 pub(crate) mod fake;
+pub mod job;
 pub mod pid1;
 pub mod program;
 
+use std::collections::BTreeMap;
+
 use thiserror::Error;
 
+use self::job::Job;
 use crate::host::failed::Failed;
 
 pub use self::program::{Program, ServiceAct};
@@ -72,4 +77,25 @@ pub trait Runner {
     /// # Errors
     /// When it is not done.
     fn act(&self, act: ServiceAct) -> impl Future<Output = Result<(), UnitError>>;
+}
+
+/// The units of jobs, as PID 1 has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobUnits {
+    /// The InvocationID of each unit that has or is about to have a process, by name.
+    pub live: BTreeMap<String, String>,
+    /// Whether the machine is shutting down.
+    pub shutting_down: bool,
+}
+
+/// Starts and stops jobs without waiting for them: PID 1, or a stand-in in tests. Each call fails if PID 1 cannot be asked.
+pub trait JobRunner {
+    /// Lists the units of jobs.
+    fn job_units(&self) -> impl Future<Output = Result<JobUnits, Failed>>;
+
+    /// Starts the unit of a job.
+    fn start_job(&self, job: &Job) -> impl Future<Output = Result<(), Failed>>;
+
+    /// Stops a unit that [`JobRunner::job_units`] listed.
+    fn stop_job(&self, unit: &str) -> impl Future<Output = Result<(), Failed>>;
 }

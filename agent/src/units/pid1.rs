@@ -5,20 +5,25 @@
 //! is no matter. The unit is held by reference (`AddRef`) until its exit status was read, then systemd forgets it,
 //! failed or not, so that no number of failures fills its memory (threats.md B-32).
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+use lucia_proto::orders::{OrderKind, ServiceName};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
 use zbus::proxy::SignalStream;
-use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, Value};
+use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
+use super::job::{Job, Properties, Sandbox, micros, running};
 use super::program::{ENVIRONMENT, Invocation};
-use super::{Ended, Program, Runner, ServiceAct, UnitError};
+use super::{Ended, JobRunner, JobUnits, Program, Runner, ServiceAct, UnitError};
 use crate::host::failed::Failed;
 use crate::host::random::{self, NoRandomness};
 
@@ -28,6 +33,10 @@ const SYSTEMD: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
+const UNIT: &str = "org.freedesktop.systemd1.Unit";
+const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
+/// Longest wait for calls that PID 1 answers at once.
+const CALL_LIMIT: Duration = Duration::from_secs(25);
 /// Waited on top of a program's own limit for PID 1 to say that it ended.
 const GRACE: Duration = Duration::from_secs(10);
 /// A service takes this long to restart at most: systemd's own limit for a start is 90 s.
@@ -43,9 +52,119 @@ pub struct Pid1;
 
 /// The manager, and the signal by which it tells that a job is over.
 struct Manager {
-    proxy: Proxy<'static>,
+    bus: SystemBus,
     removed: SignalStream<'static>,
-    connection: Connection,
+}
+
+/// A connection for plain calls, which subscribes to nothing.
+struct SystemBus(Connection);
+
+impl SystemBus {
+    async fn connect() -> zbus::Result<Self> {
+        connection::Builder::address(BUS)?.build().await.map(Self)
+    }
+
+    async fn call<R: DeserializeOwned + Type>(&self, method: &str, body: &(impl Serialize + Type)) -> zbus::Result<R> {
+        self.0.call_method(Some(SYSTEMD), MANAGER_PATH, Some(MANAGER), method, body).await?.body().deserialize()
+    }
+
+    async fn get<R>(&self, path: &str, interface: &str, name: &str) -> zbus::Result<R>
+    where
+        R: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+    {
+        let reply = self.0.call_method(Some(SYSTEMD), path, Some(PROPERTIES), "Get", &(interface, name)).await?;
+        Ok(reply.body().deserialize::<OwnedValue>()?.try_into()?)
+    }
+
+    async fn start(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
+        self.call("StartTransientUnit", &(name, "fail", properties, Vec::<(&str, Properties)>::new())).await
+    }
+
+    /// Loading succeeds for a unit that does not exist too: it is then `inactive`.
+    async fn unit(&self, name: &str) -> zbus::Result<OwnedObjectPath> {
+        self.call("LoadUnit", &(name,)).await
+    }
+}
+
+/// A short conversation with PID 1.
+async fn ask<T>(doing: &'static str, talk: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>) -> Result<T, Failed> {
+    let talked = timeout(CALL_LIMIT, async { talk(SystemBus::connect().await?).await }).await;
+    talked.map_err(|_| silent(doing, CALL_LIMIT))?.map_err(bus(doing))
+}
+
+/// What systemd knows of a service, in its own words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceFacts {
+    /// Its real name, if it was asked for by an alias.
+    pub id: String,
+    /// `loaded`, `not-found`, `masked`, ...
+    pub load: String,
+    /// `active`, `inactive`, `failed`, ...
+    pub active: String,
+    /// `enabled`, `disabled`, `static`, ...
+    pub file: String,
+}
+
+impl Pid1 {
+    /// Looks a service up.
+    ///
+    /// # Errors
+    /// When PID 1 cannot be asked.
+    pub async fn service(name: &ServiceName) -> Result<ServiceFacts, Failed> {
+        ask("look up a service", async |bus| {
+            let unit = bus.unit(name.as_str()).await?;
+            let get = |name| bus.get(&unit, UNIT, name);
+            let (id, load) = (get("Id").await?, get("LoadState").await?);
+            Ok(ServiceFacts { id, load, active: get("ActiveState").await?, file: get("UnitFileState").await? })
+        })
+        .await
+    }
+
+    /// Begins a reboot.
+    ///
+    /// # Errors
+    /// When PID 1 cannot be asked, or refuses.
+    pub async fn reboot() -> Result<(), Failed> {
+        let target = ("reboot.target", "replace-irreversibly");
+        ask("reboot", async |bus| bus.call::<OwnedObjectPath>("StartUnit", &target).await.map(drop)).await
+    }
+}
+
+impl JobRunner for Pid1 {
+    async fn job_units(&self) -> Result<JobUnits, Failed> {
+        type ListedUnit =
+            (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
+        let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
+        let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
+        ask("list the units of jobs", async |bus| {
+            let listed: Vec<ListedUnit> = bus.call("ListUnitsByPatterns", &(Vec::<String>::new(), patterns)).await?;
+            let mut live = BTreeMap::new();
+            for (name, _, _, active, _, _, path, queued, ..) in listed {
+                if queued != 0 || !matches!(active.as_str(), "inactive" | "failed") {
+                    let invocation: Vec<u8> = bus.get(&path, UNIT, "InvocationID").await?;
+                    live.insert(name, invocation.iter().map(|byte| format!("{byte:02x}")).collect());
+                }
+            }
+            // Asked last: a unit that a shutdown has stopped must not pass for a lost one.
+            let state: String = bus.get(MANAGER_PATH, MANAGER, "SystemState").await?;
+            Ok(JobUnits { live, shutting_down: state == "stopping" })
+        })
+        .await
+    }
+
+    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+        let unit = job.unit();
+        ask("start a job", async |bus| {
+            // A failed unit of this name would block it; usually there is none, which is an error too.
+            let _ = bus.call::<()>("ResetFailedUnit", &(unit.as_str(),)).await;
+            bus.start(&unit, job.properties()).await.map(drop)
+        })
+        .await
+    }
+
+    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+        ask("stop a job", async |bus| bus.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop)).await
+    }
 }
 
 /// What a job came to, in systemd's word: `done`, `failed`, `timeout`, ...
@@ -58,11 +177,11 @@ fn bus(doing: &'static str) -> impl Fn(zbus::Error) -> Failed {
 impl Manager {
     async fn connect(doing: &'static str) -> Result<Self, Failed> {
         let failed = bus(doing);
-        let connection = connection::Builder::address(BUS).map_err(&failed)?.build().await.map_err(&failed)?;
-        let proxy = Proxy::new(&connection, SYSTEMD, MANAGER_PATH, MANAGER).await.map_err(&failed)?;
+        let bus = SystemBus::connect().await.map_err(&failed)?;
+        let proxy = Proxy::new(&bus.0, SYSTEMD, MANAGER_PATH, MANAGER).await.map_err(&failed)?;
         let removed = proxy.receive_signal("JobRemoved").await.map_err(&failed)?;
-        proxy.call::<_, _, ()>("Subscribe", &()).await.map_err(&failed)?;
-        Ok(Self { proxy, removed, connection })
+        bus.call::<()>("Subscribe", &()).await.map_err(&failed)?;
+        Ok(Self { bus, removed })
     }
 
     /// Waits until `job` is over; the signal was subscribed to before the job was made.
@@ -90,7 +209,7 @@ impl Runner for Pid1 {
         let (unit, method, doing) = act.job();
         let done = async {
             let mut manager = Manager::connect(doing).await?;
-            let job: OwnedObjectPath = manager.proxy.call(method, &(unit, "replace")).await.map_err(bus(doing))?;
+            let job: OwnedObjectPath = manager.bus.call(method, &(unit, "replace")).await.map_err(bus(doing))?;
             manager.over(&job, doing).await
         };
         match timeout(JOB_LIMIT, done).await.map_err(|_| silent(doing, JOB_LIMIT))??.as_str() {
@@ -111,12 +230,7 @@ async fn run_unit(run: &Invocation) -> Result<Ended, Failed> {
     let (sender, mut receiver) = pipe::pipe()?;
     let output = sender.into_blocking_fd()?;
     let name = unit_name(run)?;
-    let properties = properties(run, output);
-    let job: OwnedObjectPath = {
-        let nothing: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
-        let asked = (name.as_str(), "fail", properties, nothing);
-        manager.proxy.call("StartTransientUnit", &asked).await.map_err(&failed)?
-    };
+    let job = manager.bus.start(&name, properties(run, output)).await.map_err(&failed)?;
     let mut said = Vec::new();
     // Read while it runs, or a program with much to say would wait for us until it is killed.
     let result = {
@@ -132,10 +246,9 @@ async fn run_unit(run: &Invocation) -> Result<Ended, Failed> {
     };
     // What is left in the pipe; a program's orphan that holds it open is not waited for.
     let _ = timeout(LAST_WORDS, async { while read_some(&mut receiver, &mut said, run.output_max).await {} }).await;
-    let unit: OwnedObjectPath = manager.proxy.call("GetUnit", &(name.as_str(),)).await.map_err(&failed)?;
-    let service = Proxy::new(&manager.connection, SYSTEMD, &unit, SERVICE).await.map_err(&failed)?;
-    let code: i32 = service.get_property("ExecMainCode").await.map_err(&failed)?;
-    let status: i32 = service.get_property("ExecMainStatus").await.map_err(&failed)?;
+    let unit: OwnedObjectPath = manager.bus.call("GetUnit", &(name.as_str(),)).await.map_err(&failed)?;
+    let code: i32 = manager.bus.get(&unit, SERVICE, "ExecMainCode").await.map_err(&failed)?;
+    let status: i32 = manager.bus.get(&unit, SERVICE, "ExecMainStatus").await.map_err(&failed)?;
     if result == "timeout" {
         return Err(silent(doing, run.limit));
     }
@@ -157,33 +270,18 @@ fn unit_name(run: &Invocation) -> Result<String, NoRandomness> {
     Ok(format!("lucia-{}-{:016x}.service", run.word, u64::from_be_bytes(*random)))
 }
 
-fn properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Vec<(&'static str, Value<'static>)> {
-    let argv = std::iter::once(run.path.to_owned()).chain(run.arguments.iter().cloned()).collect::<Vec<_>>();
-    // No `$` in an argument is ever a variable (threats.md B-31).
-    let exec = vec![(run.path.to_owned(), argv, vec!["no-env-expand".to_owned()])];
-    let micros = u64::try_from(run.limit.as_micros()).unwrap_or(u64::MAX);
-    let environment = ENVIRONMENT.map(str::to_owned).to_vec();
-    let mut properties = vec![
+fn properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
+    let mut properties = running(run.path, &run.arguments, Sandbox::Look);
+    properties.extend([
         ("Description", Value::from(format!("Lucia node agent: {}", run.word))),
         ("Type", Value::from("oneshot")),
         ("AddRef", Value::from(true)),
-        ("CollectMode", Value::from("inactive-or-failed")),
-        ("ExecStartEx", Value::from(exec)),
-        ("Environment", Value::from(environment)),
-        ("TimeoutStartUSec", Value::from(micros)),
+        ("Environment", Value::from(ENVIRONMENT.to_vec())),
+        ("TimeoutStartUSec", micros(run.limit)),
         // getent's word for "not found": no failure of the machine, and no red line in its log.
         ("SuccessExitStatus", Value::from((vec![2_i32], Vec::<i32>::new()))),
-        ("StandardInput", Value::from("null")),
         ("KillMode", Value::from("control-group")),
-        ("NoNewPrivileges", Value::from(true)),
-        ("ProtectSystem", Value::from("strict")),
-        ("ProtectHome", Value::from("read-only")),
-        ("PrivateTmp", Value::from(true)),
-        ("PrivateDevices", Value::from(true)),
-        ("LimitCORE", Value::from(0_u64)),
-        ("TasksMax", Value::from(16_u64)),
-        ("MemoryMax", Value::from(256_u64 << 20)),
-    ];
+    ]);
     properties.extend(run.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
     if run.needs_run_sshd {
         properties.extend([

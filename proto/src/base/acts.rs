@@ -104,6 +104,16 @@ acts! {
     DraftDropped = "draft-dropped", "Discarded an order";
     /// Somebody who carries an order out said what became of it.
     IntentSettled = "intent-settled", "Reported the result of an order";
+    /// A node reported how a job ended.
+    JobEnded = "job-ended", "Reported the end of a job";
+    /// An owner read something of a node without an order.
+    NodeAsked = "node-asked", "Asked a node";
+    /// A node's labels were changed.
+    LabelsChanged = "labels-changed", "Changed labels";
+    /// A script was saved under a name.
+    ScriptSaved = "script-saved", "Saved a script";
+    /// A saved script was removed.
+    ScriptRemoved = "script-removed", "Removed a saved script";
     /// A last line that a crash had cut off was dropped. Nothing had been answered on the strength of it.
     TornLineDropped = "torn-line-dropped", "Dropped a line that a crash had cut off";
     /// Somebody signed in to the page.

@@ -131,6 +131,36 @@ impl<const MAX: usize> fmt::Debug for PemText<MAX> {
     }
 }
 
+/// At most `MAX` items. Reading more is an error; collecting more keeps the first `MAX`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct List<T, const MAX: usize>(Vec<T>);
+
+impl<T, const MAX: usize> Default for List<T, MAX> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T, const MAX: usize> FromIterator<T> for List<T, MAX> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        Self(items.into_iter().take(MAX).collect())
+    }
+}
+
+impl<T, const MAX: usize> std::ops::Deref for List<T, MAX> {
+    type Target = [T];
+    fn deref(&self) -> &[T] {
+        &self.0
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let items = Vec::deserialize(deserializer)?;
+        if items.len() > MAX { Err(D::Error::custom(format_args!("at most {MAX} items"))) } else { Ok(Self(items)) }
+    }
+}
+
 /// The number that says which schema a file has: always `N`, and any other is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version<const N: u64>;

@@ -97,6 +97,10 @@ codes! {
     SessionNotFound = "session_not_found", 404, Report, "there is no such session";
     /// There is no such automation token of this person.
     TokenNotFound = "token_not_found", 404, Report, "there is no such token";
+    /// The node has not reported a result of this order, or the result is no longer kept.
+    ResultNotFound = "result_not_found", 404, Report, "there is no such result";
+    /// No script is saved under this name.
+    ScriptNotFound = "script_not_found", 404, Report, "there is no such script";
     /// The path exists, the method does not.
     MethodNotAllowed = "method_not_allowed", 405, Report, "not this method";
     /// The request took too long to arrive.
@@ -153,6 +157,8 @@ codes! {
     OwnersSign = "owners_sign", 409, AwaitPerson, "an owner signs this";
     /// The fleet has no roster yet, or the controller does not have it.
     NoRoster = "no_roster", 409, AwaitPerson, "there is no roster yet";
+    /// The node cannot be asked, refused, or did not answer; the message says which.
+    AskFailed = "ask_failed", 409, AwaitPerson, "the node did not answer";
     /// The body is longer than this call takes.
     BodyTooLarge = "body_too_large", 413, Report, "too long";
     /// The body has a content coding or type that this call does not take.

@@ -30,6 +30,15 @@ impl Extensions {
         self.0.is_empty()
     }
 
+    /// These with one more member, unless that is out of bounds.
+    #[must_use]
+    pub fn with(mut self, name: &str, text: &str) -> Self {
+        if let (Ok(name), Ok(text), true) = (name.parse(), text.parse(), self.0.len() < EXTENSIONS_MAX) {
+            self.0.insert(name, text);
+        }
+        self
+    }
+
     /// The member of this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -328,3 +328,30 @@ pub const LIST_INTERVAL: Duration = Duration::from_secs(3600);
 pub const LIST_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A list may be from this far ahead of the reader's clock; from further ahead its age says nothing.
 pub const LIST_AHEAD: Duration = Duration::from_secs(5 * 60);
+
+/// How long the controller holds a `requests` call: under the idle timeout of common proxies.
+pub const REQUESTS_HELD: Duration = Duration::from_secs(25);
+/// Shortest time between two heartbeats of an agent. With the next two it adds up to [`PROOFS_PER_SECOND`].
+pub const HEARTBEAT_GAP: Duration = Duration::from_millis(200);
+/// Shortest time between two of its `requests` calls.
+pub const REQUESTS_GAP: Duration = Duration::from_millis(500);
+/// Shortest time between two of its `results` calls.
+pub const RESULTS_GAP: Duration = Duration::from_millis(334);
+/// Open asks of one node: protects the node and the controller's memory.
+pub const ASKS_MAX: usize = 8;
+/// The body of an ask.
+pub const ASK_BODY_MAX: usize = 1024;
+/// A `results` call with its certificates and proof: protects the controller's memory.
+pub const RESULTS_CALL_MAX: usize = 160 * 1024;
+/// Results in one such call: each is a write.
+pub const RESULTS_PER_CALL_MAX: usize = 8;
+/// Bytes of a script.
+pub const SCRIPT_MAX: usize = 16 * 1024;
+/// Seconds that a script may run.
+pub const SCRIPT_SECONDS_MAX: u32 = 1800;
+/// Scripts that run at once on a node; the others wait in order.
+pub const SCRIPTS_AT_ONCE: usize = 4;
+/// Jobs of all kinds that a node reports as running.
+pub const JOBS_RUNNING_MAX: usize = 8;
+/// Bytes kept from the start of a job's output, and as many from its end.
+pub const OUTPUT_PART_MAX: usize = 16 * 1024;

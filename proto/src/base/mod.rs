@@ -2,6 +2,7 @@
 
 pub mod acts;
 pub mod bounded;
+pub mod bytes;
 pub mod code;
 pub(crate) mod der;
 pub mod digest;

@@ -5,17 +5,20 @@
 //! nothing that an agent did not name: an order of a kind only where the kind is among its features, and a member of a
 //! reply's `extensions` only where [`EXTENSIONS`] is.
 
-use std::collections::BTreeMap;
-
 use crate::base::bounded::Text;
-use crate::base::extensions::{ExtensionName, Extensions};
+use crate::base::extensions::Extensions;
+use crate::node::asks::AskKind;
 use crate::node::feature::{FeatureName, Features};
+use crate::node::requests::REQUESTS;
 use crate::orders::{Actor, OrderKind, OrderPolicy, Rule};
 
 /// The feature of an agent that ignores members of a reply's `extensions` that it does not know.
 pub const EXTENSIONS: &str = "extensions";
 /// Kinds that an agent carries out whose heartbeats name no features: it is of before they did.
 pub const BEFORE_FEATURES: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
+
+/// The member of a heartbeat's `extensions` that names accounts whose ordered SSH keys are not installed, with spaces between.
+pub const KEYS_SKIPPED: &str = "keys.skipped";
 
 const VERSION: &str = "version";
 /// Where each rule is told: the words of its kinds, with spaces between. What is told under neither is forbidden.
@@ -29,10 +32,13 @@ pub fn carried() -> impl Iterator<Item = OrderKind> {
     OrderKind::ALL.iter().copied().filter(|kind| kind.actors().contains(&Actor::Node))
 }
 
-/// What this version of the agent can do: the words of the kinds it carries out, and that it knows of extensions.
+/// What this version of the agent can do: its kinds of order and of ask, extensions, and held requests.
 #[must_use]
 pub fn features() -> Features {
-    let words = carried().map(OrderKind::as_str).chain([EXTENSIONS]);
+    let words = carried()
+        .map(OrderKind::as_str)
+        .chain(AskKind::ALL.iter().map(|ask| ask.as_str()))
+        .chain([EXTENSIONS, REQUESTS]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
 }
@@ -43,8 +49,7 @@ pub fn extensions(version: &str, rules: &OrderPolicy) -> Extensions {
     let of = |rule: Rule| carried().filter(|kind| rules.rule(*kind) == rule).map(OrderKind::as_str).collect::<Vec<_>>();
     let told = RULES.map(|(name, rule)| (name, of(rule).join(" ")));
     let all = told.into_iter().chain([(VERSION, version.to_owned())]);
-    let members = all.filter_map(|(name, text)| Some((name.parse().ok()?, text.parse().ok()?)));
-    Extensions::try_from(members.collect::<BTreeMap<ExtensionName, _>>()).unwrap_or_default()
+    all.fold(Extensions::default(), |all, (name, text)| all.with(name, &text))
 }
 
 /// The version that a heartbeat tells.
@@ -98,6 +103,8 @@ const _: () = assert!(OrderKind::ALL.len() <= 32);
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     // spec: VE-400

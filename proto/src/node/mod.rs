@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod answer;
+pub mod asks;
 pub mod challenge;
 pub mod directory;
 pub mod enrollment;
@@ -9,6 +10,9 @@ pub mod feature;
 pub mod first_contact;
 pub mod heartbeat;
 pub mod inventory;
+pub mod output;
 pub mod phase;
 pub mod report;
+pub mod requests;
+pub mod results;
 pub mod state;

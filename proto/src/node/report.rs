@@ -43,6 +43,10 @@ pub enum Purpose {
     Renew,
     /// The node announces that it leaves the fleet.
     Leave,
+    /// The node waits for its owners.
+    Requests,
+    /// The node reports on jobs and answers asks.
+    RequestResult,
 }
 
 /// A report of one purpose.
@@ -219,6 +223,18 @@ pub struct NodeCall {
     pub proof: Proof,
 }
 
+/// Body of a node's call whose content is too large to sign: the proof is a [`BodyProof`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct BodyCall {
+    /// Leaf and issuing CA.
+    pub certificate_pem: String,
+    /// The signed hash.
+    pub proof: Proof,
+    /// JSON, as the text that was hashed.
+    pub body: String,
+}
+
 /// Name of the header in which a GET carries its proof.
 pub const PROOF_HEADER: &str = "X-Lucia-Node-Proof";
 
@@ -314,9 +330,6 @@ pub struct EnrollRequest {
 }
 
 /// Stands for a body too large to sign: the report signs its hash (managed-nodes.md).
-///
-/// The first call that uses it comes with stacks and requests; until then no purpose serves it, so
-/// every such proof is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct BodyProof {
@@ -372,7 +385,7 @@ report!(GrantRequest, &[Purpose::Grant], REPORT_MAX);
 report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);
 report!(Discover, &[Purpose::Discover], DISCOVER_REPORT_MAX);
-report!(BodyProof, &[], REPORT_MAX);
+report!(BodyProof, &[Purpose::RequestResult], REPORT_MAX);
 
 #[cfg(test)]
 mod tests;

@@ -39,6 +39,8 @@ impl Actor {
 pub enum Flow {
     /// Carried out once.
     Once,
+    /// Carried out once, as a job that outlives the agent and reports a result.
+    Job,
     /// Holds until a later revision.
     State,
 }
@@ -89,7 +91,9 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     ///
     /// # Errors
     /// The first member that does not fit.
-    fn fits(&self, nodes: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds>;
+    fn fits(&self, _nodes: &[NodeId], _subject: Option<&str>) -> Result<(), OutOfBounds> {
+        Ok(())
+    }
 
     /// All that is signed, for a person.
     fn words(&self, lines: &mut Vec<String>);

@@ -1,4 +1,4 @@
-//! The head of an order: what is signed, and by what an order is known.
+//! The head of an order: what is signed.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,6 @@ use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::node::challenge::Nonce;
 use crate::orders::owner::OwnerId;
-use crate::pki::key::VerificationCode;
 
 /// What an owner key signs begins with this line, so that no other signature of the same key is one under an intent.
 pub const ORDER_HEAD: &str = "lucia-intent-v1\n";
@@ -22,38 +21,6 @@ checked_text! {
     /// What a state kind is about: the account of SSH keys.
     Subject, BadSubject, "a subject: a-z or _ first, then up to 63 of a-z, 0-9, _, . and -",
     |text| is_word(text, 64, "_", "_.-")
-}
-
-/// The SHA-256 of an intent's text: one order, whoever signs it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct OrderId(Digest);
-
-impl OrderId {
-    /// The id of this text.
-    #[must_use]
-    pub fn of(intent_json: &str) -> Self {
-        Self(Digest::of(intent_json.as_bytes()))
-    }
-
-    /// What a person types to sign it: made from the text alone, so that who signs computes it anew.
-    #[must_use]
-    pub fn code(&self) -> VerificationCode {
-        VerificationCode::of(&self.0)
-    }
-}
-
-impl std::str::FromStr for OrderId {
-    type Err = crate::base::digest::BadDigest;
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().map(Self)
-    }
-}
-
-impl std::fmt::Display for OrderId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 /// What bounds an order in time.

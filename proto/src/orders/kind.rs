@@ -91,7 +91,7 @@ mod tests {
             assert_eq!(OrderKind::of_word(kind.as_str()), Some(*kind));
             assert!(!kind.actors().is_empty());
         }
-        for word in ["", "Admit", "exec", "all", "ssh_key"] {
+        for word in ["", "Admit", "later", "all", "ssh_key"] {
             assert_eq!(OrderKind::of_word(word), None);
         }
         // What gives a key to a machine or takes its name is the worker's to decide, what is written on a node the node's.

@@ -6,7 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::head::{OrderHead, OrderId, Subject, Terms};
+use super::head::{OrderHead, Subject, Terms};
+use super::id::OrderId;
 use super::refusal::{OrderCode, OrderRefusal};
 use super::verified::VerifiedOrder;
 use super::{Body, OrderKind};

@@ -22,7 +22,10 @@ mod admit;
 mod body;
 mod check;
 mod clone_decision;
+mod exec;
+mod exec_stop;
 mod head;
+mod id;
 mod kind;
 mod memory;
 mod passkey;
@@ -31,6 +34,8 @@ mod refusal;
 mod release_lapse;
 mod remove_identity;
 mod rename;
+mod restart;
+mod restart_service;
 mod signed;
 #[cfg(test)]
 mod tests;
@@ -53,7 +58,10 @@ pub use body::OrderSample;
 pub use body::{Actor, Effect, Flow, OrderBody, visible};
 pub use check::Checker;
 pub use clone_decision::{CloneDecision, Decision};
-pub use head::{BadSubject, ORDER_HEAD, OrderHead, OrderId, Subject, Terms};
+pub use exec::{BadScript, Exec, Interpreter, Script};
+pub use exec_stop::ExecStop;
+pub use head::{BadSubject, ORDER_HEAD, OrderHead, Subject, Terms};
+pub use id::OrderId;
 pub use kind::{BadLaterKind, LaterKind, PageKinds};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, challenge as passkey_challenge, verify_over};
@@ -62,6 +70,8 @@ pub use refusal::{OrderCode, OrderRefusal};
 pub use release_lapse::ReleaseLapse;
 pub use remove_identity::RemoveIdentity;
 pub use rename::RenameNode;
+pub use restart::Restart;
+pub use restart_service::{BadServiceName, RestartService, ServiceName};
 pub use signed::{Draft, DraftError, OrderSignature, ReadDraft, SignedOrder};
 pub use verified::VerifiedOrder;
 pub use words::words;
@@ -95,6 +105,12 @@ macro_rules! orders {
             #[must_use]
             pub const fn is_state(self) -> bool {
                 matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::State)
+            }
+
+            /// Whether a node runs it as a job: accepting the order queues it, and a result follows.
+            #[must_use]
+            pub const fn is_job(self) -> bool {
+                matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::Job)
             }
 
             /// Who acts on it; anybody else refuses it.
@@ -210,4 +226,12 @@ orders! {
     RemoveIdentity: RemoveIdentity;
     /// A node gets the name that its machine calls itself by.
     Rename: RenameNode;
+    /// Nodes run a script.
+    Exec: Exec;
+    /// Nodes stop a script, or never start it.
+    ExecStop: ExecStop;
+    /// Nodes reboot.
+    Restart: Restart;
+    /// Nodes restart a systemd service.
+    RestartService: RestartService;
 }

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::head::{OrderHead, OrderId, signed_text};
+use super::head::{OrderHead, signed_text};
+use super::id::OrderId;
 use super::passkey::Assertion;
 use super::{Body, words::words};
 use crate::base::bounded::OutOfBounds;

@@ -7,6 +7,7 @@ use crate::test_support::{OrderWorld, hostile_intents};
 use std::time::Duration;
 
 mod contract;
+mod jobs;
 mod memory;
 mod passkey;
 mod text;

@@ -1,7 +1,8 @@
 //! An order whose check was passed, not remembered yet.
 
 use super::Body;
-use super::head::{OrderHead, OrderId};
+use super::head::OrderHead;
+use super::id::OrderId;
 use crate::base::time::UnixTime;
 use crate::orders::owner::OwnerId;
 

@@ -4,7 +4,8 @@
 //! whatever is signed is written out in full, and nothing is cut.
 
 use super::Body;
-use super::head::{OrderHead, OrderId, Terms};
+use super::head::{OrderHead, Terms};
+use super::id::OrderId;
 use crate::base::text::counted;
 
 /// The lines for a person who is about to sign.

@@ -106,7 +106,7 @@ fn texts(world: &OrderWorld, kind: OrderKind, add: &mut Add<'_>) {
     add("a member twice", OrderCode::Malformed, head(&|text| text.replacen('{', "{\"kind\":\"ssh-key\",", 1)));
     add("a list", OrderCode::Malformed, head(&|text| format!("[{text}]")));
     add("nothing", OrderCode::Malformed, head(&|_| String::new()));
-    add("an unknown kind", OrderCode::Malformed, head(&|text| text.replacen(kind.as_str(), "exec", 1)));
+    add("an unknown kind", OrderCode::Malformed, head(&|text| text.replacen(kind.as_str(), "later", 1)));
     add("too long", OrderCode::Malformed, head(&|text| format!("{text}{}", " ".repeat(24 * 1024))));
     let id = world.node.node_id.as_str();
     add("for all", OrderCode::Malformed, head(&|text| text.replacen(&format!("[\"{id}\"]"), "\"all\"", 1)));

@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use crate::base::acts::Act;
 use crate::base::bounded::Text;
+use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::{BootId, NodeId, StartId, TaskId};
-use crate::base::limits::{CREDENTIAL_ID_MAX, LIST_PAYLOAD_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX};
+use crate::base::limits::{CREDENTIAL_ID_MAX, LIST_PAYLOAD_MAX, SCRIPT_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX};
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
 use crate::node::challenge::{ChallengeId, Nonce};
@@ -19,7 +20,7 @@ use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, Inven
 use crate::orders::lists::SignedNames;
 use crate::orders::owner::{CredentialId, OwnerId, OwnerName};
 use crate::orders::roster::SignedRoster;
-use crate::orders::{Assertion, OrderId, OrderSignature, Subject};
+use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
 use crate::pki::bundle::SignedBundle;
 use crate::pki::key::{Fingerprint, VerificationCode};
 use crate::pki::signed::SignedPayload;
@@ -112,6 +113,10 @@ schemas! {
         let id = with(base64(CREDENTIAL_ID_MAX), "minLength", json!(4));
         with(id, "description", json!("The raw id of a passkey, by which a browser finds it again."))
     },
+    Script => {
+        let script = with(base64(SCRIPT_MAX), "minLength", json!(4));
+        with(script, "description", json!("A script: 1 to 16,384 bytes of UTF-8 without NUL."))
+    },
     SignedPayload => signed("A payload and an ASN.1 DER signature, not checked yet.", SIGNED_PAYLOAD_MAX),
     SignedNames => signed("The list of names, signed by a worker of the bundle.", LIST_PAYLOAD_MAX),
 }
@@ -127,6 +132,20 @@ impl<const MIN: usize, const MAX: usize> JsonSchema for Text<MIN, MAX> {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({"type": "string", "minLength": MIN, "maxLength": MAX, "pattern": PRINTABLE})
+    }
+}
+
+impl<const MAX: usize> JsonSchema for Base64<MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("Base64Of{MAX}").into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        Schema::try_from(base64(MAX)).unwrap_or_else(|_| unreachable!("a schema is an object"))
     }
 }
 

@@ -116,7 +116,7 @@ fn through(root: &chain::Root, port: u16, proxy: Option<super::super::proxy::Pro
 }
 
 fn get() -> Request {
-    Request { method: "GET", path: "/api/x".into(), proof: None, body: None }
+    Request { method: "GET", path: "/api/x".into(), proof: None, body: None, held: Duration::ZERO }
 }
 
 // spec: AG-26

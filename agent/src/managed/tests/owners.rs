@@ -436,7 +436,7 @@ async fn a_removal_that_a_crash_cut_is_ended_by_the_next_start() {
     let gone = removal.id().to_string();
     first
         .run(
-            45,
+            2,
             with_challenges(move |seen: &SeenCall| match seen.call {
                 Endpoint::Enroll => Reply::Ok(answer.clone()),
                 _ if seen.report.contains(&gone) => Reply::Down,

@@ -6,6 +6,7 @@ use std::fs::File;
 use lucia_durable::FileName;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::orders::{OrderKind, Rule};
 use thiserror::Error;
 
@@ -28,6 +29,11 @@ const HEAD: &str = "\
 # read before each order, so nothing needs to be restarted. `lucia-node-agent policy` shows and changes it.
 ";
 
+const ASKS_HEAD: &str = "
+[asks]
+# Reads that no owner signs: \"allow\" or \"forbid\". A stolen controller can read whatever is allowed here.
+";
+
 const UNCHANGED: &str = "/etc/lucia/agent-policy.toml was not changed";
 
 /// The policy was not changed.
@@ -44,11 +50,15 @@ pub enum EditError {
 /// The policy that staging lays where none was given: each kind of this version that a node carries out is allowed.
 #[must_use]
 pub fn default_text() -> String {
-    allowing(carried())
+    AskKind::ALL
+        .iter()
+        .fold(allowing(carried()) + ASKS_HEAD, |text, ask| text + &line(ask.as_str(), Rule::Allow) + "\n")
 }
 
 fn allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
-    kinds.fold(HEAD.to_owned(), |text, kind| format!("{text}\n# {}\n{}\n", kind.title(), line(kind, Rule::Allow)))
+    kinds.fold(HEAD.to_owned(), |text, kind| {
+        format!("{text}\n# {}\n{}\n", kind.title(), line(kind.as_str(), Rule::Allow))
+    })
 }
 
 /// Checks a policy that is to be laid on a node of this version.
@@ -64,6 +74,40 @@ pub fn check(text: &str) -> Result<(), PolicyError> {
 /// # Errors
 /// Any [`EditError`]; the file is then as it was.
 pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
+    // Below a table's header the line would belong to that table.
+    let above_tables = |text: &str, line: &str| {
+        let (rules, tables) = text.split_at(format!("\n{text}").find("\n[").unwrap_or(text.len()));
+        format!("{rules}{line}\n{tables}")
+    };
+    set_line(root, (kind.as_str(), rule), above_tables, |before| PolicyFile {
+        rules: before.rules.with(kind, rule),
+        ..before
+    })
+}
+
+/// Allows or forbids an ask, as [`set`] does a kind of order.
+///
+/// # Errors
+/// Any [`EditError`]; the file is then as it was.
+pub fn set_ask(root: &Root, ask: AskKind, allowed: bool) -> Result<(), EditError> {
+    let in_its_table = |text: &str, line: &str| match text.split_once("[asks]\n") {
+        Some((above, below)) => format!("{above}[asks]\n{line}\n{below}"),
+        None => format!("{text}{ASKS_HEAD}{line}\n"),
+    };
+    set_line(root, (ask.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }), in_its_table, |mut file| {
+        file.asks.retain(|other| *other != ask);
+        file.asks.extend(allowed.then_some(ask));
+        file
+    })
+}
+
+/// Changes the line of `key`, or has `insert` add one. Nothing is written unless the result means what is `wanted`.
+fn set_line(
+    root: &Root,
+    (key, rule): (&str, Rule),
+    insert: impl FnOnce(&str, &str) -> String,
+    wanted: impl FnOnce(PolicyFile) -> PolicyFile,
+) -> Result<(), EditError> {
     rewrite(root, |held| {
         let text = held.unwrap_or_else(|| allowing(BEFORE_FEATURES.into_iter()));
         let before = super::parse(&text)?;
@@ -72,10 +116,9 @@ pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
             None | Some(Later { .. }) => {}
             Some(error) => return Err(error.into()),
         }
-        let edited = edit(&text, kind, rule);
-        if super::parse(&edited).ok() != Some(PolicyFile { rules: before.rules.with(kind, rule), ..before }) {
-            let what = format!("/etc/lucia/{NAME} has no plain line for {}; edit it by hand", kind.as_str());
-            return Err(Failed::new(what).into());
+        let edited = edit(&text, key, rule, insert);
+        if super::parse(&edited).ok() != Some(wanted(before)) {
+            return Err(Failed::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
         Ok(Some(edited))
     })
@@ -129,26 +172,20 @@ fn rewrite(root: &Root, to: impl FnOnce(Option<String>) -> Result<Option<String>
     Ok(dir.replace(&name, text.as_bytes(), MODE).or_failed(UNCHANGED)?)
 }
 
-/// The text with the line of `kind` changed, or one more at its end.
-fn edit(text: &str, kind: OrderKind, rule: Rule) -> String {
-    let (mut found, new) = (false, line(kind, rule));
+fn edit(text: &str, word: &str, rule: Rule, insert: impl FnOnce(&str, &str) -> String) -> String {
+    let (mut found, new) = (false, line(word, rule));
     let edited = |old: &str| {
-        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == kind.as_str());
+        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == word);
         let Some((_, value)) = value else { return format!("{old}\n") };
         found = true;
         value.split_once('#').map_or_else(|| format!("{new}\n"), |(_, comment)| format!("{new} #{comment}\n"))
     };
     let out: String = text.lines().map(edited).collect();
-    if found {
-        return out;
-    }
-    // Below a table's header the line would belong to that table.
-    let (rules, tables) = out.split_at(format!("\n{out}").find("\n[").unwrap_or(out.len()));
-    format!("{rules}{new}\n{tables}")
+    if found { out } else { insert(&out, &new) }
 }
 
-fn line(kind: OrderKind, rule: Rule) -> String {
-    format!("{} = \"{}\"", kind.as_str(), rule.as_str())
+fn line(key: &str, rule: Rule) -> String {
+    format!("{key} = \"{}\"", rule.as_str())
 }
 
 #[cfg(test)]
@@ -182,7 +219,7 @@ mod tests {
         lay(&scratch.root()).unwrap();
         assert_eq!(text(&scratch), "ssh-key = \"forbid\"\n");
         for bad in
-            ["ssh-key = 1", "exec = \"forbid\"", "default = \"allow\"\nexec = \"allow\"", &"#".repeat(16 * 1024 + 1)]
+            ["ssh-key = 1", "later = \"forbid\"", "default = \"allow\"\nlater = \"allow\"", &"#".repeat(16 * 1024 + 1)]
         {
             assert!(check(bad).is_err(), "{bad}");
         }
@@ -192,10 +229,10 @@ mod tests {
     #[test]
     fn one_rule_is_changed_and_the_rest_of_the_file_stays_byte_for_byte() {
         let scratch = Scratch::new();
-        let before = "# mine\ndefault = \"forbid\"\n\"ssh-key\"=\"allow\"   # why \"ada\" may\n# ssh-key = \"forbid\"\nexec = \"allow\"";
+        let before = "# mine\ndefault = \"forbid\"\n\"ssh-key\"=\"allow\"   # why \"ada\" may\n# ssh-key = \"forbid\"\nlater = \"allow\"";
         scratch.put(PATH, before);
         set(&scratch.root(), OrderKind::SshKey, Rule::TwoOwners).unwrap();
-        let after = "# mine\ndefault = \"forbid\"\nssh-key = \"two-owners\" # why \"ada\" may\n# ssh-key = \"forbid\"\nexec = \"allow\"\n";
+        let after = "# mine\ndefault = \"forbid\"\nssh-key = \"two-owners\" # why \"ada\" may\n# ssh-key = \"forbid\"\nlater = \"allow\"\n";
         assert_eq!(text(&scratch), after);
         set(&scratch.root(), OrderKind::CloneDecision, Rule::Allow).unwrap();
         assert_eq!(text(&scratch), format!("{after}clone-decision = \"allow\"\n"));
@@ -215,7 +252,7 @@ mod tests {
         let long = format!("{}\n", "#".repeat(16 * 1024 - 5));
         for bad in [
             "ssh-key = yes\n",
-            "default = \"allow\"\nexec = \"forbid\"\n",
+            "default = \"allow\"\nlater = \"forbid\"\n",
             "\"ssh\\u002dkey\" = \"allow\"\n",
             "ssh-key = \"\"\"\nallow\"\"\"\n",
             &long,
@@ -248,6 +285,23 @@ mod tests {
             assert!([default_text(), after.clone()].contains(&text(&scratch)), "{nth}");
             set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
             assert_eq!(text(&scratch), after, "{nth}");
+        }
+    }
+
+    // spec: JB-13
+    #[test]
+    fn an_ask_is_forbidden_until_the_policy_allows_it() {
+        for text in
+            ["", "default = \"allow\"\n", "[asks]\nlater = [1]\n[ssh-keys]\n", "[asks]\nexec-status = \"two-owners\"\n"]
+        {
+            let scratch = Scratch::new();
+            scratch.put("etc/lucia/agent-policy.toml", text);
+            let allows = || read(&scratch.root()).asks.contains(&AskKind::ExecStatus);
+            assert!(!allows(), "{text}");
+            for allowed in [true, false] {
+                set_ask(&scratch.root(), AskKind::ExecStatus, allowed).unwrap();
+                assert_eq!(allows(), allowed, "{text}");
+            }
         }
     }
 }

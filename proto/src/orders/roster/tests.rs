@@ -281,13 +281,13 @@ fn a_kind_of_a_later_version_is_kept_and_allows_nothing() {
         roster.policy = OrderPolicy::forbid_all().with(OrderKind::SshKey, Rule::Allow);
     });
     let signed = resigned(&world, |text| {
-        text.replace(r#""pageKinds":["ssh-key"]"#, r#""pageKinds":["exec","ssh-key"]"#)
-            .replace(r#""ssh-key":"allow""#, r#""exec":"allow","ssh-key":"allow","wipe-2":"two-owners""#)
+        text.replace(r#""pageKinds":["ssh-key"]"#, r#""pageKinds":["later","ssh-key"]"#)
+            .replace(r#""ssh-key":"allow""#, r#""later":"allow","ssh-key":"allow","wipe-2":"two-owners""#)
     });
     let roster = signed.verify(&world.bundle, &world.fleet).unwrap();
     let content = roster.roster();
-    assert_eq!((&content.page_kinds[..], content.page_kinds.later()[0].as_str()), (&[OrderKind::SshKey][..], "exec"));
-    assert_eq!(content.policy.later().map(LaterKind::as_str).collect::<Vec<_>>(), ["exec", "wipe-2"]);
+    assert_eq!((&content.page_kinds[..], content.page_kinds.later()[0].as_str()), (&[OrderKind::SshKey][..], "later"));
+    assert_eq!(content.policy.later().map(LaterKind::as_str).collect::<Vec<_>>(), ["later", "wipe-2"]);
     for kind in OrderKind::ALL {
         let want = if *kind == OrderKind::SshKey { Rule::Allow } else { Rule::Forbid };
         assert_eq!((content.policy.rule(*kind), roster.page_origin(*kind).is_some()), (want, want == Rule::Allow));
@@ -301,7 +301,7 @@ fn a_kind_of_a_later_version_is_kept_and_allows_nothing() {
     assert!(!String::from_utf8_lossy(plain.parts().payload()).contains("pageKinds"));
     assert!(verify(&world, &plain).is_ok());
     // No order of such a kind is one here.
-    assert_eq!(OrderKind::of_word("exec"), None);
+    assert_eq!(OrderKind::of_word("later"), None);
 }
 
 // spec: RO-401
@@ -313,7 +313,7 @@ fn a_word_that_is_no_kind_in_any_version_refuses_the_roster() {
         roster.policy = OrderPolicy::forbid_all().with(OrderKind::SshKey, Rule::Allow);
     });
     let long = "a".repeat(65);
-    let words = ["", "Exec", "1exec", "-exec", "ex ec", "ex_ec", "ex\\u0000ec", "ех", "default", long.as_str()];
+    let words = ["", "Exec", "1exec", "-later", "ex ec", "ex_ec", "ex\\u0000ec", "ех", "default", long.as_str()];
     for word in words {
         let page = resigned(&world, |text| text.replace(r#"["ssh-key"]"#, &format!(r#"["ssh-key","{word}"]"#)));
         if word == "default" {
@@ -326,16 +326,16 @@ fn a_word_that_is_no_kind_in_any_version_refuses_the_roster() {
         assert!(matches!(rule.verify(&world.bundle, &world.fleet), Err(RosterError::Json(_))), "{word}");
     }
     for (name, from, to) in [
-        ("a later kind twice on the page", r#"["ssh-key"]"#, r#"["exec","exec"]"#),
-        ("a known kind twice on the page", r#"["ssh-key"]"#, r#"["ssh-key","exec","ssh-key"]"#),
-        ("a later kind twice in the policy", r#""ssh-key":"allow""#, r#""exec":"allow","exec":"forbid""#),
-        ("a rule that is none", r#""ssh-key":"allow""#, r#""exec":"maybe""#),
+        ("a later kind twice on the page", r#"["ssh-key"]"#, r#"["later","later"]"#),
+        ("a known kind twice on the page", r#"["ssh-key"]"#, r#"["ssh-key","later","ssh-key"]"#),
+        ("a later kind twice in the policy", r#""ssh-key":"allow""#, r#""later":"allow","later":"forbid""#),
+        ("a rule that is none", r#""ssh-key":"allow""#, r#""later":"maybe""#),
     ] {
         let signed = resigned(&world, |text| text.replace(from, to));
         assert!(signed.verify(&world.bundle, &world.fleet).is_err(), "{name}");
     }
     let nowhere = resigned(&world, |text| {
-        let text = text.replace(r#"["ssh-key"]"#, r#"["exec"]"#);
+        let text = text.replace(r#"["ssh-key"]"#, r#"["later"]"#);
         let at = text.find(r#""pageOrigin""#).unwrap();
         let end = at + text[at..].find(',').unwrap() + 1;
         format!("{}{}", &text[..at], &text[end..])

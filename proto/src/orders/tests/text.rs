@@ -83,9 +83,9 @@ fn head_and_body_speak_of_the_same() {
     };
     for kind in OrderKind::ALL {
         assert!(Draft::new(world.intent(*kind), &body(*kind)).is_ok(), "{kind:?}");
-        // What is about one node names one; SSH keys are for as many as there are.
+        // What is about one node names one; what nodes alone carry out may name many.
         let both = Draft::new(two(*kind), &body(*kind));
-        assert_eq!(both.is_ok(), *kind == OrderKind::SshKey, "{kind:?}");
+        assert_eq!(both.is_ok(), kind.actors() == [Actor::Node], "{kind:?}");
     }
     let Body::Admit(mut admit) = body(OrderKind::Admit) else { panic!() };
     admit.fingerprint = world.other.fingerprint;
@@ -199,7 +199,18 @@ fn what_is_signed_is_written_out_in_full() {
         assert!(lines.iter().all(|line| crate::base::text::is_printable(line)), "{kind:?}: {lines:?}");
         let text = lines.join("\n");
         let signed: serde_json::Value = serde_json::from_str(&draft.intent_json).unwrap();
-        let body: serde_json::Value = serde_json::from_str(&draft.body).unwrap();
+        let mut body: serde_json::Value = serde_json::from_str(&draft.body).unwrap();
+        if let Body::Exec(exec) = read.body() {
+            body["script"] = exec.script.as_str().into();
+        }
+        // A yes or no is said in words, which must differ for the other answer.
+        for (name, value) in body.as_object().unwrap().iter().filter(|(_, value)| value.is_boolean()) {
+            let (mut other, mut others) = (body.clone(), Vec::new());
+            other[name] = (value == false).into();
+            Body::parse(*kind, &other.to_string()).unwrap().words(&mut others);
+            assert!(!text.contains(&others.join("\n")), "{kind:?}: {name}");
+        }
+        body.as_object_mut().unwrap().retain(|_, value| !value.is_boolean());
         let mut leaves = Vec::new();
         collect(&signed, &mut leaves);
         collect(&body, &mut leaves);

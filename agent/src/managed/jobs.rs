@@ -1,0 +1,169 @@
+//! The jobs loop: compares the queue with PID 1's units and the jobs' files, and takes each job's [`next_step`].
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::{OrderId, OrderKind};
+use tokio::time::timeout;
+
+use super::shared::Shared;
+use crate::host::failed::{Failed, tolerate};
+use crate::host::root::Root;
+use crate::host::{boot, chain};
+use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
+use crate::orders::job::{Clearance, JobPhase, JobStep, next_step};
+use crate::orders::job_of;
+use crate::orders::record::{Record, signed_body};
+use crate::owners::Owners;
+use crate::units::JobRunner;
+use crate::units::job::Job;
+
+/// The time between two turns grows from the first to the second, since most scripts are short.
+const POLL: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
+const IDLE: Duration = Duration::from_secs(60);
+/// How often PID 1 is asked to start one job's unit.
+const STARTS_MAX: u8 = 5;
+pub(super) const JOBS_CURE: &str =
+    "check `systemctl status dbus` and the free space of /var/lib/lucia; the agent retries";
+
+pub(super) struct JobsLoop<'a, R> {
+    runner: &'a R,
+    root: &'a Root,
+    shared: &'a Shared,
+    owners: &'a RefCell<Owners>,
+    starts: BTreeMap<OrderId, u8>,
+    pause: Duration,
+}
+
+/// A job that is not in the outbox yet.
+struct OpenJob {
+    order: OrderId,
+    /// Absent if its order in `orders.json` was lost or damaged.
+    job: Option<Job>,
+    unit: String,
+    phase: JobPhase,
+    file: JobFile,
+}
+
+impl<'a, R: JobRunner> JobsLoop<'a, R> {
+    pub(super) const fn new(runner: &'a R, root: &'a Root, shared: &'a Shared, owners: &'a RefCell<Owners>) -> Self {
+        Self { runner, root, shared, owners, starts: BTreeMap::new(), pause: POLL.0 }
+    }
+
+    pub(super) async fn run(mut self) -> String {
+        let mut heartbeats = self.shared.contact.subscribe();
+        loop {
+            self.shared.expect_within("jobs", IDLE);
+            self.pause = (self.pause * 3 / 2).min(POLL.1);
+            match self.turn().await {
+                Ok(()) => self.shared.recovered("jobs"),
+                Err(error) if error.is_doubtful() => return chain(&*error),
+                Err(error) => self.shared.refused("jobs", chain(&*error), JOBS_CURE),
+            }
+            let _ = timeout(self.pause, heartbeats.changed()).await;
+        }
+    }
+
+    async fn turn(&mut self) -> Result<(), Failed> {
+        let open = self.survey().await?;
+        let running = open.iter().filter(|one| one.phase == JobPhase::Running).map(|one| one.order).collect();
+        self.shared.outbox.send_modify(|outbox| outbox.running = running);
+        let is_active = |one: &&OpenJob| matches!(one.phase, JobPhase::Starting | JobPhase::Running);
+        let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| Some(one.job?.kind)).collect();
+        for OpenJob { order, job, unit, phase, mut file } in open {
+            let stopped =
+                self.owners.borrow().record().zip(job).is_some_and(|(record, job)| record.is_stopped(job.kind, order));
+            match (next_step(phase, stopped, || self.clearance(job, &active)), job) {
+                (JobStep::Wait, _) | (JobStep::Start, None) => continue,
+                (JobStep::Start, Some(job)) => {
+                    active.push(job.kind);
+                    *self.starts.entry(order).or_default() += 1;
+                    self.runner.start_job(&job).await?;
+                }
+                (JobStep::Stop, _) => self.runner.stop_job(&unit).await.or_else(tolerate)?,
+                (JobStep::End(end, reason), _) => {
+                    file.summary = Some(JobSummary {
+                        exit_code: (end == JobEnd::Done).then_some(0),
+                        reason: Message::fitted(&reason),
+                        started_at: file.start.as_ref().map(|start| start.at),
+                        ..JobSummary::new(end, self.shared.clock.now())
+                    });
+                    JobFiles::open(self.root)?.write(order, &file)?;
+                    self.report(order, &file)?;
+                }
+                (JobStep::Report, _) => self.report(order, &file)?,
+            }
+            self.pause = POLL.0;
+        }
+        Ok(())
+    }
+
+    /// Where each open job stands, in the order of the queue. PID 1 is asked only if there is one.
+    async fn survey(&mut self) -> Result<Vec<OpenJob>, Failed> {
+        let orders = self.unreported()?;
+        if orders.is_empty() {
+            self.pause = IDLE;
+            return Ok(Vec::new());
+        }
+        let units = self.runner.job_units().await?;
+        let (files, boot) = (JobFiles::open(self.root)?, boot::boot_id(self.root)?);
+        let mut open = Vec::new();
+        for (order, job) in orders.into_iter().filter(|_| !units.shutting_down) {
+            let file = files.read(order)?;
+            let unit = job
+                .map(|job| job.unit())
+                .or_else(|| Some(file.as_ref()?.start.as_ref()?.unit.clone()))
+                .unwrap_or_default();
+            let phase = JobPhase::of(file.as_ref(), units.live.get(&unit).map(String::as_str), &boot);
+            open.push(OpenJob { order, job, unit, phase, file: file.unwrap_or_default() });
+        }
+        Ok(open)
+    }
+
+    /// The queue, then the jobs that have only a file, without those in the outbox.
+    fn unreported(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failed> {
+        let owners = self.owners.borrow();
+        let queued = owners.record().into_iter().flat_map(Record::jobs);
+        let queued =
+            queued.map(|signed| (signed.id(), signed_body(signed).and_then(|body| job_of(signed.id(), &body))));
+        let filed = if self.root.jobs().exists() { JobFiles::open(self.root)?.list()? } else { Vec::new() };
+        let mut seen: BTreeSet<_> = self.shared.outbox.borrow().ended.iter().map(|(_, order)| *order).collect();
+        Ok(queued
+            .chain(filed.into_iter().map(|order| (order, None)))
+            .filter(|(order, _)| seen.insert(*order))
+            .collect())
+    }
+
+    fn clearance(&self, job: Option<Job>, active: &[OrderKind]) -> Clearance {
+        let Some(job) = job else { return Clearance::Withdrawn("its order is damaged in orders.json".to_owned()) };
+        let Some(certificate) = self.shared.certificate.borrow().clone() else { return Clearance::Later };
+        let is_full = active.iter().filter(|kind| **kind == job.kind).count() >= job.limits.at_once;
+        // A reboot would cut the job off, and the other instance of a frozen identity may have the same queue.
+        if is_full || active.contains(&OrderKind::Restart) || self.shared.status().frozen {
+            Clearance::Later
+        } else if self.starts.get(&job.order) >= Some(&STARTS_MAX) {
+            Clearance::Unstartable
+        } else {
+            self.owners.borrow().clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
+        }
+    }
+
+    /// Hands a job that has ended to the results loop.
+    fn report(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
+        let Some(summary) = &file.summary else { return Ok(()) };
+        tracing::info!("the job of order {} ended: {}", order.code(), summary.end);
+        self.starts.remove(&order);
+        let mut too_old = None;
+        self.shared.outbox.send_modify(|outbox| {
+            let place = outbox.ended.partition_point(|(at, _)| *at <= summary.ended_at);
+            outbox.ended.insert(place, (summary.ended_at, order));
+            let last_too_old = outbox.ended.len().checked_sub(OUTPUTS_WAITING_MAX + 1);
+            too_old = last_too_old.and_then(|last| outbox.ended.get(last.min(place)).copied());
+        });
+        self.owners.borrow_mut().dequeue(&self.shared.state, order).or_else(tolerate)?;
+        too_old.map_or(Ok(()), |(_, order)| JobFiles::open(self.root)?.drop_output(order))
+    }
+}

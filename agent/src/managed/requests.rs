@@ -1,0 +1,64 @@
+//! The requests loop: waits at the controller, wakes the heartbeat loop and answers asks. No order ever comes this way.
+
+use std::cell::RefCell;
+
+use lucia_proto::base::limits::{ASKS_MAX, REQUESTS_GAP};
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::report::Purpose;
+use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use tokio::time::{sleep, timeout};
+
+use super::shared::Shared;
+use crate::asks;
+use crate::client::Client;
+use crate::client::retry::{Backoff, Pace};
+use crate::client::transport::Transport;
+use crate::host::chain;
+use crate::host::root::Root;
+use crate::orders::record::keep_last;
+use crate::owners::Owners;
+
+pub(super) async fn run(
+    mut client: Client<impl Transport>,
+    mut backoff: Backoff,
+    root: &Root,
+    shared: &Shared,
+    owners: &RefCell<Owners>,
+) -> String {
+    let mut works = true;
+    loop {
+        let (start_id, certificate) = shared.in_contact().await;
+        let gap = sleep(REQUESTS_GAP);
+        let running = shared.outbox.borrow().running.iter().copied().collect();
+        let report =
+            RequestsReport { node_id: client.node_id().clone(), purpose: Purpose::Requests, start_id, running };
+        match client.call(Endpoint::Requests, &report, Some(&certificate.pem)).await.and_then(|answer| answer.json()) {
+            Ok(RequestsReply { wake, asks }) => {
+                works = true;
+                backoff.reset();
+                if wake {
+                    shared.wake.notify_one();
+                }
+                for ask in asks.iter() {
+                    let answer = asks::answer(ask, root, &owners.borrow(), shared.status().frozen);
+                    shared.outbox.send_modify(|outbox| {
+                        outbox.answers.push(answer);
+                        keep_last(&mut outbox.answers, ASKS_MAX);
+                    });
+                }
+            }
+            // The node stays healthy: the heartbeat loop reports a controller that is down.
+            Err(error) => {
+                if std::mem::take(&mut works) {
+                    tracing::info!(
+                        "requests: {}; until they work again, orders wait for the next heartbeat",
+                        chain(&error)
+                    );
+                }
+                let pause = backoff.next(Pace::after(&error), error.retry_after());
+                let _ = timeout(pause, shared.contact.subscribe().changed()).await;
+            }
+        }
+        gap.await;
+    }
+}

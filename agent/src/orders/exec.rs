@@ -1,0 +1,53 @@
+//! `exec`: the script goes into a private file, never into an argument (threats.md B-31).
+
+use std::os::unix::fs::chown;
+use std::path::Path;
+use std::time::Duration;
+
+use lucia_proto::base::limits::SCRIPTS_AT_ONCE;
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::{Exec, Interpreter};
+
+use super::job::process::{JobProcess, Work, command};
+use crate::host::failed::{Failed, OrFailed as _};
+use crate::keys::passwd::{self, LocalAccount};
+use crate::units::job::{JobLimits, Sandbox};
+
+impl Work for Exec {
+    fn limits(&self) -> JobLimits {
+        let time = Duration::from_secs(self.timeout_seconds.into());
+        JobLimits { sandbox: Sandbox::Script, time, at_once: SCRIPTS_AT_ONCE }
+    }
+
+    async fn work(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+        let user = self.user();
+        let LocalAccount { uid, gid, home } = passwd::account(&process.root, user)
+            .ok_or_else(|| Failed::new(format!("this node has no local account named {user}")))?;
+        // The owner read another name than root.
+        if uid == 0 && self.account.is_some() {
+            return Err(Failed::new(format!("{user} has uid 0; order the script as root if you mean that")));
+        }
+        let (interpreter, options): (_, &[&str]) = match self.interpreter {
+            Interpreter::Sh => ("/bin/sh", &[]),
+            Interpreter::Bash => ("/bin/bash", &[]),
+            // Unbuffered, or a script that is stopped would lose what it printed.
+            Interpreter::Python3 => ("/usr/bin/python3", &["-u"]),
+        };
+        if !Path::new(interpreter).exists() {
+            return Err(Failed::new(format!(
+                "{interpreter} is missing; run `apt install {}` on the node",
+                self.interpreter
+            )));
+        }
+        // PID 1 creates and removes the directory, and the unit's umask keeps the file private.
+        let script = Path::new("/run").join(process.job.unit()).join("script");
+        std::fs::write(&script, self.script.as_str())
+            .and_then(|()| chown(&script, Some(uid), None))
+            .or_failed("cannot write the script to /run")?;
+        let mut command = command("/usr/bin/setpriv");
+        command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args(["--init-groups", "--", interpreter]);
+        command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);
+        command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });
+        process.run(command).await.map(Some)
+    }
+}

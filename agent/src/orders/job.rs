@@ -1,0 +1,146 @@
+//! Jobs: orders that run in a unit of their own and outlive the daemon (design.md N1; threats.md E-3, F-19).
+//!
+//! The write that remembers an order also queues its job, in `orders.json`. The job's process records its start before it
+//! does anything, and its end before it exits. The daemon compares those records with PID 1's units and does what
+//! [`next_step`] says. It needs no memory for that, so it does the same after a crash.
+
+mod cgroup;
+pub mod files;
+pub mod process;
+
+use lucia_proto::base::ids::BootId;
+use lucia_proto::node::results::JobEnd;
+
+use self::files::{JobFile, JobStart};
+
+/// Where a job stands, by its file and its unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobPhase {
+    /// No start is recorded, and there is no unit.
+    Queued,
+    /// No start is recorded yet, and the unit is there.
+    Starting,
+    /// The unit that recorded the start is there.
+    Running,
+    /// It started in this boot, and its unit is gone.
+    Vanished,
+    /// It started in an earlier boot.
+    Interrupted,
+    /// It asked for a reboot, and this is another boot.
+    Rebooted,
+    /// An end is recorded.
+    Ended,
+}
+
+impl JobPhase {
+    /// `unit` is the InvocationID of the unit of its name. List the units before reading the file: once a unit is gone, its
+    /// file is final.
+    #[must_use]
+    pub fn of(file: Option<&JobFile>, unit: Option<&str>, boot: &BootId) -> Self {
+        let Some(file) = file else { return if unit.is_some() { Self::Starting } else { Self::Queued } };
+        match &file.start {
+            _ if file.summary.is_some() => Self::Ended,
+            Some(JobStart { boot_id, reboots: true, .. }) if boot_id != boot => Self::Rebooted,
+            Some(JobStart { boot_id, .. }) if boot_id != boot => Self::Interrupted,
+            // A unit that was listed while it waited for PID 1 had no InvocationID yet.
+            Some(_) if unit == Some("") => Self::Starting,
+            Some(JobStart { invocation_id, .. }) if unit == Some(invocation_id) => Self::Running,
+            Some(_) | None => Self::Vanished,
+        }
+    }
+}
+
+/// Whether a queued job may start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Clearance {
+    /// It is its turn, and the order's time, the roster and the policy still allow it.
+    Granted,
+    /// It is not its turn, or the worker's time is not known.
+    Later,
+    /// It is no longer allowed, for this reason.
+    Withdrawn(String),
+    /// PID 1 was asked several times, and no start was recorded.
+    Unstartable,
+}
+
+/// What the daemon does about a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobStep {
+    /// Nothing now.
+    Wait,
+    /// Start its unit.
+    Start,
+    /// Stop its unit; the job records that.
+    Stop,
+    /// Record this end and reason, since the job has no process to do it.
+    End(JobEnd, String),
+    /// Report its result.
+    Report,
+}
+
+/// The table of job states. `stopped` says whether an owner stopped it; `clearance` is asked only of a queued job.
+pub fn next_step(phase: JobPhase, stopped: bool, clearance: impl FnOnce() -> Clearance) -> JobStep {
+    let end = |end, reason: &str| JobStep::End(end, reason.to_owned());
+    match (phase, stopped) {
+        (JobPhase::Queued, true) => end(JobEnd::Stopped, "stopped by an owner before it started"),
+        (JobPhase::Queued, false) => match clearance() {
+            Clearance::Granted => JobStep::Start,
+            Clearance::Later => JobStep::Wait,
+            Clearance::Withdrawn(reason) => JobStep::End(JobEnd::Expired, reason),
+            Clearance::Unstartable => {
+                end(JobEnd::Refused, "its unit does not start; see `journalctl -u 'lucia-*'` on the node")
+            }
+        },
+        (JobPhase::Starting | JobPhase::Running, true) => JobStep::Stop,
+        (JobPhase::Starting | JobPhase::Running, false) => JobStep::Wait,
+        (JobPhase::Vanished, _) => end(JobEnd::Lost, "the job's process was killed, or could not record its end"),
+        (JobPhase::Interrupted, _) => end(JobEnd::Lost, "the machine crashed or lost power while the job was running"),
+        (JobPhase::Rebooted, _) => end(JobEnd::Done, "the machine has rebooted"),
+        (JobPhase::Ended, _) => JobStep::Report,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::base::time::UnixTime;
+    use lucia_proto::node::results::JobSummary;
+
+    use super::Clearance::{Granted, Later, Unstartable, Withdrawn};
+    use super::*;
+
+    // spec: JB-11
+    #[test]
+    fn each_state_of_a_job_has_one_next_step() {
+        let boot = |number: u8| format!("{number:08}-0000-4000-8000-000000000000").parse::<BootId>().unwrap();
+        let started = |number, reboots| {
+            let (unit, invocation_id) = (String::new(), "ours".to_owned());
+            let start = JobStart { unit, invocation_id, boot_id: boot(number), at: UnixTime::EPOCH, reboots };
+            Some(JobFile { start: Some(start), ..JobFile::default() })
+        };
+        let summary = Some(JobSummary::new(JobEnd::Done, UnixTime::EPOCH));
+        let ended = Some(JobFile { summary, ..started(1, false).unwrap() });
+        // File, unit, stopped, clearance. This is boot 2.
+        for (file, unit, stopped, clearance, expected) in [
+            (None, None, false, Granted, "Start"),
+            (None, None, false, Later, "Wait"),
+            (None, None, false, Withdrawn(String::new()), "End(Expired"),
+            (None, None, false, Unstartable, "End(Refused"),
+            (None, None, true, Granted, "End(Stopped"),
+            (None, Some("ours"), false, Granted, "Wait"),
+            (None, Some("ours"), true, Granted, "Stop"),
+            (started(2, false), Some(""), false, Granted, "Wait"),
+            (started(2, false), Some("ours"), false, Withdrawn(String::new()), "Wait"),
+            (started(2, false), Some("ours"), true, Granted, "Stop"),
+            (started(2, false), Some("another"), false, Granted, "End(Lost"),
+            (started(2, false), None, false, Granted, "End(Lost"),
+            (started(1, false), None, false, Granted, "End(Lost"),
+            (started(1, true), None, false, Granted, "End(Done"),
+            (started(2, true), None, false, Granted, "End(Lost"),
+            (Some(JobFile::default()), None, false, Granted, "End(Lost"),
+            (ended, None, true, Granted, "Report"),
+        ] {
+            let step = next_step(JobPhase::of(file.as_ref(), unit, &boot(2)), stopped, || clearance);
+            assert!(format!("{step:?}").starts_with(expected), "{file:?} {unit:?} {stopped}: {step:?}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! `jobs/<order>.json`: a job's start, its output so far, and its end.
+//!
+//! A file has one writer at a time: the job while its unit is there and no end is recorded, otherwise the daemon. A job that
+//! has a file never starts again, so the file is removed only after the job has left `orders.json`.
+
+use lucia_durable::{DirRules, FileName, FileRules, Format, PrivateDir};
+use lucia_proto::base::bounded::Version;
+use lucia_proto::base::ids::BootId;
+use lucia_proto::base::json;
+use lucia_proto::base::limits::JSON_DEPTH_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::output::JobOutput;
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::OrderId;
+use serde::{Deserialize, Serialize};
+
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+use crate::host::state::StateError;
+
+/// Results that keep their output while they wait for the controller.
+pub const OUTPUTS_WAITING_MAX: usize = 64;
+const FILE_MAX: usize = 64 * 1024;
+const _: () = assert!(OUTPUTS_WAITING_MAX * FILE_MAX <= 8 << 20);
+const MODE: u32 = 0o600;
+
+/// The file of one job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JobFile {
+    /// Its format.
+    pub schema_version: Version<1>,
+    /// Absent if the job ended without starting.
+    pub start: Option<JobStart>,
+    /// What it has printed.
+    pub output: JobOutput,
+    /// Absent until it ends.
+    pub summary: Option<JobSummary>,
+}
+
+/// The start of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JobStart {
+    /// The unit's name.
+    pub unit: String,
+    /// That one run of the unit; unlike a process id, it is never reused.
+    pub invocation_id: String,
+    /// The boot.
+    pub boot_id: BootId,
+    /// By the machine's clock.
+    pub at: UnixTime,
+    /// The job has gone on to ask for a reboot.
+    pub reboots: bool,
+}
+
+/// The directory of those files. Every method fails if the disk does.
+#[derive(Debug)]
+pub struct JobFiles(PrivateDir);
+
+fn name(order: OrderId, ending: &str) -> Result<FileName, Failed> {
+    Ok(FileName::new(&format!("{order}.{ending}"))?)
+}
+
+impl JobFiles {
+    /// Opens the directory, and creates it for the first job.
+    pub fn open(root: &Root) -> Result<Self, Failed> {
+        let (path, rules) = (root.jobs(), DirRules::private());
+        Ok(Self(if path.exists() { PrivateDir::open(&path, rules)? } else { PrivateDir::create(&path, rules)? }))
+    }
+
+    /// The jobs that have a file.
+    pub fn list(&self) -> Result<Vec<OrderId>, Failed> {
+        let names = self.0.list(usize::MAX)?.into_iter();
+        Ok(names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok()).collect())
+    }
+
+    /// A job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.
+    pub fn read(&self, order: OrderId) -> Result<Option<JobFile>, Failed> {
+        let bytes = self.0.read_as(&name(order, "json")?, FILE_MAX as u64, FileRules::private(), Format::schema(1))?;
+        Ok(bytes.found().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
+    }
+
+    /// Records a start. Fails if the job has a file already.
+    pub fn claim(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failed> {
+        if self.read(order)?.is_some() {
+            return Err(Failed::new(format!("the job of order {} cannot start twice", order.code())));
+        }
+        // A script may fill the disk, so room for its end is set aside. The content does not matter.
+        std::fs::write(self.0.path_of(&name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
+        let file = JobFile { start: Some(start), ..JobFile::default() };
+        self.0
+            .create_new(&name(order, "json")?, json::to_string(&file)?.as_bytes(), MODE)
+            .map_err(StateError::Write)?;
+        Ok(file)
+    }
+
+    /// Replaces a job's file.
+    pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
+        if file.summary.is_some() {
+            let _ = std::fs::remove_file(self.0.path_of(&name(order, "reserve")?));
+        }
+        Ok(self.0.replace(&name(order, "json")?, json::to_string(file)?.as_bytes(), MODE).map_err(StateError::Write)?)
+    }
+
+    /// Drops the output of a job that has ended, and keeps its end.
+    pub fn drop_output(&self, order: OrderId) -> Result<(), Failed> {
+        let file = self.read(order)?.filter(|file| file.output != file.output.dropped());
+        file.map_or(Ok(()), |file| self.write(order, &JobFile { output: file.output.dropped(), ..file }))
+    }
+
+    /// Removes the file of a job that has left `orders.json`.
+    pub fn forget(&self, order: OrderId) -> Result<(), Failed> {
+        Ok(self.0.remove(&name(order, "json")?).map(drop).map_err(StateError::Write)?)
+    }
+}

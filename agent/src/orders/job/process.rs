@@ -1,0 +1,208 @@
+//! The process of a job: it records the start, runs one program, keeps its output within bounds, and records the end.
+
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use lucia_daemon::clock::SystemClock;
+use lucia_proto::base::time::Clock as _;
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::output::OutputBuffer;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGTERM};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::cgroup::JobCgroup;
+use super::files::{JobFile, JobFiles, JobStart};
+use crate::host::boot;
+use crate::host::failed::{Failed, OrFailed as _, tolerate};
+use crate::host::root::Root;
+use crate::units::job::{Job, JobLimits};
+
+/// How often new output is saved, for `exec-status` and in case this process is killed.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+/// How long a helper such as `tee` may go on writing after the script has exited.
+const FLUSH: Duration = Duration::from_millis(500);
+/// From TERM to KILL. With the next one it stays under the 10 s that PID 1 allows for a stop.
+const TERM_GRACE: Duration = Duration::from_secs(5);
+/// How long KILL is repeated. PID 1 kills whatever is left when this process exits.
+const KILL_GRACE: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(20);
+
+/// A kind of order that runs as a job.
+pub trait Work {
+    /// What its unit may do and use.
+    fn limits(&self) -> JobLimits;
+
+    /// Does the work, once the start is recorded. Returns no end if only the next boot can tell it.
+    ///
+    /// # Errors
+    /// Only when nothing was done: the job ends as `refused`.
+    fn work(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failed>>;
+}
+
+/// A command with a clean environment and a process group of its own. Unlike the job, the OOM killer may take it.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "the job is the named exception of design.md N1")]
+pub fn command(program: &'static str) -> Command {
+    let mut command = Command::new("/usr/bin/choom");
+    command.args(["-n", "0", "--", program]).process_group(0).env_clear();
+    command.envs([("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"), ("LANG", "C.UTF-8")]);
+    command
+}
+
+/// A job whose start is recorded.
+#[derive(Debug)]
+pub struct JobProcess {
+    /// Stands for `/`.
+    pub root: Root,
+    /// The job.
+    pub job: Job,
+    cgroup: JobCgroup,
+    files: JobFiles,
+    file: JobFile,
+    stop: Signal,
+}
+
+impl JobProcess {
+    /// Records the start.
+    ///
+    /// # Errors
+    /// Outside the job's unit, when the job has started before, or when the disk fails.
+    pub fn begin(root: &Root, job: Job) -> Result<Self, Failed> {
+        let stop = signal(SignalKind::terminate())?;
+        let cgroup = JobCgroup::of(root, &job.unit())?;
+        let invocation_id = std::env::var_os("INVOCATION_ID").and_then(|id| id.into_string().ok());
+        let invocation_id = invocation_id.ok_or_else(|| Failed::new("systemd did not set INVOCATION_ID"))?;
+        let (files, boot_id) = (JobFiles::open(root)?, boot::boot_id(root)?);
+        let start = JobStart { unit: job.unit(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
+        let file = files.claim(job.order, start)?;
+        Ok(Self { root: root.clone(), job, cgroup, files, file, stop })
+    }
+
+    /// An end at this moment.
+    #[must_use]
+    pub fn summary(&self, end: JobEnd) -> JobSummary {
+        JobSummary {
+            started_at: self.file.start.as_ref().map(|start| start.at),
+            cpu_millis: self.cgroup.cpu_millis(),
+            peak_memory_bytes: self.cgroup.peak_memory_bytes(),
+            ..JobSummary::new(end, SystemClock.now())
+        }
+    }
+
+    /// Records the end.
+    ///
+    /// # Errors
+    /// When the disk fails: the daemon then reports the job as lost.
+    pub fn finish(self, summary: JobSummary) -> Result<(), Failed> {
+        self.files.write(self.job.order, &JobFile { summary: Some(summary), ..self.file })
+    }
+
+    /// Records that the next boot is this job's doing.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn record_reboot(&mut self) -> Result<(), Failed> {
+        self.file.start.iter_mut().for_each(|start| start.reboots = true);
+        self.files.write(self.job.order, &self.file)
+    }
+
+    /// Waits for PID 1 to stop the unit.
+    pub async fn is_stopped_within(&mut self, span: Duration) -> bool {
+        timeout(span, self.stop.recv()).await.is_ok()
+    }
+
+    /// Runs a program until it exits, its time is up or the unit is stopped. Then ends every process that is left.
+    ///
+    /// # Errors
+    /// When the program did not start.
+    pub async fn run(&mut self, mut command: Command) -> Result<JobSummary, Failed> {
+        let mut exited = signal(SignalKind::child())?;
+        let (reader, writer) = std::io::pipe()?;
+        // A script that runs as another account must be able to open /dev/stderr.
+        nix::sys::stat::fchmod(&writer, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
+        let mut capture =
+            Capture { pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?), kept: OutputBuffer::default() };
+        let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn().or_failed("cannot start it")?;
+        // It holds the writing end, which would keep the pipe open.
+        drop(command);
+
+        let interrupted = self.watch(&mut child, &mut exited, &mut capture).await;
+        if interrupted.is_none() {
+            let _ = timeout(FLUSH, capture.drain()).await;
+        }
+        let had_leftovers = self.end_others(&mut capture).await;
+        let _ = timeout(FLUSH, capture.drain()).await;
+        self.file.output = capture.kept.output();
+
+        let status = child.try_wait().ok().flatten();
+        let exit_code = status.and_then(|status| status.code()?.try_into().ok()).filter(|_| interrupted.is_none());
+        let signal = status.and_then(|status| status.signal()?.try_into().ok());
+        let end = interrupted.unwrap_or(if exit_code.is_some() { JobEnd::Done } else { JobEnd::Killed });
+        let reason = if self.cgroup.ran_out_of_memory() {
+            Some("the kernel killed a process that ran out of memory")
+        } else {
+            (had_leftovers && end == JobEnd::Done)
+                .then_some("its background processes were ended; use systemd-run to keep one")
+        };
+        Ok(JobSummary { exit_code, signal, reason: reason.and_then(Message::fitted), ..self.summary(end) })
+    }
+
+    /// Collects output until the program exits, or returns what interrupted it.
+    async fn watch(&mut self, child: &mut Child, exited: &mut Signal, capture: &mut Capture) -> Option<JobEnd> {
+        let (deadline, mut save) = (Instant::now() + self.job.limits.time, Instant::now() + SAVE_EVERY / 4);
+        loop {
+            tokio::select! {
+                biased;
+                _ = exited.recv() => if !matches!(child.try_wait(), Ok(None)) { return None },
+                _ = self.stop.recv() => return Some(JobEnd::Stopped),
+                () = sleep_until(deadline) => return Some(JobEnd::TimedOut),
+                () = sleep_until(save) => {
+                    let output = capture.kept.output();
+                    if output != self.file.output {
+                        self.file.output = output;
+                        let _ = self.files.write(self.job.order, &self.file).or_else(tolerate);
+                    }
+                    save = Instant::now() + SAVE_EVERY;
+                }
+                () = capture.drain(), if capture.pipe.is_some() => {}
+            }
+        }
+    }
+
+    /// Sends TERM to the whole cgroup, then KILL. Returns whether any process was left.
+    async fn end_others(&self, capture: &mut Capture) -> bool {
+        let any = self.cgroup.signal_others(Some(SIGTERM));
+        self.cgroup.signal_others(Some(SIGCONT));
+        for (signal, grace) in [(None, TERM_GRACE), (Some(SIGKILL), KILL_GRACE)] {
+            let deadline = Instant::now() + grace;
+            while self.cgroup.signal_others(signal) && Instant::now() < deadline {
+                let _ = tokio::join!(timeout(POLL, capture.drain()), sleep(POLL));
+            }
+        }
+        any
+    }
+}
+
+/// The pipe of a program's standard output and standard error, until it is closed.
+struct Capture {
+    pipe: Option<pipe::Receiver>,
+    kept: OutputBuffer,
+}
+
+impl Capture {
+    /// Reads until the pipe is closed. Cancelling it loses nothing.
+    async fn drain(&mut self) {
+        let mut chunk = vec![0; 64 * 1024];
+        while let Some(pipe) = &mut self.pipe {
+            match pipe.read(&mut chunk).await {
+                Ok(length @ 1..) => self.kept.push(chunk.split_at(length).0),
+                Ok(0) | Err(_) => self.pipe = None,
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The unit of a job: PID 1 runs `lucia-node-agent job ID` in it, so it outlives the daemon (design.md N1).
+
+use std::time::Duration;
+
+use lucia_proto::orders::{OrderId, OrderKind};
+use zbus::zvariant::Value;
+
+use crate::host::root::{AGENT_BINARY, JOBS};
+
+/// From TERM to KILL, when PID 1 stops the unit.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// PID 1's timer runs this much longer than the job's own, so that the job can record a timeout.
+const BACKSTOP: Duration = Duration::from_secs(20);
+
+/// Properties of a transient unit, as `StartTransientUnit` takes them.
+pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
+
+/// What a unit may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sandbox {
+    /// Read the system and talk to its services.
+    Look,
+    /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
+    Change,
+    /// Run an owner's script. The limits bound accidents; they do not confine root.
+    Script,
+}
+
+impl Sandbox {
+    pub(super) fn properties(self) -> Properties {
+        match self {
+            Self::Look => vec![
+                ("NoNewPrivileges", true.into()),
+                ("ProtectSystem", "strict".into()),
+                ("ProtectHome", "read-only".into()),
+                ("PrivateTmp", true.into()),
+                ("PrivateDevices", true.into()),
+                ("TasksMax", 16_u64.into()),
+                ("MemoryMax", (256_u64 << 20).into()),
+            ],
+            Self::Change => {
+                vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]
+            }
+            Self::Script => vec![
+                ("Slice", "lucia-exec.slice".into()),
+                ("MemoryMax", (1_u64 << 30).into()),
+                ("TasksMax", 512_u64.into()),
+                ("CPUWeight", 20_u64.into()),
+                ("IOWeight", 20_u64.into()),
+                ("UMask", 0o077_u32.into()),
+            ],
+        }
+    }
+}
+
+/// A job as PID 1 is asked to run it. No text of the order reaches PID 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// The order.
+    pub order: OrderId,
+    /// Its kind.
+    pub kind: OrderKind,
+    /// What it may do and use.
+    pub limits: JobLimits,
+}
+
+/// What a kind of job may do and use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobLimits {
+    /// The unit's sandbox.
+    pub sandbox: Sandbox,
+    /// How long the job may run.
+    pub time: Duration,
+    /// How many jobs of its kind run at once.
+    pub at_once: usize,
+}
+
+impl Job {
+    /// Its unit, named by the code that people see. Its directory in `/run` has the same name.
+    #[must_use]
+    pub fn unit(&self) -> String {
+        format!("lucia-{}-{}.service", self.kind.as_str(), self.order.code())
+    }
+
+    pub(super) fn properties(&self) -> Properties {
+        let mut properties = running(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
+        properties.extend([
+            ("Description", format!("Lucia order {}: {}", self.order.code(), self.kind.title()).into()),
+            ("Type", "exec".into()),
+            ("RuntimeMaxUSec", micros(self.limits.time + BACKSTOP)),
+            ("TimeoutStopUSec", micros(STOP_LIMIT)),
+            // The job must outlive what it records: TERM goes to it alone, and the OOM killer takes only the script.
+            ("KillMode", "mixed".into()),
+            ("SendSIGKILL", true.into()),
+            ("OOMPolicy", "continue".into()),
+            ("OOMScoreAdjust", (-1000_i32).into()),
+        ]);
+        match self.limits.sandbox {
+            Sandbox::Look => properties.push(("ReadWritePaths", vec![JOBS].into())),
+            Sandbox::Change => {}
+            Sandbox::Script => properties
+                .extend([("RuntimeDirectory", vec![self.unit()].into()), ("RuntimeDirectoryMode", 0o711_u32.into())]),
+        }
+        properties
+    }
+}
+
+/// What every unit of the agent has.
+pub(super) fn running(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
+    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments.iter().cloned()).collect();
+    let mut properties = vec![
+        // No `$` in an argument is ever a variable (threats.md B-31).
+        ("ExecStartEx", vec![(path.to_owned(), argv, vec!["no-env-expand".to_owned()])].into()),
+        // Failed units must not pile up in PID 1 (threats.md B-32).
+        ("CollectMode", "inactive-or-failed".into()),
+        ("StandardInput", "null".into()),
+        ("LimitCORE", 0_u64.into()),
+    ];
+    properties.extend(sandbox.properties());
+    properties
+}
+
+pub(super) fn micros(span: Duration) -> Value<'static> {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: JB-10
+    #[test]
+    fn every_property_and_argument_of_a_jobs_unit_is_pinned() {
+        let mut text = String::new();
+        for sandbox in [Sandbox::Script, Sandbox::Look, Sandbox::Change] {
+            let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
+            let job = Job { order: OrderId::of("{}"), kind: OrderKind::Exec, limits };
+            text += &format!("# {sandbox:?}: {}\n", job.unit());
+            text.extend(job.properties().iter().map(|(name, value)| format!("{name} = {value}\n")));
+        }
+        expect_test::expect_file!["job-units.txt"].assert_eq(&text);
+    }
+}

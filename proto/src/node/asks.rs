@@ -1,0 +1,132 @@
+//! Asks: reads of a node that need no order. No owner signs them, so the node's policy allows or forbids each kind.
+
+use serde::{Deserialize, Serialize};
+
+use super::feature::FeatureName;
+use super::output::JobOutput;
+use crate::base::ids::RequestId;
+use crate::base::json::{self, JsonError};
+use crate::base::limits::{ASK_BODY_MAX, JSON_DEPTH_MAX};
+use crate::orders::OrderId;
+
+/// The table of asks.
+macro_rules! asks {
+    ($($(#[$doc:meta])* $name:ident = $word:literal;)*) => {
+        /// What a node can be asked. Its word is also the agent's feature and the key in `[asks]` of its policy.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+        pub enum AskKind { $($(#[$doc])* #[serde(rename = $word)] $name,)* }
+
+        impl AskKind {
+            /// Every kind.
+            pub const ALL: &'static [Self] = &[$(Self::$name),*];
+
+            /// Its word.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $word,)* }
+            }
+
+            /// The kind of this word.
+            #[must_use]
+            pub fn of_word(word: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|kind| kind.as_str() == word)
+            }
+        }
+
+        /// An ask whose members were checked.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum AskBody { $($(#[$doc])* $name($name),)* }
+
+        impl AskBody {
+            /// Reads the body of an ask of `kind`.
+            ///
+            /// # Errors
+            /// When it is longer than 1 KiB or not strict JSON of that kind's shape.
+            pub fn parse(kind: AskKind, text: &str) -> Result<Self, JsonError> {
+                match kind { $(AskKind::$name => json::from_str(text, ASK_BODY_MAX, JSON_DEPTH_MAX).map(Self::$name),)* }
+            }
+        }
+    };
+}
+
+asks! {
+    /// The state of a script and its output so far.
+    ExecStatus = "exec-status";
+}
+
+/// An ask as it travels. The node checks each by itself, so one that it does not know costs no other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Ask {
+    /// Chosen by the controller, and repeated in the answer.
+    pub id: RequestId,
+    /// The word of an [`AskKind`].
+    pub kind: FeatureName,
+    /// Its members, as JSON.
+    pub body: String,
+}
+
+/// A node's answer to an [`Ask`]: a body, or why there is none.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AskAnswer {
+    /// The ask's.
+    pub id: RequestId,
+    /// Why the node refused.
+    pub refused: Option<AskRefusal>,
+    /// The answer of that kind, as JSON.
+    pub body: Option<String>,
+}
+
+/// Why a node refused an ask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum AskRefusal {
+    /// The agent does not know the kind.
+    Unknown,
+    /// The node's policy does not allow the kind.
+    Forbidden,
+    /// The members are invalid.
+    Malformed,
+    /// The node's identity is frozen.
+    Frozen,
+}
+
+/// Body of `exec-status`, answered by an [`ExecProgress`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ExecStatus {
+    /// The `exec` order.
+    pub order: OrderId,
+}
+
+/// Answer to `exec-status`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ExecProgress {
+    /// Where the script stands.
+    pub state: ExecState,
+    /// What it had printed at most a second ago.
+    pub output: JobOutput,
+}
+
+/// Where a script stands on its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum ExecState {
+    /// The node has not seen it, or the controller has acknowledged its result.
+    Unknown,
+    /// It waits for its turn.
+    Queued,
+    /// It has started.
+    Running,
+    /// Its result is on its way.
+    Ended,
+}

@@ -1,0 +1,137 @@
+//! What a job printed: the first and the last 16 KiB, stored raw and escaped when shown (threats.md E-4).
+
+use std::fmt::Write as _;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bytes::Base64;
+use crate::base::limits::OUTPUT_PART_MAX;
+use crate::base::text::{counted, shown};
+
+/// Standard output and standard error of a job, in the order they were written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JobOutput {
+    /// The start.
+    pub head: Base64<OUTPUT_PART_MAX>,
+    /// Bytes left out between the two parts. If there are any, neither cut splits a UTF-8 character.
+    pub omitted_bytes: u64,
+    /// The end.
+    pub tail: Base64<OUTPUT_PART_MAX>,
+}
+
+impl JobOutput {
+    /// How many bytes the job printed.
+    #[must_use]
+    pub fn total_bytes(&self) -> u64 {
+        self.omitted_bytes.saturating_add((self.head.len() + self.tail.len()) as u64)
+    }
+
+    /// The same output with all of it left out.
+    #[must_use]
+    pub fn dropped(&self) -> Self {
+        Self { omitted_bytes: self.total_bytes(), ..Self::default() }
+    }
+
+    /// The bytes, with a line that marks the cut if there is one. Not safe for a terminal.
+    #[must_use]
+    pub fn raw(&self) -> Vec<u8> {
+        let mut bytes = self.head.to_vec();
+        if self.omitted_bytes > 0 {
+            bytes.extend(self.head.last().filter(|last| **last != b'\n').map(|_| b'\n'));
+            bytes.extend(format!("[{} left out]\n", counted(self.omitted_bytes, "byte")).bytes());
+        }
+        bytes.extend(self.tail.iter());
+        bytes
+    }
+
+    /// [`JobOutput::raw`] as text that is safe to show. Line ends and tabs stay, other control characters become `\u{..}`,
+    /// and invalid UTF-8 becomes `\x..`.
+    #[must_use]
+    pub fn shown(&self) -> String {
+        let mut text = String::new();
+        for chunk in self.raw().utf8_chunks() {
+            for piece in chunk.valid().split_inclusive(['\n', '\t']) {
+                let (words, separator) = piece.split_at(piece.trim_end_matches(['\n', '\t']).len());
+                text.extend([&shown(words), separator]);
+            }
+            let _ = write!(text, "{}", chunk.invalid().escape_ascii());
+        }
+        text
+    }
+}
+
+/// Collects a [`JobOutput`] in bounded memory.
+#[derive(Debug, Default)]
+pub struct OutputBuffer {
+    kept: Vec<u8>,
+    total: u64,
+}
+
+impl OutputBuffer {
+    /// Adds what the job printed next.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.total += bytes.len() as u64;
+        self.kept.extend_from_slice(bytes);
+        if self.kept.len() > 2 * OUTPUT_PART_MAX {
+            self.kept.drain(OUTPUT_PART_MAX..self.kept.len() - OUTPUT_PART_MAX);
+        }
+    }
+
+    /// The output so far.
+    #[must_use]
+    pub fn output(&self) -> JobOutput {
+        let (mut head, mut tail) = self.kept.split_at(self.kept.len().min(OUTPUT_PART_MAX));
+        if self.total > self.kept.len() as u64 {
+            let unfinished = head.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+            let continuing = tail.iter().take(3).take_while(|byte| *byte & 0xc0 == 0x80).count();
+            (head, tail) = (head.split_at(head.len() - unfinished).0, tail.split_at(continuing).1);
+        }
+        let omitted_bytes = self.total - (head.len() + tail.len()) as u64;
+        JobOutput { head: Base64::truncated(head), omitted_bytes, tail: Base64::truncated(tail) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn output(bytes: &[u8], chunk: usize) -> JobOutput {
+        let mut buffer = OutputBuffer::default();
+        bytes.chunks(chunk).for_each(|chunk| buffer.push(chunk));
+        buffer.output()
+    }
+
+    // spec: JB-1
+    #[test]
+    fn output_keeps_its_start_and_end_and_is_cut_between_characters() {
+        // Text, bytes of head, omitted, bytes of tail.
+        for (text, expected) in [
+            (String::new(), (0, 0, 0)),
+            ("a".repeat(32_768), (16_384, 0, 16_384)),
+            ("a".repeat(32_769), (16_384, 1, 16_384)),
+            ("€".repeat(10_000), (16_384, 0, 13_616)),
+            ("€".repeat(20_000), (16_383, 27_234, 16_383)),
+            (format!("a{}z", "😀".repeat(20_000)), (16_381, 47_240, 16_381)),
+        ] {
+            for chunk in [7, 65_536] {
+                let kept = output(text.as_bytes(), chunk);
+                assert_eq!((kept.head.len(), kept.omitted_bytes, kept.tail.len()), expected);
+                assert!(text.as_bytes().starts_with(&kept.head) && text.as_bytes().ends_with(&kept.tail));
+                assert_eq!(String::from_utf8(kept.raw()).unwrap().contains(" left out]\n"), expected.1 > 0);
+                assert_eq!(kept.dropped().omitted_bytes, text.len() as u64);
+            }
+        }
+    }
+
+    // spec: JB-2
+    #[test]
+    fn output_is_stored_raw_and_escaped_when_shown() {
+        let bytes = b"a\tb\r\n\n\x1b[2J\0\xff\xe2\x80\xae\xc3\xa4";
+        let text = crate::base::json::to_string(&output(bytes, 3)).unwrap();
+        let read: JobOutput = crate::base::json::from_str(&text, 1024, 2).unwrap();
+        assert_eq!(read.raw(), bytes);
+        assert_eq!(read.shown(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
+    }
+}

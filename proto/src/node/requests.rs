@@ -1,0 +1,50 @@
+//! The held call by which a node waits for its owners (managed-nodes.md "The rest of managed-run").
+//!
+//! Its reply never carries an order. It tells the node to send a heartbeat now, and the order comes in that one's reply.
+
+use serde::{Deserialize, Serialize};
+
+use super::asks::Ask;
+use super::report::{Purpose, Report};
+use crate::base::bounded::List;
+use crate::base::ids::{NodeId, StartId};
+use crate::base::limits::{ASKS_MAX, JOBS_RUNNING_MAX};
+use crate::orders::OrderId;
+
+/// The feature of an agent that makes this call. A controller that takes it puts a member of this name into the `extensions`
+/// of heartbeat replies to such an agent, and the agent calls only while it does.
+pub const REQUESTS: &str = "requests";
+
+/// What a node signs to wait.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RequestsReport {
+    /// The sender.
+    pub node_id: NodeId,
+    /// `requests`.
+    pub purpose: Purpose,
+    /// The instance, as in its last accepted heartbeat.
+    pub start_id: StartId,
+    /// Jobs that have started and not ended, so that a restarted controller learns of them.
+    pub running: List<OrderId, JOBS_RUNNING_MAX>,
+}
+
+impl Report for RequestsReport {
+    const PURPOSES: &'static [Purpose] = &[Purpose::Requests];
+    fn node_id(&self) -> &NodeId {
+        &self.node_id
+    }
+    fn purpose(&self) -> Purpose {
+        self.purpose
+    }
+}
+
+/// Sent as soon as there is something to say, and after 25 s at the latest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RequestsReply {
+    /// Send a heartbeat now.
+    pub wake: bool,
+    /// Reads to answer in a `results` call.
+    pub asks: List<Ask, ASKS_MAX>,
+}

@@ -1,0 +1,110 @@
+//! How a job ended, and the call by which a node reports that and answers asks.
+
+use serde::{Deserialize, Serialize};
+
+use super::asks::AskAnswer;
+use super::heartbeat::Message;
+use super::output::JobOutput;
+use crate::base::bounded::List;
+use crate::base::ids::StartId;
+use crate::base::limits::{ASKS_MAX, JOBS_RUNNING_MAX, RESULTS_PER_CALL_MAX};
+use crate::base::time::UnixTime;
+use crate::orders::OrderId;
+
+/// The body of a `results` call, sent in a [`BodyCall`](super::report::BodyCall).
+///
+/// A 200 acknowledges all of it: the controller has stored each result durably, or has no use for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ResultsBody {
+    /// The instance, as in its last accepted heartbeat.
+    pub start_id: StartId,
+    /// Jobs that have started and not ended.
+    pub running: List<OrderId, JOBS_RUNNING_MAX>,
+    /// Jobs that have ended. Each is repeated until it is acknowledged.
+    pub results: List<JobResult, RESULTS_PER_CALL_MAX>,
+    /// Answers to asks.
+    pub answers: List<AskAnswer, ASKS_MAX>,
+}
+
+/// The result of one order on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JobResult {
+    /// The order.
+    pub order: OrderId,
+    /// How its job ended.
+    pub summary: JobSummary,
+    /// What it printed.
+    pub output: JobOutput,
+}
+
+/// How a job ended. It quotes nothing that the job printed.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JobSummary {
+    /// The kind of end.
+    pub end: JobEnd,
+    /// With `done`: 0 means success.
+    pub exit_code: Option<u8>,
+    /// The signal that ended the script.
+    pub signal: Option<u8>,
+    /// Why it ended like this, for a person.
+    pub reason: Option<Message>,
+    /// By the node's clock; absent if it never started.
+    pub started_at: Option<UnixTime>,
+    /// By the node's clock.
+    pub ended_at: UnixTime,
+    /// CPU time in milliseconds, if the cgroup reports it.
+    pub cpu_millis: Option<u64>,
+    /// Peak memory in bytes, if the cgroup reports it.
+    pub peak_memory_bytes: Option<u64>,
+}
+
+impl JobSummary {
+    /// An end without details.
+    #[must_use]
+    pub const fn new(end: JobEnd, ended_at: UnixTime) -> Self {
+        Self {
+            end,
+            exit_code: None,
+            signal: None,
+            reason: None,
+            started_at: None,
+            ended_at,
+            cpu_millis: None,
+            peak_memory_bytes: None,
+        }
+    }
+
+    /// Whether the job ran to its end with exit code 0.
+    #[must_use]
+    pub fn succeeded(&self) -> bool {
+        self.end == JobEnd::Done && self.exit_code == Some(0)
+    }
+}
+
+/// The ends of a job. Each job has exactly one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum JobEnd {
+    /// It ran to its end and has an exit code.
+    Done,
+    /// A signal ended it, for example at its memory limit.
+    Killed,
+    /// It reached its time limit.
+    TimedOut,
+    /// An owner stopped it, or root on the node did.
+    Stopped,
+    /// It never started: when its turn came, the order's time, the roster or the policy no longer allowed it.
+    Expired,
+    /// The node did nothing, for example because apt is running or the account does not exist.
+    Refused,
+    /// It started and its end was not recorded. It is never started again.
+    Lost,
+}

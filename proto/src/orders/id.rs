@@ -1,0 +1,38 @@
+//! The id of an order.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::pki::key::VerificationCode;
+
+/// The SHA-256 of an intent's text: one order, whoever signs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct OrderId(Digest);
+
+impl OrderId {
+    /// The id of this text.
+    #[must_use]
+    pub fn of(intent_json: &str) -> Self {
+        Self(Digest::of(intent_json.as_bytes()))
+    }
+
+    /// What a person types to sign it: made from the text alone, so that the signer can compute it.
+    #[must_use]
+    pub fn code(&self) -> VerificationCode {
+        VerificationCode::of(&self.0)
+    }
+}
+
+impl std::str::FromStr for OrderId {
+    type Err = crate::base::digest::BadDigest;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
+impl std::fmt::Display for OrderId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}

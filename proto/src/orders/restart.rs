@@ -1,0 +1,33 @@
+//! `restart`: nodes reboot. The job is done when the node has another boot id.
+
+use serde::{Deserialize, Serialize};
+
+use super::body::{Actor, Flow, OrderBody};
+
+/// Body of `restart`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Restart {
+    /// Reboot even while apt or dpkg is running.
+    pub anyway: bool,
+}
+
+impl OrderBody for Restart {
+    const WORD: &'static str = "restart";
+    const TITLE: &'static str = "Restart a server";
+    const FLOW: Flow = Flow::Job;
+    const ACTORS: &'static [Actor] = &[Actor::Node];
+
+    fn words(&self, lines: &mut Vec<String>) {
+        lines.push(format!("Reboots each node, {}", self.about(None)));
+    }
+
+    fn about(&self, _: Option<&Self>) -> String {
+        if self.anyway { "even while apt is running" } else { "unless apt is running" }.to_owned()
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    fn sample(_: &super::body::OrderSample) -> Self {
+        Self { anyway: false }
+    }
+}

@@ -1,0 +1,52 @@
+//! The bounds of the kinds that run as jobs (threats.md E-1, E-2).
+
+use serde_json::json;
+
+use super::*;
+use crate::base::bytes::Base64;
+
+fn is_valid(kind: OrderKind, body: &serde_json::Value) -> bool {
+    Body::parse(kind, &body.to_string()).is_ok_and(|body| body.fits(&[], None).is_ok())
+}
+
+// spec: JB-3
+#[test]
+fn a_script_has_bounds_and_names_no_program() {
+    let script = |bytes: &[u8]| json!(Base64::<20_000>::truncated(bytes));
+    for (member, value, valid) in [
+        ("script", script(&[b'#'; 16_384]), true),
+        ("script", script(&[b'#'; 16_385]), false),
+        ("script", script(b""), false),
+        ("script", script(b"a\0"), false),
+        ("script", script(b"\xff"), false),
+        ("script", script(b"a\r\n"), true),
+        ("timeoutSeconds", json!(0), false),
+        ("timeoutSeconds", json!(1800), true),
+        ("timeoutSeconds", json!(1801), false),
+        ("interpreter", json!("python3"), true),
+        ("interpreter", json!("/bin/sh"), false),
+        ("account", json!("www-data"), true),
+        ("account", json!("0"), false),
+        ("account", json!("--reuid=0"), false),
+        ("arguments", json!(["-c"]), false),
+    ] {
+        let mut body = json!({"interpreter": "sh", "script": script(b"id"), "timeoutSeconds": 1});
+        body[member] = value;
+        assert_eq!(is_valid(OrderKind::Exec, &body), valid, "{:.80}", body.to_string());
+    }
+}
+
+// spec: JB-4
+#[test]
+fn a_service_is_named_by_the_grammar_of_units_and_is_not_the_agent() {
+    let is_valid = |name| is_valid(OrderKind::RestartService, &json!({"service": name}));
+    for name in ["nginx.service", "getty@tty1.service", r"systemd-fsck@dev-a\x2db.service", "lucia-controller.service"]
+    {
+        assert!(is_valid(name), "{name}");
+    }
+    let names = "nginx reboot.target .service -H.service *.service a/b.service $A.service %n.service getty@.service \
+                 a@b@c.service a\n.service lucia-node-agent.service lucia-exec-0000-0000-0000.service";
+    for name in names.split(' ') {
+        assert!(!is_valid(name), "{name}");
+    }
+}
