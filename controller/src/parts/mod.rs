@@ -108,7 +108,8 @@ impl Parts {
             .change(|journal| journal::close_window(journal, Act::WindowClosedAtStart, CONTROLLER, now))
             .map_err(OpenError::Write)?;
         let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
-        let fleet = Arc::new(Fleet::open(below.clone(), Records::new(identities))?);
+        let records = Records::new(identities);
+        let fleet = Arc::new(Fleet::open(below.clone(), records.clone())?);
         let queue = Queue::new(requests, removals, responses);
         let names = (config.names.clone(), config.limits);
         let enrollment = Enrollment::open(below, Arc::clone(&fleet), names, queue).map_err(OpenError::Write)?;
@@ -116,7 +117,8 @@ impl Parts {
         let owner_queue = Arc::new(OwnerQueue::new(owner_requests, layout.owner_responses));
         owner_queue.clean().map_err(OpenError::Write)?;
         let log = AuditLog::open(layout.audit, now).map_err(OpenError::Audit)?;
-        let audit = Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log));
+        let audit =
+            Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
         let dir = Arc::new(orders);
         let people = People::open(
             (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier)),

@@ -1,5 +1,7 @@
 //! `identities/<id>.json`: what is known of each node, a file each, so that one heartbeat never rewrites another's.
 
+use std::sync::Arc;
+
 use lucia_durable::{FileName, PrivateDir, crash_point};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DEVICES_MAX;
@@ -11,15 +13,37 @@ use super::layout::{file_of, name};
 const RECORD: JsonFile =
     JsonFile { what: "a node record", without: "the node has to be approved anew", max: IdentityRecord::MAX };
 
+/// The record of no node. Controller 0.2 checks the format of records before it opens the audit, which has no format number.
+const FORMAT_MARKER: &str = "00000000000000000000000000000000.json";
+const FORMAT: u64 = 2;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct FormatMarker {
+    schema_version: u64,
+}
+
 /// The directory of records.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Records {
-    dir: PrivateDir,
+    dir: Arc<PrivateDir>,
 }
 
 impl Records {
-    pub(crate) const fn new(dir: PrivateDir) -> Self {
-        Self { dir }
+    pub(crate) fn new(dir: PrivateDir) -> Self {
+        Self { dir: Arc::new(dir) }
+    }
+
+    /// Makes controller 0.2 refuse this state as too new. It would otherwise report the audit as tampered with.
+    pub(crate) fn mark_format(&self) -> Result<(), JsonFileError> {
+        if self.has_marker()? {
+            return Ok(());
+        }
+        RECORD.write(&self.dir, FORMAT_MARKER, &FormatMarker { schema_version: FORMAT })
+    }
+
+    fn has_marker(&self) -> Result<bool, JsonFileError> {
+        Ok(RECORD.read_up_to::<FormatMarker>(FORMAT, &self.dir, FORMAT_MARKER)?.is_some())
     }
 
     /// Every record. One that cannot be read is an error, not a missing one.
@@ -30,6 +54,9 @@ impl Records {
 
     fn read(&self, id: &NodeId) -> Result<Option<IdentityRecord>, JsonFileError> {
         let file = file_of(id);
+        if file == FORMAT_MARKER && self.has_marker()? {
+            return Ok(None);
+        }
         let Some(record) = RECORD.read::<IdentityRecord>(&self.dir, &file)? else { return Ok(None) };
         if record.node_id != *id || record.public_key_fingerprint.node_id() != *id {
             return Err(JsonFileError::Other { path: self.dir.path().join(file), found: record.node_id.to_string() });

@@ -29,9 +29,13 @@ use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::audit_log::AuditLog;
+use crate::store::records::Records;
 use refused_calls::RefusedCalls;
 
 pub use by::By;
+
+/// Acts that controller 0.2 cannot read.
+const NEWER_ACTS: [Act; 5] = [Act::JobEnded, Act::NodeAsked, Act::LabelsChanged, Act::ScriptSaved, Act::ScriptRemoved];
 
 /// The audit: nothing is said of a change before it can be noted.
 ///
@@ -41,6 +45,8 @@ pub struct Audit {
     journal: Arc<Keeper>,
     queue: Arc<OwnerQueue>,
     log: Mutex<AuditLog>,
+    /// Only for the format marker.
+    records: Records,
     /// Held for itself alone.
     refused_calls: Mutex<RefusedCalls>,
     /// How far the audit reaches, as the worker was told.
@@ -73,9 +79,15 @@ impl AuditedChange {
 }
 
 impl Audit {
-    pub(super) fn new(clock: Arc<dyn Clock>, journal: Arc<Keeper>, queue: Arc<OwnerQueue>, log: AuditLog) -> Self {
+    pub(super) fn new(
+        clock: Arc<dyn Clock>,
+        journal: Arc<Keeper>,
+        queue: Arc<OwnerQueue>,
+        log: AuditLog,
+        records: Records,
+    ) -> Self {
         let (refused_calls, handed_over) = (Mutex::default(), Mutex::default());
-        Self { clock, journal, queue, log: Mutex::new(log), refused_calls, handed_over }
+        Self { clock, journal, queue, log: Mutex::new(log), records, refused_calls, handed_over }
     }
 
     /// Makes a change and notes who made it and what came of it.
@@ -143,6 +155,12 @@ impl Audit {
                 "Another controller has taken over.",
                 "the audit is another controller's by now",
             ));
+        }
+        // The marker only improves an error message, so a failure must not cost an entry.
+        if notes.iter().any(|note| NEWER_ACTS.contains(&note.action))
+            && let Err(error) = self.records.mark_format()
+        {
+            tracing::warn!("cannot mark the state's format: {error}");
         }
         let is_news = !notes.is_empty();
         log.record(notes).map_err(|error| {

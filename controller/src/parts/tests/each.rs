@@ -38,13 +38,15 @@ fn each_part_opens_and_answers_with_only_the_parts_before_it() {
 
     let owner_queue = Arc::new(OwnerQueue::new(layout.owner_requests, layout.owner_responses));
     let log = AuditLog::open(layout.audit, clock.now()).unwrap();
-    let audit = Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log));
+    let records = Records::new(layout.identities);
+    let audit =
+        Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records.clone()));
     let act = AuditedChange::new(Act::WindowClosed, None);
     audit.audited(&By::Operator(0), &act, || Ok(())).unwrap();
     assert_eq!(audit.size().0, 1);
 
     let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
-    let fleet = Arc::new(Fleet::open(below.clone(), Records::new(layout.identities)).unwrap());
+    let fleet = Arc::new(Fleet::open(below.clone(), records).unwrap());
     assert_eq!(fleet.lines(clock.now()), []);
 
     let dir = Arc::new(layout.orders);
