@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=fcf04def820cb9bc12d02879d9e4dd7837aedcfc # 0.1.0
+commit=461d7164fb6dda75cf66b1a5525645f2a046c8d1 # 0.2.0
 before=target/before
 
 if [ "$(cat "$before/commit" 2>/dev/null)" = "$commit" ]; then
@@ -25,9 +25,10 @@ has || absent "commit $commit is not in this clone; git fetch --unshallow brings
 mkdir -p "$before/tree"
 git -c safe.directory='*' archive "$commit" | tar -x -C "$before/tree"
 manifest=$before/tree/Cargo.toml
-qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || absent "the crates of 0.1 cannot be fetched"
+qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || absent "the crates of the previous version cannot be fetched"
 shared=${CARGO_BUILD_BUILD_DIR:-${CARGO_TARGET_DIR:-$PWD/target}}
+# --workspace gives the dependencies the same features as in our own build.
 env CARGO_BUILD_BUILD_DIR="$shared" CARGO_TARGET_DIR="$PWD/$before" qualification/cargo.sh build --quiet --locked \
-  --manifest-path "$manifest" -p lucia-agent -p lucia-controller -p lucia-worker -p luciactl --bins
+  --manifest-path "$manifest" --workspace --bin={lucia-node-agent,lucia-controller,lucia-enrollment-worker,luciactl}
 rm -rf "$before/tree"
 echo "$commit" >"$before/commit"

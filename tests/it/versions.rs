@@ -1,29 +1,35 @@
-//! Programs of 0.1 and of this version in one fleet, each way round, on the same state (design.md V1): the built programs, over
-//! TLS, in real time. `qualification/before.sh` builds those of 0.1.
+//! Programs of 0.2 and of this version in one fleet, each way round, on the same state (design.md V1): the built programs, over
+//! TLS, in real time. `qualification/before.sh` builds those of 0.2.
 //!
 //! | phase | controller | worker, agent, luciactl |
 //! |---|---|---|
-//! | 1 | this version | 0.1 |
-//! | 2 | 0.1 | this version |
-//! | 3 | this version | 0.1 |
+//! | 1 | this version | 0.2 |
+//! | 2 | 0.2 | this version |
+//! | 3 | this version | 0.2 |
 //!
 //! So each pair meets, and each program is once brought up to date and once taken back, with what the other left on its disk.
+//! In phase 3 a script waits for the old agent. Once it is accepted, neither agent nor controller can go back.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
 use lucia_agent::host::root::Root;
 use lucia_agent::host::state::{State, StateFile};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
-use lucia_tests::hostile_controller::now;
+use lucia_people::jobs::WaitReason;
 use lucia_tests::jail::{self, Jail};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{SimNode, Target};
 use serde_json::Value;
 
 use crate::second::{programs, skip};
+
+#[path = "../bench/people.rs"]
+mod people;
 
 const ALL: [&str; 4] = ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
 /// Of those the one that is of another version than the rest.
@@ -35,6 +41,20 @@ const KEYS: &str = "etc/ssh/lucia-authorized-keys/alice";
 /// What is there in time: an agent has the worker's time with its second heartbeat, 30 s after its first.
 fn until<T>(there: impl Fn() -> Option<T>) -> Option<T> {
     (0..3).find_map(|_| lucia_tests::hostile_controller::until(&there))
+}
+
+fn origin(site: &Site) -> String {
+    format!("https://localhost:{}", site.address.port())
+}
+
+fn outcome(mut program: Running) -> (Option<i32>, String) {
+    (program.ended().and_then(|status| status.code()), program.said())
+}
+
+#[track_caller]
+fn refuses_as_too_new(program: Running) {
+    let (exit, said) = outcome(program);
+    assert!(exit > Some(0) && said.contains("install the newer version again"), "{exit:?}: {said}");
 }
 
 /// The key that a phase orders.
@@ -111,7 +131,7 @@ impl Phase<'_> {
 
     /// alice becomes an owner.
     fn first_owner(&self) {
-        let url = format!("https://localhost:{}", self.story.site.address.port());
+        let url = origin(&self.story.site);
         let root = self.story.site.file("worker/ca/root.pem");
         let asked = self.json(&[
             "login",
@@ -148,29 +168,47 @@ impl Phase<'_> {
         assert!(found.is_some(), "{what}: {:?}\n{}\n{}", status(), agent.said(), self.controller.said());
     }
 
-    /// 0.1 cannot read the memory of orders that a later agent wrote, and begins another one: what was signed before that
-    /// is refused, and the keys stay.
-    fn an_agent_taken_back(&self) -> Running {
-        let held = || fs::read_to_string(self.story.jail.path(KEYS)).unwrap();
-        let before = held();
-        let agent = self.agent();
-        // From the worker's time on: before, it does not know when its new memory begins.
-        self.agent_says(&agent, "the worker's time", |status| status["owners"]["answeredAt"].is_string());
-        assert_eq!(held(), before);
-        // It reckons from when it asked, so it may be some seconds ahead.
-        let begun = now();
-        until(|| (now().since(begun).as_secs() > 5).then_some(()));
-        agent
+    /// Runs this version's luciactl, whatever the phase. Returns its exit code and all that it printed.
+    fn newer_luciactl(&self, args: &[&str]) -> (Option<i32>, String) {
+        let config = self.story.owner.join("luciactl.toml");
+        let args = [&["--config", config.to_str().unwrap()], args].concat();
+        outcome(Running::start(&self.story.ours.join("luciactl"), &args, &self.story.path("luciactl.log")).unwrap())
+    }
+
+    fn exec(&self, node: &str) -> (Option<i32>, String) {
+        let script = self.story.site.file("script.sh");
+        fs::write(&script, "true\n").unwrap();
+        self.newer_luciactl(&["exec", "--node", node, &script, "--yes"])
+    }
+
+    /// CLI and page both name the old agent as the reason.
+    async fn the_script_still_waits(&self) {
+        let reason = WaitReason::OldAgent.words();
+        let drafts: Value = serde_json::from_str(&self.newer_luciactl(&["--json", "drafts"]).1).unwrap();
+        let exec = drafts["drafts"].as_array().unwrap().iter().find(|draft| draft["kind"] == "exec").unwrap();
+        let code = exec["code"].as_str().unwrap();
+        let (exit, said) = self.newer_luciactl(&["result", code]);
+        assert!(exit == Some(2) && said.contains(reason), "{said}");
+
+        let site = &self.story.site;
+        let target = Target::new(site.address, "localhost", &site.root_pem().unwrap()).unwrap();
+        let page = people::Page { origin: origin(site).parse().unwrap(), target };
+        let cookie = page.enter(site, "bob", 72).await.unwrap().cookie;
+        let request = Request::get(format!("/orders/{code}")).header("Host", "localhost").header("Cookie", cookie);
+        let mut sender = page.target.connect().await.unwrap();
+        let answer = sender.send_request(request.body(Full::default()).unwrap()).await.unwrap();
+        let html = String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
+        assert!(html.contains(reason), "{html}");
     }
 
     /// An owner orders a key, and it is on the machine.
-    fn a_key_reaches_the_node(&self, phase: u8, node: &str, agent: Option<Running>) {
+    fn a_key_reaches_the_node(&self, phase: u8, node: &str) {
         let key = ssh_key(phase);
         let file = self.story.owner.join("new.pub");
         fs::write(&file, format!("{key} alice@desk\n")).unwrap();
         let label = format!("desk-{phase}");
         self.owner(&["keys", "add", "alice", file.to_str().unwrap(), "--label", &label, "--nodes", node, "--yes"]);
-        let agent = agent.unwrap_or_else(|| self.agent());
+        let agent = self.agent();
         let done = |status: &Value| {
             let orders = status["owners"]["orders"].as_array().cloned().unwrap_or_default();
             orders.last().is_some_and(|order| order["kind"] == "ssh-key" && order["refused"].is_null())
@@ -181,6 +219,16 @@ impl Phase<'_> {
         let wanted = usize::from(phase);
         until(|| (drafts().iter().filter(is_done).count() == wanted).then_some(()))
             .unwrap_or_else(|| panic!("{:?}", drafts()));
+        // No order was offered in vain, and no call failed. This machine has no PID 1, which only directory and keys need.
+        self.agent_says(&agent, "no refusal", |status| {
+            let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+            list(&status["owners"]["orders"])
+                .iter()
+                .all(|order| order["kind"] == "ssh-key" && order["refused"].is_null())
+                && list(&status["refusals"])
+                    .iter()
+                    .all(|refusal| refusal["call"] == "directory" || refusal["call"] == "keys")
+        });
         drop(agent);
         // There is no directory here that knows accounts: the file of one that has one is replaced from a start on.
         self.story.jail.put(KEYS, OLD_KEY.as_bytes()).unwrap();
@@ -207,7 +255,7 @@ impl Phase<'_> {
     }
 }
 
-// spec: VE-409
+// spec: VE-409, VE-410, VE-411
 #[tokio::test]
 async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let Some(ours) = programs() else {
@@ -219,17 +267,19 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/before");
     let before = built.join("debug");
     if let Ok(why) = fs::read_to_string(built.join("absent")) {
-        eprintln!("there are no programs of 0.1 to run: {why}");
+        eprintln!("there are no programs of 0.2 to run: {why}");
         return;
     }
     if !before.join(CONTROLLER).is_file() {
-        return skip("versions", "the programs of 0.1 are not built; `qualification/before.sh` does it");
+        return skip("versions", "the programs of 0.2 are not built; `qualification/before.sh` does it");
     }
     let dir = lucia_tests::programs::Scratch::new("versions").unwrap();
     let bin = Story::mixed(dir.path(), &ours, &before, true);
     let site = Site::lay(&bin, "versions", 64, "owner").unwrap();
-    for file in ["controller.toml", "worker.toml"] {
-        let text = fs::read_to_string(site.file(file)).unwrap();
+    for (file, first) in
+        [("controller.toml", format!("page-origin = {:?}\n", origin(&site))), ("worker.toml", String::new())]
+    {
+        let text = first + &fs::read_to_string(site.file(file)).unwrap();
         let name = format!("\"{CONTROLLER_NAME}\"");
         fs::write(site.file(file), text.replacen(&name, &format!("{name}, \"localhost\""), 1)).unwrap();
     }
@@ -281,11 +331,42 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     state.replace(StateFile::Directory, br#"{"sssd":"[sssd]\n","sshd":null}"#).unwrap();
     drop(state);
 
-    phase.a_key_reaches_the_node(1, &name, None);
+    phase.a_key_reaches_the_node(1, &name);
     drop(phase);
-    for (number, controller_is_ours) in [(2, false), (3, true)] {
-        let phase = story.phase(controller_is_ours).await;
-        let agent = (number == 3).then(|| phase.an_agent_taken_back());
-        phase.a_key_reaches_the_node(number, &name, agent);
-    }
+    across_versions(story, &name).await;
+}
+
+async fn across_versions(mut story: Story, name: &str) {
+    let phase = story.phase(false).await;
+    phase.a_key_reaches_the_node(2, name);
+    let (exit, said) = phase.exec(name);
+    assert!(exit > Some(0) && said.contains("version"), "{said}");
+    drop(phase);
+
+    let phase = story.phase(true).await;
+    let agent = phase.agent();
+    phase.agent_says(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
+    let (exit, said) = phase.exec(name);
+    assert!(exit == Some(2) && said.contains(WaitReason::OldAgent.words()), "{said}");
+    drop(agent);
+    phase.a_key_reaches_the_node(3, name);
+    phase.the_script_still_waits().await;
+    // This puts an act into the audit that 0.2 does not know.
+    assert_eq!(phase.newer_luciactl(&["label", name, "rack=b"]).0, Some(0));
+    drop(phase);
+    let settings = ["run", "--config", &story.site.file("controller.toml")];
+    refuses_as_too_new(Running::start(&story.before.join(CONTROLLER), &settings, &story.path("refused.log")).unwrap());
+
+    // The advice works, and so does the advice for the waiting script.
+    let (worker, controller) = story.site.up().await.unwrap();
+    story.jail.program = story.ours.join("lucia-node-agent");
+    assert_eq!(outcome(story.jail.start(&["policy", "allow", "exec"], &story.path("agent.log")).unwrap()).0, Some(0));
+    let phase = Phase { story: &story, controller, worker };
+    phase.agent_says(&phase.agent(), "the script", |status| {
+        let mut orders = status["owners"]["orders"].as_array().into_iter().flatten();
+        orders.any(|order| order["kind"] == "exec" && order["refused"].is_null())
+    });
+    drop(phase);
+    story.jail.program = story.before.join("lucia-node-agent");
+    refuses_as_too_new(story.jail.start(&["managed-run"], &story.path("agent.log")).unwrap());
 }
