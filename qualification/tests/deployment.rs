@@ -174,11 +174,62 @@ fn set_up(host: &Node) {
         refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);
     }
     let key = does(host, &format!("sha256sum <{ROOT_KEY}"));
-    for _ in 0..2 {
-        does(host, "lucia-enrollment-worker setup --root-key-to /mnt/key");
+    for moves_it in [true, false] {
+        let said = does(host, "lucia-enrollment-worker setup --root-key-to /mnt/key 2>&1");
+        assert_eq!(said.contains("WARNING"), moves_it, "/mnt is on the host's own drive: {said}");
         assert_eq!(does(host, &format!("test ! -e {ROOT_KEY} && sha256sum </mnt/key/root.key")), key);
     }
     assert!(!does(host, "lucia-enrollment-worker status").contains(ROOT_KEY));
+}
+
+// spec: ST-604
+#[test]
+fn setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works() {
+    if skipped("setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works") {
+        return;
+    }
+    let scratch = Scratch::new("setup-cut");
+    let spec = scratch.spec("host");
+    lay_host(&spec.upper.join("root"));
+    let host = Node::boot(spec).unwrap();
+    // Setup stops at the masked unit, after its last write. That saves starting the services in every round.
+    does(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl mask lucia-controller");
+    let setup = format!("{SETUP} --root-key-to /mnt/key");
+    // strace counts per process, so each start lets another part of setup reach the count first.
+    let no_fleet = "rm -rf /etc/lucia/root.pem /var/lib/lucia/worker* /mnt/key && systemd-tmpfiles --create --prefix /var/lib/lucia";
+    for (start, end) in
+        [("rm -rf /etc/lucia", "Create the fleet"), ("true", "Copy"), ("lucia-enrollment-worker init", "Check")]
+    {
+        for cut in 1.. {
+            does(&host, &format!("{no_fleet} && {start}"));
+            let inside = host.command(&["sh", "-c", &setup]);
+            let mut strace = Program::Built("strace".into()).command();
+            strace.args([
+                "-fqq",
+                "--trace=fsync,fdatasync",
+                &format!("--inject=fsync,fdatasync:signal=KILL:when={cut}"),
+            ]);
+            let killed = strace.arg(inside.get_program()).args(inside.get_args()).output().unwrap();
+
+            let mut again = does(&host, &format!("! {setup} 2>&1"));
+            if let Some(cure) = again.lines().find(|line| line.starts_with("  mv ")) {
+                again = does(&host, &format!("{cure} && ! {setup} 2>&1"));
+            }
+            assert!(again.contains("masked"), "{start}, cut {cut}: {again}");
+            does(
+                &host,
+                &format!("test -s /mnt/key/root.key && test ! -e {ROOT_KEY} && lucia-enrollment-worker audit anchors"),
+            );
+            does(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
+            if String::from_utf8_lossy(&killed.stdout).contains(end) {
+                println!("{start}: {} cuts", cut - 1);
+                assert!(cut > 3, "{killed:?}");
+                break;
+            }
+            assert!(String::from_utf8_lossy(&killed.stderr).contains("SIGKILL"), "{killed:?}");
+        }
+    }
+    does(&host, &format!("systemctl unmask lucia-controller && {setup}"));
 }
 
 // spec: ST-603

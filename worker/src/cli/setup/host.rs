@@ -32,7 +32,7 @@ pub(super) struct SiteHost {
 
 impl SiteHost {
     pub(super) fn has_fleet(&self) -> bool {
-        self.config.state_dir.join("ledger.jsonl").exists()
+        self.config.state_dir.join("ledger.jsonl").metadata().is_ok_and(|ledger| ledger.len() > 0)
     }
 
     pub(super) fn ca(&self) -> Result<PrivateDir, Exit> {

@@ -90,6 +90,7 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
         steps.push(SetupStep::CreateExchange(host.config.controller_state.clone()));
     }
     if !host.has_fleet() {
+        refuse_unfinished_ca(&host.config.state_dir)?;
         steps.push(SetupStep::Init(host.config.state_dir.clone()));
     }
     steps.extend(root_certificate(&host)?);
@@ -103,6 +104,19 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     Ok((host, steps))
+}
+
+/// Only a person can tell an interrupted `init` from a fleet that lost its ledger.
+fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
+    if !state_dir.join("ca").exists() {
+        return Ok(());
+    }
+    Err(Exit::refused(format!(
+        "{0} has a CA, but its ledger is missing or empty. If this site has ever run, restore the directory from a \
+         backup. If its first setup was interrupted, run this and then setup again:\n  \
+         mv {0}/* \"$(mktemp -d {0}.unfinished.XXXX)\"",
+        state_dir.display()
+    )))
 }
 
 fn existing(path: &Path) -> Result<Option<String>, Exit> {
