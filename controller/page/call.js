@@ -2,7 +2,7 @@
 import { main } from './say.js';
 
 // What the page asks by itself does not keep anybody signed in.
-const QUIET = { 'Lucia-Background': '1' };
+export const QUIET = { 'Lucia-Background': '1' };
 
 class Refused extends Error {
   constructor(error, status) {

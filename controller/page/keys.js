@@ -1,8 +1,10 @@
-// SSH keys: which an account has, and the order that gives or takes one.
+// SSH keys: which an account has, and the order that gives or takes one. Only documents that choose nodes load it.
 import { call } from './call.js';
+import { ACTS, FORMS, run } from './lucia.js';
 import { draft } from './orders.js';
 import { refresh } from './refresh.js';
-import { by } from './say.js';
+import { by, say } from './say.js';
+import { matches } from './servers.js';
 import { base64, bytes, sha256, utf8 } from './text.js';
 
 // The keys of an account by the last order that was given, and whom that is for.
@@ -15,7 +17,7 @@ async function held(account) {
 }
 
 // A private key that was pasted by mistake stays in no field and in no memory of the page.
-export function forgetPrivate(field) {
+function forgetPrivate(field) {
   if (!/PRIVATE KEY|PuTTY-User-Key-File/.test(field.value)) return false;
   field.value = '';
   return true;
@@ -47,10 +49,10 @@ const nodeBoxes = () => [...document.querySelectorAll('#choose input')];
 export const tellChosen = () => {
   const count = nodeBoxes().filter((box) => box.checked).length;
   by('chosen').textContent = count === 0 ? 'none chosen' : `${count} chosen`;
-  by('chosen-why').hidden = true;
+  by('chosen-why')?.setAttribute('hidden', '');
 };
 
-export function takes(form) {
+function takes(form) {
   const take = form.elements.what.value === 'take';
   by('give-part').hidden = take;
   by('take-part').hidden = !take;
@@ -61,7 +63,7 @@ export function takes(form) {
 }
 
 // Puts in what the account has: its keys to take, its nodes chosen.
-export async function fill(form, fingerprint) {
+async function fill(form, fingerprint) {
   const account = form.elements.account.value;
   const has = await held(account);
   by('account-new').hidden = !account || Boolean([...document.querySelectorAll('tr[data-account]')].find((row) => row.dataset.account === account));
@@ -108,7 +110,7 @@ async function orderKeys(form) {
   refresh();
 }
 
-export const ACTS = {
+Object.assign(ACTS, {
   'take-key': async ({ dataset }) => {
     const form = by('keys-form');
     if (!form) throw new Error('There is no node left that an order could name.');
@@ -127,11 +129,19 @@ export const ACTS = {
     for (const box of nodeBoxes()) box.checked = false;
     tellChosen();
   },
-};
+});
+FORMS['keys-form'] = orderKeys;
 
-export const FORMS = {
-  'keys-form': orderKeys,
-};
+document.addEventListener('change', ({ target }) => {
+  if (target.name === 'what') takes(target.form);
+  if (target.name === 'what' || target.id === 'account') run((form) => fill(form), target.form);
+  if (target.name === 'node') tellChosen();
+});
+document.addEventListener('input', ({ target }) => {
+  if (target.id === 'key-text' && forgetPrivate(target)) say(target.dataset.private, true, target);
+  if (target.id !== 'node-filter') return;
+  for (const item of document.querySelectorAll('#choose li')) item.hidden = !matches(item, target.value);
+});
 
 // From a server's document: keys on that one.
 if (by('choose') && location.hash.length === 33) {

@@ -44,6 +44,8 @@ function live() {
   source.addEventListener('list', (event) => {
     if (String(JSON.parse(event.data).sequence) !== main.dataset.sequence) refresh();
   });
+  // An order or a label has changed.
+  source.addEventListener('orders', () => refresh());
   source.addEventListener('error', () => {
     isLive(false);
     due = Infinity;

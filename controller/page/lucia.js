@@ -1,5 +1,4 @@
 // The page's own script: what a click, a form and typing lead to, in modules of one concern each.
-import * as keys from './keys.js';
 import './live.js';
 import * as machines from './machines.js';
 import * as orders from './orders.js';
@@ -13,10 +12,14 @@ const copy = async (button) => {
   say('Copied.', false, button);
 };
 
-const ACTS = { ...keys.ACTS, ...machines.ACTS, ...orders.ACTS, ...passkeys.ACTS, copy };
-const FORMS = { ...keys.FORMS, ...machines.FORMS, ...passkeys.FORMS };
+export const ACTS = { ...machines.ACTS, ...orders.ACTS, ...passkeys.ACTS, copy };
+export const FORMS = { ...machines.FORMS, ...passkeys.FORMS };
 
-async function run(act, element, button) {
+// Loaded only where it is used.
+const jobs = (name) => async (element) => (await import('./jobs.js')).ACTS[name]?.(element);
+if (document.querySelector('[data-jobs]')) run(jobs('start'), document);
+
+export async function run(act, element, button) {
   if (!act || button?.disabled) return;
   if (button) button.disabled = true;
   say('');
@@ -33,17 +36,14 @@ async function run(act, element, button) {
 
 document.addEventListener('click', (event) => {
   const button = event.target.closest('button[data-act]');
-  if (button) run(ACTS[button.dataset.act], button, button);
+  if (button) run(ACTS[button.dataset.act] ?? jobs(button.dataset.act), button, button);
 });
 document.addEventListener('submit', (event) => {
   event.preventDefault();
-  run(FORMS[event.target.id], event.target, event.submitter);
+  run(FORMS[event.target.id] ?? jobs(event.target.id), event.target, event.submitter);
 });
 document.addEventListener('change', ({ target }) => {
   if (target.id === 'hostname' || target.name === 'disk') run(machines.isKnown, target.form);
-  if (target.name === 'what') keys.takes(target.form);
-  if (target.name === 'what' || target.id === 'account') run((form) => keys.fill(form), target.form);
-  if (target.name === 'node') keys.tellChosen();
 });
 document.addEventListener('input', ({ target }) => {
   // A browser's own words for a wrong form do not say which one is right.
@@ -51,11 +51,8 @@ document.addEventListener('input', ({ target }) => {
     target.setCustomValidity('');
     if (target.validity.patternMismatch) target.setCustomValidity(`${target.title}.`);
   }
-  if (target.id === 'key-text' && keys.forgetPrivate(target)) say(target.dataset.private, true, target);
   if (target.id === 'audit-filter') sift();
   if (target.id === 'list-filter' || target.id === 'only-looks') choose();
-  if (target.id !== 'node-filter') return;
-  for (const item of document.querySelectorAll('#choose li')) item.hidden = !item.textContent.includes(target.value);
 });
 
 index();

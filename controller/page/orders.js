@@ -19,6 +19,7 @@ export async function draft(kind, nodes, body, state) {
   by('draft').hidden = false;
   by('draft-head').focus();
   follow(code);
+  return code;
 }
 
 // Tells where the last drafted order stands, until nothing becomes of it any more.
@@ -50,7 +51,7 @@ async function follow(code) {
 }
 
 // Signs the order of this document with a passkey for orders, where the roster allows that.
-async function signHere({ dataset }) {
+export async function signHere({ dataset }) {
   const { draft: { intentJson } } = await call('GET', `/api/host/orders/${dataset.code}`);
   if (await codeOf(utf8(intentJson)) !== dataset.code) throw new Error('The controller answered with another order than this one. Sign nothing, and look at the controller.');
   const keys = new Map(dataset.passkeys.split(' ').map((pair) => pair.split(':')));

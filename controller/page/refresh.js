@@ -9,7 +9,7 @@ const keyOf = (node) => node.dataset?.node ?? node.dataset?.key;
 // Makes `old` say what `fresh` says and leaves in place whatever does already, so that a reader loses neither focus nor place.
 // It stops after each element, as hundreds of rows are more than a browser may do without listening to a person.
 function* morph(old, fresh) {
-  if (old.isEqualNode(fresh)) return;
+  if ('own' in old.dataset || old.isEqualNode(fresh)) return;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const keyed = new Map();

@@ -58,11 +58,17 @@ export function change(fresh) {
   requestAnimationFrame(work);
 }
 
+// Part of a name matches, but only a whole label does.
+export function matches({ textContent }, filter) {
+  const words = textContent.trim().split(' ');
+  return filter.split(/[ ,]/).every((word) => (word.includes('=') ? words.includes(word) : words.some((name) => !name.includes('=') && name.includes(word))));
+}
+
 // Shows the rows that a reader asked for; a fresh list knows nothing of that.
 export function choose() {
   const [name, looks] = [by('list-filter')?.value ?? '', by('only-looks')?.checked];
   for (const row of rows.values()) {
-    const hidden = !row.cells[0].textContent.includes(name) || Boolean(looks && !row.lastElementChild.textContent);
+    const hidden = !matches(row.cells[0], name) || Boolean(looks && !row.lastElementChild.textContent);
     if (row.hidden !== hidden) row.hidden = hidden;
   }
 }

@@ -15,7 +15,7 @@ export function agree(state) {
   const words = wordsOf(state);
   if (by('draft-state').textContent !== words) by('draft-state').textContent = words;
   if (state.dataset.waits === 'false') {
-    by('draft-head').textContent = 'Your order';
+    by('draft-head').textContent = by('progress') ? 'Your stop order' : 'Your order';
     by('draft-sign').hidden = true;
   }
   return true;

@@ -10,6 +10,7 @@ const DOCS: &[&str] = &[
     "docs/uninstall.md",
     "docs/join.md",
     "docs/accounts.md",
+    "docs/scripts.md",
     "docs/new-server.md",
     "ARCHITECTURE.md",
     "SPECIFICATION.md",

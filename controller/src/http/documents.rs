@@ -18,8 +18,9 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    Audit, AuditPart, Device, Drafting, Frame, GivenKeys, Gone, Keys, Order, OrderFacts, OrderedKeys, Orders, Owners,
-    Passkeys, Server, ServerFacts, Servers, SignIn, Who, Window, render,
+    Audit, AuditPart, Device, Drafting, Frame, GivenKeys, Gone, JobCandidate, JobFacts, Keys, Order, OrderFacts,
+    OrderedKeys, Orders, Owners, Passkeys, RestartPage, RunPage, ScriptsPage, Server, ServerFacts, Servers, SignIn,
+    Who, Window, render,
 };
 use crate::parts::{By, InSession, Parts};
 use crate::refusal::{Refusal, chain};
@@ -93,7 +94,10 @@ impl DocumentCall {
             frame.drafting(self.drafting(parts)).after(sequence)
         };
         match self.page {
-            Page::Servers => render(&Servers::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.servers())),
+            Page::Servers => render(
+                &Servers::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.servers())
+                    .labelled(|id| parts.labels.of(id)),
+            ),
             // A machine becomes a node, and a node is removed, while somebody looks at it: whatever it is now is shown.
             Page::Server | Page::Device => {
                 let id = self.id()?;
@@ -118,7 +122,7 @@ impl DocumentCall {
                 let agent = parts.fleet.agent_of(id);
                 let (certificate, agent) = (certificate.as_ref(), agent.as_ref());
                 let facts = ServerFacts { view: &view, why: &why, events: &events, certificate, agent };
-                render(&Server::new(frame(view.node.hostname.as_str()), &facts))
+                render(&Server::new(frame(view.node.hostname.as_str()), &facts).labelled(parts.labels.of(id)))
             }
             Page::Orders => {
                 let after: Option<VerificationCode> = self.query("after")?;
@@ -132,7 +136,7 @@ impl DocumentCall {
             Page::Order => {
                 let code = self.target.code.as_ref().ok_or_else(not_there)?;
                 let view = parts.orders.draft(code)?;
-                let (line, ..) = parts.orders.select(|id, _| id.code() == *code).pop().ok_or_else(not_there)?;
+                let line = parts.orders.line(code)?;
                 let read = view.draft.read();
                 let read =
                     read.map_err(|error| Refusal::logged(Code::NotFound, "It cannot be read.", chain(&error)))?;
@@ -140,11 +144,23 @@ impl DocumentCall {
                 let roster = roster.as_deref().map(VerifiedRoster::roster);
                 let names = parts.journal.names();
                 let facts = OrderFacts { line: &line, read: &read, roster, names: &names };
-                render(&Order::new(frame(&format!("Order {code}")), &facts))
+                let (frame, only) = (frame(&format!("Order {code}")), self.query::<NodeId>("node")?);
+                let output = |node: &NodeId| Some(parts.jobs.result(code, node).ok()?.result.output);
+                let progress = line.kind.is_job().then(|| parts.jobs.progress(code)).transpose()?;
+                let job = progress
+                    .map(|view| JobFacts::new(&frame, view, only.as_ref(), output, |id| parts.fleet.agent_of(id)));
+                render(&Order::new(frame, &facts).with_job(job))
             }
+            Page::Run => render(&RunPage {
+                frame: frame("Run a script"),
+                nodes: &candidates(parts),
+                scripts: &parts.scripts.all().scripts,
+            }),
+            Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &candidates(parts) }),
+            Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &parts.scripts.all().scripts }),
             Page::Keys => {
                 let nodes = parts.nodes().nodes;
-                render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes))
+                render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes).labelled(parts.labels.all()))
             }
             Page::Owners => {
                 let roster = parts.people.verified_roster();
@@ -179,12 +195,26 @@ impl DocumentCall {
     }
 }
 
+/// The nodes that can be chosen for a job, by name.
+fn candidates(parts: &Parts) -> Vec<JobCandidate> {
+    let candidate = |line: NodeLine| JobCandidate {
+        labels: parts.labels.of(&line.node_id),
+        agent: parts.fleet.agent_of(&line.node_id),
+        line,
+    };
+    parts.nodes().nodes.into_iter().map(candidate).collect()
+}
+
 /// The newest order that admits this machine, unless nothing comes of it any more.
 fn admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     let orders = parts.orders.select(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
     orders.into_iter().map(|(line, ..)| line).find(|line| match line.state {
-        DraftState::Drafted | DraftState::Signed | DraftState::Done => true,
-        DraftState::Refused | DraftState::Replaced | DraftState::NobodyLeft | DraftState::Expired => false,
+        DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
+        DraftState::Failed
+        | DraftState::Refused
+        | DraftState::Replaced
+        | DraftState::NobodyLeft
+        | DraftState::Expired => false,
     })
 }
 
@@ -205,6 +235,8 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
             DraftState::Expired => {}
             DraftState::NobodyLeft if line.signers.is_empty() => {}
             DraftState::Signed
+            | DraftState::Running
+            | DraftState::Failed
             | DraftState::Done
             | DraftState::Refused
             | DraftState::Replaced

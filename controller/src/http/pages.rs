@@ -39,6 +39,9 @@ pages! {
     Device "/devices/{id}" SignedIn;
     Orders "/orders" SignedIn;
     Order "/orders/{code}" SignedIn;
+    Run "/run" SignedIn;
+    Restart "/restart" SignedIn;
+    Scripts "/scripts" SignedIn;
     Keys "/keys" SignedIn;
     Owners "/owners" SignedIn;
     Audit "/audit" SignedIn;

@@ -251,12 +251,13 @@ mod tests {
                 Row::People(call) => [true, call.caller() != Who::Anyone],
                 Row::Node(_) | Row::Page(_) => [true, false],
             };
-            let path = row.path().replace("{id}", ID).replace("{code}", code.as_str());
+            let path = row.path().replace("{id}", ID).replace("{code}", code.as_str()).replace("{name}", "a.sh");
             let has = |part: &str| row.path().contains(part);
             let want = RouteTarget {
                 row,
                 id: has("{id}").then(|| id.clone()),
                 code: has("{code}").then(|| code.clone()),
+                name: has("{name}").then(|| "a.sh".parse().unwrap()),
                 query: None,
             };
             for (side, there) in [Side::Network, Side::Operator].into_iter().zip(sides) {
@@ -305,6 +306,8 @@ mod tests {
             "/api/nodes//challenge".to_owned(),
             "/api/nodes/challenge".to_owned(),
             "/api/nodes/{id}/challenge".to_owned(),
+            "/api/host/scripts/..".to_owned(),
+            "/api/host/scripts/a/b".to_owned(),
             "/x".to_owned(),
             String::new(),
             "*".to_owned(),

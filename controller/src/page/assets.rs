@@ -25,6 +25,7 @@ assets! {
     Style "lucia.css";
     Lucia "lucia.js";
     Call "call.js";
+    Jobs "jobs.js";
     Keys "keys.js";
     Live "live.js";
     Machines "machines.js";

@@ -89,13 +89,17 @@ fn admitted(device: &DeviceView, admission: Option<&DraftLine>) -> Option<String
             "It asks for its certificate, and the worker issues it once its admission is signed: luciactl sign {}.",
             line.code
         )),
-        DraftState::Signed => {
+        DraftState::Signed | DraftState::Running => {
             Some("Its admission is signed and goes to the worker, which then issues its certificate.".to_owned())
         }
         DraftState::Done => Some(
             "It is admitted: the worker issues its certificate, and its first heartbeat makes it a node.".to_owned(),
         ),
-        DraftState::Refused | DraftState::Replaced | DraftState::NobodyLeft | DraftState::Expired => None,
+        DraftState::Refused
+        | DraftState::Failed
+        | DraftState::Replaced
+        | DraftState::NobodyLeft
+        | DraftState::Expired => None,
     }
 }
 

@@ -1,14 +1,19 @@
 //! SSH keys by account, and the form that drafts the next order about them.
 
+use std::collections::BTreeMap;
+
 use askama::Template;
 use lucia_people::host_api::NodeLine;
+use lucia_people::labels::LabelsView;
 use lucia_people::owner_api::DraftState;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::{counted, shown};
 use lucia_proto::orders::SshKeys;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
 use lucia_proto::pki::key::VerificationCode;
 
+use super::words::spaced;
 use super::{Frame, Tone};
 
 /// The document.
@@ -20,6 +25,7 @@ pub(crate) struct Keys<'a> {
     nodes: &'a [NodeLine],
     /// The kinds of key that nodes take, with a space between.
     kinds: String,
+    labels: BTreeMap<NodeId, String>,
 }
 
 /// What is wrong with a key, for the form that checks it before handing it in.
@@ -72,6 +78,17 @@ fn nodes_words(&GivenKeys { nodes, gone, .. }: &GivenKeys) -> String {
 impl<'a> Keys<'a> {
     /// The document; `nodes` are those that an order may name.
     pub(crate) fn new(frame: Frame, accounts: &'a [OrderedKeys], nodes: &'a [NodeLine]) -> Self {
-        Self { frame, accounts, nodes, kinds: SshKeyKind::ALL.map(SshKeyKind::as_str).join(" ") }
+        Self {
+            frame,
+            accounts,
+            nodes,
+            kinds: SshKeyKind::ALL.map(SshKeyKind::as_str).join(" "),
+            labels: BTreeMap::new(),
+        }
+    }
+
+    /// The same with each node's labels.
+    pub(crate) fn labelled(self, view: LabelsView) -> Self {
+        Self { labels: view.nodes.into_iter().map(|node| (node.node_id, spaced(&node.labels))).collect(), ..self }
     }
 }

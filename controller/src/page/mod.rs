@@ -7,6 +7,7 @@
 mod assets;
 mod chart;
 mod device;
+mod jobs;
 mod keys;
 mod lists;
 mod orders;
@@ -27,6 +28,7 @@ use crate::refusal::Refusal;
 
 pub(crate) use assets::Asset;
 pub(crate) use device::Device;
+pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
 pub(crate) use keys::{GivenKeys, Keys, OrderedKeys};
 pub(crate) use lists::{Audit, AuditPart, Passkeys, SignIn, Trouble, Window};
 pub(crate) use orders::{Order, OrderFacts, Orders};
@@ -76,6 +78,7 @@ const LIST: &[(&str, &str)] = &[
     ("/", "Servers"),
     ("/window", "Discovery"),
     ("/orders", "Orders"),
+    ("/scripts", "Scripts"),
     ("/keys", "SSH keys"),
     ("/owners", "Owners"),
     ("/audit", "Audit"),
@@ -101,11 +104,12 @@ impl Frame {
     fn list(&self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
         // A server is one of the servers, and an order one of the orders.
         let at = match self.at {
-            "/servers/{id}" | "/devices/{id}" => "/",
+            "/servers/{id}" | "/devices/{id}" | "/run" | "/restart" => "/",
             "/orders/{code}" => "/orders",
             at => at,
         };
-        LIST.iter().map(move |(path, name)| (*path, *name, *path == at))
+        let allowed = LIST.iter().filter(|(path, _)| *path != "/scripts" || self.orders());
+        allowed.map(move |(path, name)| (*path, *name, *path == at))
     }
 
     fn orders(&self) -> bool {
@@ -145,9 +149,9 @@ impl Tone {
     /// Of an order in this state.
     const fn of(state: &DraftState) -> Self {
         match state {
-            DraftState::Drafted | DraftState::Signed => Self::Wait,
+            DraftState::Drafted | DraftState::Signed | DraftState::Running => Self::Wait,
             DraftState::Done => Self::Ok,
-            DraftState::Refused | DraftState::NobodyLeft => Self::Bad,
+            DraftState::Refused | DraftState::Failed | DraftState::NobodyLeft => Self::Bad,
             DraftState::Replaced | DraftState::Expired => Self::Calm,
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use lucia_people::jobs::is_for_owners;
 use lucia_people::owner_api::{DraftLine, DraftState, GoneNode};
 use lucia_people::words::{actor, order_refused};
 use lucia_proto::base::ids::NodeId;
@@ -12,9 +13,10 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::owner::{KeyUse, OwnerId, OwnerKey, Role};
 use lucia_proto::orders::roster::Roster;
-use lucia_proto::orders::{Actor, OrderCode, ReadDraft, Rule, Terms};
+use lucia_proto::orders::{Actor, OrderCode, OrderKind, ReadDraft, Rule, Terms};
 use lucia_proto::pki::key::NodePublicKey;
 
+use super::jobs::JobFacts;
 use super::words::{NOTHING, ago, left};
 use super::{Frame, Tone};
 
@@ -84,6 +86,9 @@ pub(crate) struct Order<'a> {
     /// How whoever looks may sign it on this page.
     here: Option<SignHere>,
     two: bool,
+    job: Option<JobFacts>,
+    /// How whoever looks may sign a stop on this page.
+    stop_here: Option<SignHere>,
 }
 
 /// What a button to sign on this page takes.
@@ -95,9 +100,9 @@ struct SignHere {
 }
 
 impl SignHere {
-    /// Nothing where the kind is not signed on this page, and for who has no passkey for orders or signed already.
-    fn new(frame: &Frame, line: &DraftLine, roster: &Roster) -> Option<Self> {
-        let drafting = frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&line.kind))?;
+    /// Nothing where the kind is not signed on this page, and for who has no passkey for orders.
+    fn new(frame: &Frame, kind: OrderKind, roster: &Roster) -> Option<Self> {
+        let drafting = frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind))?;
         let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role == Role::Owner)?;
         let passkey = |key: &OwnerKey| match key.key_use {
             KeyUse::OrderPasskey => {
@@ -108,8 +113,7 @@ impl SignHere {
         };
         let passkeys: Vec<String> = owner.keys.iter().filter_map(passkey).collect();
         let rp_id = roster.page_origin.as_ref()?.rp_id().to_owned();
-        let may = line.state == DraftState::Drafted && !line.signers.contains(&owner.id) && !passkeys.is_empty();
-        may.then(|| Self { rp_id, passkeys: passkeys.join(" ") })
+        (!passkeys.is_empty()).then(|| Self { rp_id, passkeys: passkeys.join(" ") })
     }
 }
 
@@ -196,20 +200,30 @@ impl<'a> Order<'a> {
             Terms::State { .. } => None,
         };
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
+        let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
+        let sign_here = |kind| roster.and_then(|roster| SignHere::new(&frame, kind, roster));
+        let words = if frame.orders() || !is_for_owners(line.kind) { read.words() } else { Vec::new() };
         Self {
             order: line,
             gone: line.gone.iter().map(|gone| GoneRow::new(gone, now)).collect(),
             nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,
-            lines: read.words().into_iter().map(|line| (line.starts_with("  "), line)).collect(),
+            lines: words.into_iter().map(|line| (line.starts_with("  "), line)).collect(),
             names: read.intent().nodes.iter().filter_map(hostname).collect(),
             signers: line.signers.iter().map(name).collect(),
             left: left.filter(|_| !line.state.is_over()),
             outcomes: line.told().map(outcome).collect(),
-            here: roster.and_then(|roster| SignHere::new(&frame, line, roster)),
+            here: sign_here(line.kind).filter(|_| line.state == DraftState::Drafted && !has_signed),
+            stop_here: sign_here(OrderKind::ExecStop),
+            job: None,
             page: page.and_then(|roster| roster.page_origin.as_ref()).map(ToString::to_string),
             two: roster.is_some_and(|roster| roster.policy.rule(line.kind) == Rule::TwoOwners),
             frame,
         }
+    }
+
+    /// The same with the progress of its job.
+    pub(crate) fn with_job(self, job: Option<JobFacts>) -> Self {
+        Self { job, ..self }
     }
 }

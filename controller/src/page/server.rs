@@ -3,6 +3,7 @@
 use askama::Template;
 use lucia_people::agents::AgentLine;
 use lucia_people::host_api::{EventLine, NodeLine, NodeView};
+use lucia_people::labels::Labels;
 use lucia_people::why::{Removed, Why, restored};
 use lucia_people::words::{actor, event_named, order_refused};
 use lucia_proto::base::ids::NodeId;
@@ -14,7 +15,7 @@ use lucia_proto::orders::{Body, CloneDecision, Decision, ReleaseLapse, RemoveIde
 
 use super::chart::{Chart, charts};
 use super::servers::state;
-use super::words::{ago, left, or_nothing, print_rows, span};
+use super::words::{ago, left, or_nothing, print_rows, spaced, span};
 use super::{Frame, Tone};
 use crate::parts::CertificateFacts;
 
@@ -24,6 +25,7 @@ use crate::parts::CertificateFacts;
 pub(crate) struct Server<'a> {
     frame: Frame,
     node: &'a NodeLine,
+    labels: Labels,
     why: &'a Why,
     print: Vec<[String; 2]>,
     state: &'static str,
@@ -114,6 +116,7 @@ impl<'a> Server<'a> {
         };
         Self {
             node: line,
+            labels: Labels::default(),
             why,
             print: print_rows(&view.fingerprint),
             state,
@@ -131,6 +134,11 @@ impl<'a> Server<'a> {
             split: split(view).filter(|_| drafts && why.frozen),
             frame,
         }
+    }
+
+    /// The same with the node's labels.
+    pub(crate) fn labelled(self, labels: Labels) -> Self {
+        Self { labels, ..self }
     }
 }
 

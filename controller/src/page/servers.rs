@@ -2,7 +2,9 @@
 
 use askama::Template;
 use lucia_people::host_api::{DeviceView, NodeLine, OnboardingView, Sample};
+use lucia_people::labels::Labels;
 use lucia_people::why::{Known, Next, Why, taken};
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{bytes, counted, shown};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::inventory::{BootMode, HardwareInventory};
@@ -11,7 +13,7 @@ use lucia_proto::node::state::SnapshotState;
 use serde::Serialize;
 
 use super::chart::spark;
-use super::words::{NOTHING, ago, left, one, or_nothing, print_rows};
+use super::words::{NOTHING, ago, left, one, or_nothing, print_rows, spaced};
 use super::{Frame, Tone};
 use crate::parts::ServerRow;
 
@@ -57,7 +59,8 @@ impl<'a> Pending<'a> {
 
 /// A node in the list.
 struct NodeRow {
-    id: String,
+    id: NodeId,
+    labels: String,
     cells: Cells,
 }
 
@@ -206,8 +209,10 @@ impl<'a> Servers<'a> {
     /// The list of everything.
     pub(crate) fn new(frame: Frame, onboarding: &'a OnboardingView, nodes: &[ServerRow]) -> Self {
         let now = frame.now;
-        let rows: Vec<NodeRow> =
-            nodes.iter().map(|row| NodeRow { id: row.line.node_id.to_string(), cells: cells(row, now) }).collect();
+        let rows: Vec<NodeRow> = nodes
+            .iter()
+            .map(|row| NodeRow { id: row.line.node_id.clone(), labels: String::new(), cells: cells(row, now) })
+            .collect();
         Self {
             window: onboarding.window_expires_at.map(|until| left(now, until)),
             worker: worker(onboarding),
@@ -216,6 +221,12 @@ impl<'a> Servers<'a> {
             nodes: rows,
             frame,
         }
+    }
+
+    /// The same with each node's labels.
+    pub(crate) fn labelled(mut self, labels: impl Fn(&NodeId) -> Labels) -> Self {
+        self.nodes.iter_mut().for_each(|row| row.labels = spaced(&labels(&row.id)));
+        self
     }
 }
 

@@ -16,6 +16,7 @@ use lucia_proto::test_support::OrderWorld;
 use super::*;
 
 mod about;
+mod jobs;
 mod modules;
 mod passkey;
 mod read;
@@ -109,6 +110,7 @@ fn line() -> NodeLine {
         last_seen_at: Some(time(NOW - 10)),
         certificate_expires_at: Some(time(NOW + 5 * 24 * 3600)),
         frozen: false,
+        keys_skipped: Vec::new(),
         directory: None,
     }
 }
@@ -289,7 +291,7 @@ fn documents() -> Vec<(&'static str, String)> {
 // spec: PG-11
 #[test]
 fn text_from_a_node_is_never_markup() {
-    for (name, text) in documents() {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))) {
         for markup in ["<script>alert", "<img", "onerror=y>", "<b>"] {
             assert!(!text.contains(markup), "{name} holds {markup}");
         }
@@ -304,7 +306,7 @@ fn text_from_a_node_is_never_markup() {
 // spec: PG-13
 #[test]
 fn no_document_has_a_script_or_style_of_its_own_and_all_have_landmarks() {
-    for (name, text) in documents() {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))) {
         let lower = text.to_ascii_lowercase();
         for inline in ["style=", "<style", "onclick", "javascript:", "http://", "https://", "<iframe"] {
             assert!(!lower.contains(inline), "{name} holds {inline}");
@@ -340,11 +342,16 @@ fn no_document_has_a_script_or_style_of_its_own_and_all_have_landmarks() {
 // spec: PG-13
 #[test]
 fn the_page_of_300_nodes_stays_under_150_kib() {
-    let files: usize = Asset::ALL.iter().map(|asset| asset.text().len()).sum();
+    // Only the documents about jobs load that module.
+    let files: usize = Asset::ALL.iter().filter(|asset| **asset != Asset::Jobs).map(|asset| asset.text().len()).sum();
     let list = render(&Servers::new(frame("/"), &onboarding(vec![device()]), &vec![row(); 300])).unwrap();
     assert!(files + list.len() < 150 * 1024, "{files} + {}", list.len());
     for (name, text) in documents() {
+        let files = if text.contains(Asset::Keys.path()) { files } else { files - Asset::Keys.text().len() };
         assert!(files + text.len() < 60 * 1024, "{name}: {files} + {}", text.len());
+    }
+    for (name, text) in jobs::documents(&frame("")) {
+        assert!(files + Asset::Jobs.text().len() + text.len() < 72 * 1024, "{name}: {files} + {}", text.len());
     }
 }
 

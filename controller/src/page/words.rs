@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_people::labels::Labels;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;
 
@@ -17,6 +18,11 @@ pub(super) fn print_rows(fingerprint: &Fingerprint) -> Vec<[String; 2]> {
         [first.join(" "), second.join(" ")]
     };
     fingerprint.rows().iter().map(halves).collect()
+}
+
+/// Labels with spaces between, so that lines can break there.
+pub(super) fn spaced(labels: &Labels) -> String {
+    labels.to_string().replace(',', " ")
 }
 
 /// A span in its largest unit.

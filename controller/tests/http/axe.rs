@@ -27,7 +27,7 @@ const RUN: &str = "const done = arguments[arguments.length - 1];
 const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hidden]')) hidden.hidden = false";
 
 /// The script; notes that `test` is skipped where it is not there.
-fn axe(test: &str) -> Option<String> {
+pub(crate) fn axe(test: &str) -> Option<String> {
     let script = std::fs::read_to_string(webdriver::target().join(AXE)).ok();
     if script.is_none() {
         webdriver::skip(test, "there is no axe-core in target/axe. Cure: make setup, with npm and its registry");
@@ -35,7 +35,7 @@ fn axe(test: &str) -> Option<String> {
     script
 }
 
-fn findings(browser: &Browser, path: &str) -> Vec<String> {
+pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (width, scheme) in [(1280, "light"), (1280, "dark"), (360, "light"), (360, "dark")] {
         browser.wide(width);

@@ -20,7 +20,8 @@ use crate::slow::wait_until;
 use crate::webdriver::{self, Browser};
 
 /// Every document that no id is needed for.
-pub(crate) const DOCUMENTS: &[&str] = &["/", "/window", "/orders", "/keys", "/owners", "/audit", "/passkeys"];
+pub(crate) const DOCUMENTS: &[&str] =
+    &["/", "/window", "/orders", "/run", "/restart", "/scripts", "/keys", "/owners", "/audit", "/passkeys"];
 
 // spec: PG-17
 #[test]

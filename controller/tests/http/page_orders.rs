@@ -69,7 +69,7 @@ fn says_of_the_key(browser: &Browser, why: &str) {
 }
 
 /// The order that the page has just drafted, as the controller has it.
-fn drafted(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCode, DraftView) {
+pub(crate) fn drafted(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCode, DraftView) {
     browser.until("a code to sign", |browser| {
         browser.run("return !document.getElementById('draft').hidden") == true
             && !shown(browser, "draft-code").is_empty()
@@ -80,7 +80,7 @@ fn drafted(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationC
 }
 
 /// Alice signs it as `luciactl sign CODE` does, on her own machine.
-fn sign(site: &Site, world: &OrderWorld, code: &VerificationCode, view: &DraftView) -> OrderId {
+pub(crate) fn sign(site: &Site, world: &OrderWorld, code: &VerificationCode, view: &DraftView) -> OrderId {
     let body = json::to_string(&world.alice.sign(&view.draft)).unwrap();
     let answer = call(site, &world.alice, "POST", &PeopleCall::Sign.path_for(code), &body);
     assert_eq!(answer.status, 200, "{answer:?}");

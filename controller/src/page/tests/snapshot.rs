@@ -11,7 +11,7 @@ use super::*;
 use crate::parts::AskedPasskey;
 
 /// Tags that end no line.
-const INLINE: [&str; 10] = ["a", "button", "code", "input", "label", "path", "span", "strong", "svg", "time"];
+const INLINE: [&str; 11] = ["a", "button", "code", "input", "label", "path", "small", "span", "strong", "svg", "time"];
 
 /// What people read of a document, without what all documents have: a line for each block, and in brackets what
 /// attributes say.
@@ -44,11 +44,11 @@ fn text(html: &str) -> String {
 }
 
 /// The states of one document, one under the other.
-fn states(documents: &[(&str, String)]) -> String {
+pub(super) fn states(documents: &[(&str, String)]) -> String {
     documents.iter().map(|(name, html)| format!("--- {name}\n{}\n", text(html))).collect()
 }
 
-fn viewer(at: &'static str) -> Frame {
+pub(super) fn viewer(at: &'static str) -> Frame {
     Frame::new("A title", at, Some(Who { name: "victor".parse().unwrap(), role: Role::Viewer }), time(NOW))
 }
 

@@ -1,0 +1,160 @@
+//! Running scripts and restarting: the forms, the saved scripts, and a job's progress on its order's page.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use askama::Template;
+use lucia_people::agents::AgentLine;
+use lucia_people::host_api::NodeLine;
+use lucia_people::job_words::JobVerdict;
+use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, WaitReason};
+use lucia_people::labels::Labels;
+use lucia_people::scripts::ScriptLine;
+use lucia_people::words::actor;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_SECONDS_MAX};
+use lucia_proto::base::text::bytes;
+use lucia_proto::node::output::JobOutput;
+use lucia_proto::node::state::SnapshotState;
+use lucia_proto::orders::OrderKind;
+
+use super::words::spaced;
+use super::{Frame, Tone};
+
+/// One page reads at most this many results, and no more once it has this much text. The others get a link.
+const OUTPUTS_MAX: usize = 64;
+const OUTPUT_BYTES_MAX: usize = 64 * 1024;
+
+/// A node that can be chosen for a job.
+pub(crate) struct JobCandidate {
+    pub(crate) line: NodeLine,
+    pub(crate) labels: Labels,
+    pub(crate) agent: Option<AgentLine>,
+}
+
+impl JobCandidate {
+    /// Why it would not start a job of this kind now, with the cure.
+    fn warning(&self, kind: &OrderKind) -> Option<String> {
+        let obstacle = self.agent.as_ref().and_then(|agent| agent.obstacle(*kind));
+        let offline = (self.line.state != SnapshotState::Online).then_some(WaitReason::Offline);
+        let waits = self.line.frozen.then_some(WaitReason::Frozen).or(offline);
+        obstacle.map(|obstacle| obstacle.words(*kind)).or_else(|| waits.map(|reason| reason.words().to_owned()))
+    }
+}
+
+/// Every `key=value` that one of the nodes has.
+fn all_labels(nodes: &[JobCandidate]) -> BTreeSet<String> {
+    nodes.iter().flat_map(|node| node.labels.iter()).map(|(key, value)| format!("{key}={value}")).collect()
+}
+
+/// The form that drafts an `exec`.
+#[derive(Template)]
+#[template(path = "run.html")]
+pub(crate) struct RunPage<'a> {
+    pub(crate) frame: Frame,
+    pub(crate) nodes: &'a [JobCandidate],
+    pub(crate) scripts: &'a [ScriptLine],
+}
+
+impl RunPage<'_> {
+    const KINDS: [OrderKind; 1] = [OrderKind::Exec];
+}
+
+/// The form that drafts a `restart` or a `restart-service`.
+#[derive(Template)]
+#[template(path = "restart.html")]
+pub(crate) struct RestartPage<'a> {
+    pub(crate) frame: Frame,
+    pub(crate) nodes: &'a [JobCandidate],
+}
+
+impl RestartPage<'_> {
+    const KINDS: [OrderKind; 2] = [OrderKind::Restart, OrderKind::RestartService];
+}
+
+/// The saved scripts.
+#[derive(Template)]
+#[template(path = "scripts.html")]
+pub(crate) struct ScriptsPage<'a> {
+    pub(crate) frame: Frame,
+    pub(crate) scripts: &'a [ScriptLine],
+}
+
+/// A job on each of its nodes.
+pub(crate) struct JobFacts {
+    pub(super) progress: ProgressView,
+    /// Whether the reader asked for a single node.
+    pub(super) is_narrowed: bool,
+    /// Escaped for display.
+    outputs: BTreeMap<NodeId, String>,
+    /// Obstacles on nodes that have not accepted the order.
+    warnings: BTreeMap<NodeId, String>,
+}
+
+impl JobFacts {
+    /// `output` is never called for a viewer.
+    pub(crate) fn new(
+        frame: &Frame,
+        mut progress: ProgressView,
+        only: Option<&NodeId>,
+        output: impl Fn(&NodeId) -> Option<JobOutput>,
+        agent: impl Fn(&NodeId) -> Option<AgentLine>,
+    ) -> Self {
+        progress.nodes.retain(|node| only.is_none_or(|only| node.node_id == *only));
+        let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.orders()).collect();
+        // Failures get the room first.
+        ended.sort_by_key(|node| node.status().1 == JobVerdict::Succeeded);
+        let (mut outputs, mut size) = (BTreeMap::new(), 0);
+        for node in ended.into_iter().take(OUTPUTS_MAX) {
+            if size < OUTPUT_BYTES_MAX
+                && let Some(text) = output(&node.node_id).as_ref().map(JobOutput::shown)
+            {
+                size += text.len();
+                outputs.insert(node.node_id.clone(), text);
+            }
+        }
+        let kind = progress.kind;
+        let unsigned = progress.nodes.iter().filter(|node| node.waiting == Some(WaitReason::Unsigned));
+        let warning =
+            |node: &NodeProgress| Some((node.node_id.clone(), agent(&node.node_id)?.obstacle(kind)?.words(kind)));
+        Self { warnings: unsigned.filter_map(warning).collect(), progress, is_narrowed: only.is_some(), outputs }
+    }
+
+    pub(super) fn is_script(&self) -> bool {
+        self.progress.kind == OrderKind::Exec
+    }
+
+    /// The ids of the nodes on which it has not ended, with spaces between.
+    pub(super) fn open_nodes(&self) -> String {
+        let open = self.progress.nodes.iter().filter(|node| !node.stage.is_over());
+        open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = JobNodeRow<'_>> {
+        self.progress.nodes.iter().map(|node| {
+            let (status, verdict) = node.status();
+            JobNodeRow {
+                node,
+                status,
+                tone: match verdict {
+                    JobVerdict::Succeeded => Tone::Ok,
+                    JobVerdict::Pending => Tone::Wait,
+                    JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
+                },
+                details: self.progress.details(node),
+                warning: self.warnings.get(&node.node_id),
+                output: self.outputs.get(&node.node_id),
+                is_running: node.stage == NodeStage::Running,
+            }
+        })
+    }
+}
+
+pub(super) struct JobNodeRow<'a> {
+    pub(super) node: &'a NodeProgress,
+    pub(super) status: &'static str,
+    pub(super) tone: Tone,
+    pub(super) details: String,
+    pub(super) warning: Option<&'a String>,
+    pub(super) output: Option<&'a String>,
+    pub(super) is_running: bool,
+}
