@@ -4,20 +4,21 @@ CARGO ?= qualification/cargo.sh
 PREFIX ?= /usr
 DESTDIR ?=
 TARGET = $(or $(CARGO_TARGET_DIR),target)
+BUILT = $(TARGET)$(CARGO_BUILD_TARGET:%=/%)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
 
 .PHONY: help setup demo test lint build bench fuzz invert mutants lines install uninstall packages check-packages
 
 help: ## list the commands
-	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## for developers: install the tools of the tests and make the file systems of test nodes; safe to repeat
 	@qualification/setup.sh
 
-demo: ## the README's first block on real nodes, then a new server and the page; ONCE=1 drives the page in a headless browser and ends
+demo: ## the README's first block on real nodes, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and ends
 	@qualification/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(CARGO) build --workspace --bins
-	@$(QUALIFICATION) quickstart
+	@$(QUALIFICATION) quickstart --servers 2
 	@$(QUALIFICATION) demo $(if $(filter-out 0,$(ONCE)),--once)
 
 test: setup ## every test, container nodes included; ends with `N passed, N failed`
@@ -30,11 +31,11 @@ lint: ## formatting, clippy, shellcheck and the tests of the tree itself
 	shellcheck qualification/*.sh docs/examples/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(CARGO) test --quiet -p lucia-tests --test tidy
 
-bench: build ## the figures, each with its goal
+bench: build ## the figures, each with its goal; ONLY=waiting,agent for some groups
 	$(CARGO) build --release -p lucia-qualification
 	@install -t "$(TARGET)/programs" "$(TARGET)/release/lucia-qualification"
-	$(CARGO) bench --quiet -p lucia-worker --bench worker
-	$(CARGO) bench --quiet -p lucia-tests --bench figures -- $(if $(filter-out 0,$(QUICK)),--quick)
+	$(if $(ONLY),,$(CARGO) bench --quiet -p lucia-worker --bench worker)
+	$(CARGO) bench --quiet -p lucia-tests --bench figures -- $(if $(filter-out 0,$(QUICK)),--quick) $(if $(ONLY),--only $(ONLY))
 
 fuzz: ## libFuzzer over one target, from its seeds: TARGET=csr SECONDS=900
 	@tests/fuzz/run.sh "$(TARGET)" "$(or $(SECONDS),60)"
@@ -51,7 +52,7 @@ lines: ## lines of code of the programs, by crate
 build: ## the four programs as they are installed, into target/programs; needs only Rust and a C compiler
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl
 	$(CARGO) build --locked --profile agent -p lucia-agent
-	@install -D -t "$(TARGET)/programs" $(addprefix $(TARGET)/release/,lucia-controller lucia-enrollment-worker luciactl) "$(TARGET)/agent/lucia-node-agent"
+	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl) "$(BUILT)/agent/lucia-node-agent"
 
 install: ## install what `make build` made, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@qualification/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"
@@ -61,8 +62,8 @@ install: ## install what `make build` made, without packages: make install DESTD
 uninstall: ## take back `make install`; settings and state stay
 	@qualification/uninstall.sh "$(DESTDIR)" "$(PREFIX)"
 
-packages: ## Debian packages and a signed apt repository, into target/packages; KEY=ID signs with your own GnuPG key
-	@KEY="$(KEY)" qualification/packages.sh release
+packages: ## Debian packages and a signed apt repository, into target/packages; ARCH="amd64 arm64" builds both, KEY=ID signs with your GnuPG key
+	@KEY="$(KEY)" qualification/packages.sh release $(ARCH)
 
-check-packages: setup ## the slow checks of target/packages; CHECKS="size copyright lintian lifecycle power rebuild" picks some
+check-packages: setup ## the slow checks of target/packages; CHECKS="size copyright lintian arm64 lifecycle power rebuild" picks some
 	@qualification/packages-check.sh $(CHECKS)

@@ -8,17 +8,17 @@ debian_mirror() {
   apt-get indextargets --format '$(LABEL) $(REPO_URI)' 2>/dev/null | awk '$1 == "Debian" && $2 ~ /^https?:/ {print $2; exit}' || true
 }
 
-# tool_root DIR SUITE PACKAGES: makes DIR unless it was made from the same arguments.
+# tool_root DIR SUITE PACKAGES [OPTION...]: makes DIR unless it was made from the same arguments. Options go to mmdebstrap.
 tool_root() {
-  [ -d "$1" ] && [ "$(cat "$1.recipe" 2>/dev/null)" = "$2 $3" ] && return 0
+  [ -d "$1" ] && [ "$(cat "$1.recipe" 2>/dev/null)" = "${*:2}" ] && return 0
   echo "Making a Debian $2 root in $1, about a minute, once"
   rm -rf --one-file-system "$1" "$1.recipe"
   # shellcheck disable=SC2046  # an empty mirror is no argument
-  if ! mmdebstrap --variant=apt --mode=root --format=directory --include="$3" "$2" "$1" $(debian_mirror) >"$1.log" 2>&1; then
+  if ! mmdebstrap --variant=apt --mode=root --format=directory --include="$3" "${@:4}" "$2" "$1" $(debian_mirror) >"$1.log" 2>&1; then
     echo "mmdebstrap failed; see $1.log. It must reach a Debian mirror, and be allowed to mount and chroot." >&2
     return 1
   fi
-  echo "$2 $3" >"$1.recipe"
+  echo "${*:2}" >"$1.recipe"
 }
 
 # in_root ROOT DIR RUST COMMAND...: runs COMMAND in ROOT without network or environment, with DIR at /build and the toolchain

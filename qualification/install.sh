@@ -11,11 +11,14 @@ version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
 put() { install -D -m 0644 /dev/stdin "$top/$1"; }
 
+# The programs write their own manuals, so a cross build needs an EMULATOR.
+run() { ${EMULATOR:+"$EMULATOR"} "$built/$package" "$@"; }
+
 unit() { sed -e "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" -e "s|/usr/share/doc/|$prefix/share/doc/|g" "systemd/$1"; }
 
 manual() {
   mkdir -p "$top/share/man/man$1"
-  "$built/$package" man --into "$top/share/man/man$1"
+  run man --into "$top/share/man/man$1"
 }
 
 # The reference of a settings file is its commented template, so the two cannot differ.
@@ -27,6 +30,7 @@ daemon() {
   put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
   put "share/lucia/$role.toml" <"$role/$role.toml"
   manual 8
+  put "share/bash-completion/completions/$package" <qualification/completion.sh
   settings_manual "$role.toml" <"$role/$role.toml"
   # Under their paths in the source, by which units, settings and the documents themselves name them.
   find README.md THREATS.md systemd/README.md docs -type f | while read -r document; do
@@ -42,11 +46,11 @@ for package; do
   case $package in
     lucia-node-agent)
       install -D -t "$top/lib/lucia/package" "$built/$package"
-      "$built/$package" describe-release "$version" | put lib/lucia/package/release.json
+      run describe-release "$version" | put lib/lucia/package/release.json
       # The command is the release that runs, which `adopt` keeps in one place whatever the prefix.
       ln -sfn "$(realpath -sm --relative-to="$prefix/bin" "/usr/lib/lucia/agent/$package")" "$top/bin/$package"
       daemon agent
-      "$built/$package" policy default | settings_manual agent-policy.toml
+      run policy default | settings_manual agent-policy.toml
       ;;
     lucia-controller | lucia-enrollment-worker)
       install -t "$top/bin" "$built/$package"
@@ -59,9 +63,9 @@ for package; do
     luciactl)
       install -t "$top/bin" "$built/$package"
       manual 1
-      "$built/$package" completions bash | put share/bash-completion/completions/luciactl
-      "$built/$package" completions zsh | put share/zsh/vendor-completions/_luciactl
-      "$built/$package" completions fish | put share/fish/vendor_completions.d/luciactl.fish
+      run completions bash | put share/bash-completion/completions/luciactl
+      run completions zsh | put share/zsh/vendor-completions/_luciactl
+      run completions fish | put share/fish/vendor_completions.d/luciactl.fish
       ;;
   esac
 done

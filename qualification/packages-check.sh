@@ -16,7 +16,7 @@ mkdir -p "$work" && work=$(mktemp -d "$work/XXXXXX")
 on_nodes() {
   local deb
   if ! [ -d "$work/newer" ]; then
-    for deb in target/packages/*.deb; do dpkg-deb -x "$deb" "$work"; done
+    for deb in target/packages/*_amd64.deb; do dpkg-deb -x "$deb" "$work"; done
     mv "$work/usr/lib/lucia/package/lucia-node-agent" "$work/usr/bin"
     qualification/packages.sh from "$work/usr/bin" "$work/newer" 999.0.0 >/dev/null
   fi
@@ -25,12 +25,18 @@ on_nodes() {
     qualification/cargo.sh test --workspace --test packages-slow -- --test-threads=1 --nocapture "$@"
 }
 
-[ $# -gt 0 ] || set -- size copyright lintian lifecycle power rebuild
+mapfile -t architectures < <(sed -n 's/^Architecture: //p' target/packages/Packages | sort -u)
+if [ $# = 0 ]; then
+  set -- size copyright lintian
+  [[ ${architectures[*]} != *arm64* ]] || set -- "$@" arm64
+  [[ ${architectures[*]} != *amd64* ]] || set -- "$@" lifecycle power
+  set -- "$@" rebuild
+fi
 for check; do
   case $check in
     size)
       wc -c target/packages/*.deb
-      [ "$(stat -c %s target/packages/lucia-node-agent_*.deb)" -le 3000000 ] || fail "the agent's package is over 3 MB"
+      [ -z "$(find target/packages -name 'lucia-node-agent_*.deb' -size +3000000c)" ] || fail "the agent's package is over 3 MB"
       ;;
     copyright)
       qualification/copyright.sh | diff debian/copyright - || fail 'run qualification/copyright.sh >debian/copyright'
@@ -41,13 +47,23 @@ for check; do
         in_root target/lintian-$suite target/packages '' sh -c 'lintian --allow-root --fail-on error,warning ./*.changes'
       done
       ;;
+    arm64)
+      # Each program starts in a root that has nothing but bookworm's libraries for arm64.
+      emulator=$(command -v qemu-aarch64-static) || fail "qemu-aarch64-static is missing. Run 'apt install qemu-user-static'."
+      tool_root "$work/arm64" bookworm libc6,libgcc-s1 --variant=extract --architectures=arm64
+      cp "$emulator" "$work/arm64/qemu"
+      for deb in target/packages/*_arm64.deb; do dpkg-deb -x "$deb" "$work/arm64"; done
+      for program in lib/lucia/package/lucia-node-agent bin/lucia{ctl,-controller,-enrollment-worker}; do
+        chroot "$work/arm64" /qemu -E LD_BIND_NOW=1 "/usr/$program" --version
+      done
+      ;;
     lifecycle) on_nodes --skip power:: ;;
     power) on_nodes power:: ;;
     rebuild)
       # Another path, time, umask and time zone, with a build root of its own and nothing cached.
       mkdir "$work/elsewhere"
       (umask 027 && tar -c --exclude=target --exclude=.git . | tar -x --touch --no-same-permissions -C "$work/elsewhere")
-      (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/qualification/packages.sh" release)
+      (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/qualification/packages.sh" release "${architectures[@]}")
       (cd target/packages && sha256sum ./*.deb Packages) | (cd "$work/elsewhere/target/packages" && sha256sum --check)
       ;;
     *) fail "unknown check $check" ;;

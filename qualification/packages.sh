@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Debian packages and their flat, signed repository.
-#   packages.sh release                     make packages: compiles and packages in a bookworm root, into target/packages
+#   packages.sh release [ARCH...]           make packages: compiles and packages in a bookworm root, into target/packages
 #   packages.sh from PROGRAMS OUT [VERSION] for tests: packages built programs on this machine, uncompressed, in seconds
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -50,8 +50,41 @@ copy_source() {
   tar -c --exclude=target --exclude='./.?*' --exclude=./tests/fuzz . | tar -x --no-same-owner -C "$1/source"
 }
 
+# cross_rust DIR PINNED: makes DIR a toolchain for arm64 that runs in a bookworm root. It takes only rustc and the standard
+# library from Debian testing, so the C compiler, the linker and libc are still bookworm's.
+cross_rust() {
+  mkdir -p "$1/bin"
+  tool_root "$1/testing" testing rustc,libstd-rust-dev:arm64 --variant=extract --architectures=amd64,arm64
+  install "$2/bin/cargo" "$1/bin"
+  install /dev/stdin "$1/bin/rustc" <<'END'
+#!/bin/sh
+usr=/opt/rust/testing/usr
+lib=$usr/lib/x86_64-linux-gnu
+exec $lib/ld-linux-x86-64.so.2 --library-path $lib $usr/bin/rustc --sysroot $usr "$@"
+END
+}
+
+# build WORK ARCH. Linked against the older suite's libc, the programs run on both.
+build() {
+  local root=target/build-root tools=build-essential,debhelper rust
+  rust=$(qualification/cargo.sh sysroot)
+  if [ "$2" = amd64 ]; then
+    tool_root $root bookworm $tools
+  else
+    cross_rust target/rust-arm64 "$rust"
+    root=$root-arm64 rust=target/rust-arm64
+    tool_root $root bookworm $tools,gcc-aarch64-linux-gnu,libc6-dev-arm64-cross,libc6:arm64,qemu-user --architectures=amd64,arm64
+  fi
+  in_root $root "$1" "$rust" env -C source CARGO_TARGET_DIR=/build/target dpkg-buildpackage --host-arch "$2" --build=binary --no-sign
+}
+
 release() {
-  local work=target/packages-build tool rust
+  local work=target/packages-build tool arch
+  [ $# -gt 0 ] || set -- amd64
+  for arch; do
+    [[ $arch =~ ^(amd64|arm64)$ ]] || fail "unknown architecture $arch. Use ARCH=amd64, ARCH=arm64 or ARCH='amd64 arm64'."
+  done
+  [ "$(uname -m)" = x86_64 ] || fail "packages are built on amd64, also those for arm64. On this machine, use 'make build'."
   key_file=target/packages-key.asc
   [ "$(id -u)" = 0 ] || fail "building in a Debian root needs root. Run 'sudo make packages'."
   for tool in mmdebstrap apt-ftparchive gpg gpg-agent; do
@@ -62,11 +95,8 @@ release() {
   exec 9<$work && flock 9
   qualification/cargo.sh vendor --quiet --locked --respect-source-config $work/vendor >/dev/null
   printf '[source.crates-io]\nreplace-with = "vendor"\n[source.vendor]\ndirectory = "vendor"\n' >$work/.cargo/config.toml
-  rust=$(qualification/cargo.sh sysroot)
-  # Linked against the older suite's libc, the programs run on both.
-  tool_root target/build-root bookworm build-essential,debhelper
   copy_source $work
-  in_root target/build-root $work "$rust" env -C source CARGO_TARGET_DIR=/build/target dpkg-buildpackage --build=binary --no-sign
+  for arch; do build $work "$arch"; done
   publish $work target/packages
   echo "packages: done, signed with ${KEY:-$key_file (keep it secret)}. On each machine: sh PATH/TO/packages/add-repository"
 }
@@ -88,7 +118,7 @@ from() {
 }
 
 case ${1:-} in
-  release) release ;;
+  release) release "${@:2}" ;;
   from) from "${@:2}" ;;
-  *) fail 'usage: packages.sh release | from PROGRAMS OUT [VERSION]' ;;
+  *) fail 'usage: packages.sh release [ARCH...] | from PROGRAMS OUT [VERSION]' ;;
 esac

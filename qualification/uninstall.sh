@@ -21,11 +21,11 @@ if [ -d "$top/lib/lucia/package" ]; then
 fi
 for package in "${daemons[@]}" luciactl; do
   rm -f "$top/bin/$package" "$top"/lib/systemd/{system,user}/"$package.service" "$top"/lib/{sysusers,tmpfiles}.d/"$package.conf" \
-    "$top"/share/man/man[18]/"$package"{,-*}.[18]
+    "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
 rm -f "$top"/share/man/man5/{agent,agent-policy,controller,worker}.toml.5 \
-  "$top"/share/{bash-completion/completions/luciactl,zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
+  "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
 rm -rf "$top/share/lucia"
 if runs_systemd; then systemctl daemon-reload; fi
 echo 'uninstall: done. Settings (/etc/lucia), keys and state (/var/lib/lucia) and users were kept.'

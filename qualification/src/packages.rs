@@ -21,7 +21,7 @@ pub const REPOSITORY: &str = "/srv/lucia";
 pub const PACKAGES: [&str; 4] = ["lucia-node-agent", "lucia-controller", "lucia-enrollment-worker", "luciactl"];
 
 /// What shapes a package, besides its program.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "debian",
     "systemd",
     "docs",
@@ -30,6 +30,7 @@ const SOURCES: [&str; 11] = [
     "agent/agent.toml",
     "controller/controller.toml",
     "worker/worker.toml",
+    "qualification/completion.sh",
     "qualification/install.sh",
     "qualification/packages.sh",
     "qualification/settings-manual.awk",

@@ -90,6 +90,20 @@ fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
     on_host(&Scratch::new("prefix"), &programs(), script);
 }
 
+// spec: PK-611
+#[test]
+fn bash_completes_the_commands_and_options_of_the_daemons() {
+    let script = r#"PATH=$1:$PATH
+        . "$source/qualification/completion.sh"
+        offers() { COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)); _lucia_daemon "$1" "${!#}"; echo "${COMPREPLY[*]}"; }
+        test "$(offers lucia-controller doc)" = doctor
+        test "$(offers lucia-enrollment-worker --config x owner app)" = approve
+        test "$(offers lucia-node-agent joi)" = join
+        test "$(offers lucia-node-agent join https://x --root)" = --root-sha256
+        test "$(offers lucia-node-agent install -- sh -)" = ''"#;
+    on_host(&Scratch::new("completion"), &programs(), script);
+}
+
 #[test]
 fn the_packages_have_the_version_of_the_programs() {
     let changelog = fs::read_to_string(workspace().join("debian/changelog")).unwrap();

@@ -91,7 +91,7 @@ fn apt_refuses_a_repository_that_was_tampered_with() {
     for (change, installs) in [
         ("sed -i s/Lucia/Lucio/ InRelease", false),
         ("sed -i s/Lucia/Lucio/ Packages", false),
-        ("cp /srv/newer/luciactl_*.deb luciactl_*.deb", false),
+        ("cp /srv/newer/luciactl_*.deb luciactl_*_amd64.deb", false),
         ("true", true),
     ] {
         sh(

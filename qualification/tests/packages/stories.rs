@@ -33,7 +33,7 @@ pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
     assert_eq!(running_version(server), NEWER);
 
     for package in SITE_UNITS.split(' ') {
-        sh(site, &format!("! dpkg -i /srv/lucia/{package}_*.deb"));
+        sh(site, &format!("! dpkg -i /srv/lucia/{package}_*_amd64.deb"));
         let state = sh(site, &format!("dpkg-query -Wf '${{db:Status-Status}} ${{Version}}' {package}"));
         assert_eq!(state, format!("installed {NEWER}"));
     }
@@ -86,7 +86,10 @@ pub(crate) fn no_trace(versions: &Versions, suite: Suite) {
     sh(&node, "rm -r /etc/ssh /etc/sssd");
     let before = tree(&node);
     for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", ""]) {
-        sh(&node, &format!("dpkg -i /srv/lucia/{package}_*.deb; {package} --version; systemctl is-system-running"));
+        sh(
+            &node,
+            &format!("dpkg -i /srv/lucia/{package}_*_amd64.deb; {package} --version; systemctl is-system-running"),
+        );
         assert_eq!(sh(&node, "pgrep -l lucia || ls -d /etc/ssh /etc/sssd /etc/lucia 2>/dev/null || true"), "");
         if package != "luciactl" {
             assert_eq!(sh(&node, &format!("systemctl is-enabled {package}")), "enabled");
