@@ -149,7 +149,7 @@ pub(crate) fn a_configuration_that_sssd_refuses_is_taken_back(demo: &Demo) {
     assert_eq!(demo.on(&["systemctl", "is-system-running"]), "running", "{}", demo.on(&["systemctl", "--failed"]));
 }
 
-// spec: JN-610
+// spec: JN-610, JN-616
 #[track_caller]
 pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
     let sh = |line: &str| {
@@ -168,7 +168,13 @@ pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
         let hex: String = after("Fingerprint:").chars().filter(char::is_ascii_hexdigit).take(64).collect();
         let approved = demo.command("alice", &["approve", code, "--fingerprint", &hex, "--hostname", name, "--yes"]);
         assert!(approved.status.success(), "{approved:?}");
-        sh(&format!("{join} 120 && id alice && lucia-node-agent leave --yes && ! id alice"));
+        sh(&format!("{join} 120 && id alice"));
+        if name == "again-2" {
+            sh("lucia-node-agent join && id alice");
+            sh("lucia-node-agent join --no-directory && ! id alice && ! grep -rli lucia /etc/sssd /var/lib/sss");
+            sh("lucia-node-agent join --directory && id alice");
+        }
+        sh("lucia-node-agent leave --yes && ! id alice");
         assert_eq!(difference(&before, &sh(TREE)), [""; 0]);
     }
 }
