@@ -283,7 +283,7 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
     }
     let had_owner = edit.former().is_some_and(VerifiedRoster::has_owner);
     let next = edit.enter(applicant.entry(role), key)?;
-    let mut said = format!("{named} is {} from roster version {} on\n", role_word(role), next.version());
+    let mut said = format!("Approved {named} as {} (roster version {}).\n", role_word(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
         said.push_str(
             "From now on, an owner admits new nodes. On that owner's machine: luciactl onboarding --approve\n",
@@ -320,7 +320,7 @@ fn add_key(
     }
     has_room(&who, &applicant, &edit)?;
     let next = edit.add_key(who, applicant.key(), key)?;
-    Ok(format!("{name} has one key more from roster version {} on; it speaks for the same person\n", next.version()))
+    Ok(format!("Added another key for {name} (roster version {}).\n", next.version()))
 }
 
 /// `owner approve` of a passkey for orders: its owner confirmed it with an owner key, and it signs what `page-kinds` names.
@@ -339,7 +339,7 @@ fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     }
     has_room(&who, applicant, &edit)?;
     let next = edit.add_key(who, applicant.key(), applicant.fingerprint)?;
-    let mut said = format!("{name} has a passkey for orders from roster version {} on\n", next.version());
+    let mut said = format!("Added a passkey for orders for {name} (roster version {}).\n", next.version());
     if next.roster().page_kinds.is_empty() {
         said.push_str("It signs nothing yet: no kind of order may be signed on the page (roster page-kinds)\n");
     }
@@ -418,8 +418,8 @@ fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResul
         }
         let version = edit.leave(who)?.version();
         Ok(format!(
-            "{name} is out from roster version {version} on; nodes take it with their next heartbeat, and no order of {name}'s \
-             after 24 hours in any case\n"
+            "Removed {name} (roster version {version}). Nodes reject {name}'s orders from their next heartbeat, or after \
+             24 hours at the latest.\n"
         ))
     })
 }
@@ -443,7 +443,7 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, yes: bool) -> VerbRe
             )));
         }
         let version = edit.drop_key(who, &key, fingerprint)?.version();
-        Ok(format!("the key is out from roster version {version} on, for good; {name} goes on with the others\n"))
+        Ok(format!("Revoked the key permanently (roster version {version}). The other keys of {name} still work.\n"))
     })
 }
 
