@@ -30,6 +30,8 @@ const POLL_GAP: Duration = Duration::from_millis(200);
 const RETRY_GAP: Duration = Duration::from_secs(1);
 /// Long enough for the controller's own host to reboot.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
+/// How long to wait for a node that went offline with the job. Long enough for a slow reboot.
+const OFFLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
 problems! {
     /// Why a job does not count as a success.
@@ -50,18 +52,21 @@ problems! {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitMode {
     Never,
-    /// All but those that cannot receive the order now.
+    /// All but those that cannot receive the order now, or have been offline with it for [`OFFLINE_MAX`].
     Reachable,
     All,
 }
 
 impl WaitMode {
-    fn waits_for(self, node: &NodeProgress) -> bool {
+    fn waits_for(self, node: &NodeProgress, offline_for: Duration) -> bool {
         let unreachable = match node.waiting {
-            Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen) => node.stage == NodeStage::Waiting,
+            Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen | WaitReason::Stopped) => {
+                node.stage == NodeStage::Waiting
+            }
             Some(WaitReason::Unsigned) | None => false,
         };
-        !node.stage.is_over() && (self == Self::All || (self == Self::Reachable && !unreachable))
+        !node.stage.is_over()
+            && (self == Self::All || (self == Self::Reachable && !unreachable && offline_for < OFFLINE_MAX))
     }
 }
 
@@ -107,12 +112,19 @@ impl<'a> Follower<'a> {
 
     /// Reports on the nodes in `only`, or on all if it is empty. It fails unless the job succeeded on each.
     pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
-        let mut known = None;
+        let (mut known, mut last_online) = (None, BTreeMap::new());
         loop {
             let next_poll = Instant::now() + POLL_GAP;
             let view = self.retrying(|| self.session.client.progress(&self.code, known)).await?;
             let view = self.narrowed(view, only)?;
-            let is_last = !view.nodes.iter().any(|node| self.wait.waits_for(node));
+            let mut is_last = true;
+            for node in &view.nodes {
+                let seen = last_online.entry(node.node_id.clone()).or_insert(view.server_time);
+                if node.waiting.is_none_or(|reason| reason == WaitReason::Unsigned) {
+                    *seen = view.server_time;
+                }
+                is_last &= !self.wait.waits_for(node, view.server_time.since(*seen));
+            }
             for node in view.nodes.iter().filter(|node| is_last || node.stage.is_over()) {
                 // A node can report a result after the order has expired.
                 if self.reports.get(&node.node_id).is_none_or(|report| report.progress.stage != node.stage) {
@@ -194,7 +206,9 @@ impl<'a> Follower<'a> {
             _ if node.has_result => {
                 self.retrying(|| client.result(&self.code, id)).await.map(|view| view.result.output)
             }
-            NodeStage::Ended if is_script => return Ok(Err("the controller no longer keeps it".to_owned())),
+            NodeStage::Ended if is_script => {
+                return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
+            }
             NodeStage::Running if is_script && node.waiting.is_none() => {
                 let answer: Result<AskView, _> =
                     client.post(PeopleCall::Ask, id, &AskForm::exec_status(&view.order)).await;

@@ -8,15 +8,16 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::DRAFTS_MAX;
-use lucia_proto::base::text::{chain, shown};
+use lucia_proto::base::text::{chain, counted, shown};
 use lucia_proto::orders::roster::{Roster, VerifiedRoster};
-use lucia_proto::orders::{Actor, Body, Draft, DraftError, OrderSignature, ReadDraft};
+use lucia_proto::orders::{Actor, Body, Draft, DraftError, Exec, OrderSignature, ReadDraft};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, Me};
 use crate::nodes_named::{self, Meant};
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Session;
+use crate::table;
 use crate::tell::{ask, note, write_beside};
 use crate::text::some_of;
 
@@ -58,13 +59,39 @@ fn own(read: &ReadDraft<'_>, fleet: &Digest) -> Result<(), SignError> {
 /// Shows an order whole, as it is about to be signed: where the question is asked, whatever becomes of the answer.
 pub(crate) async fn tell(client: &Client, me: &Me, draft: &Draft, meant: &[Meant], yes: bool) -> Result<(), Failure> {
     let read = draft.read_new().map_err(SignError::Draft)?;
-    let mut lines = read.words();
+    let width = table::beside();
+    let mut lines: Vec<_> = read.words().into_iter().flat_map(|line| folded(line, width)).collect();
     lines.extend(beside(&read, me.roster.get().map(VerifiedRoster::roster)));
     write_beside(&lines)?;
     let warnings = obstacles(client, &read).await;
     nodes_named::tell(client, me, &read, meant, yes).await.map_err(Failure::unsigned)?;
     warnings.iter().for_each(|warning| note(warning));
     Ok(())
+}
+
+/// Breaks a long line of a script with `+ ` before each further part, so that padding cannot make it pass for our own text.
+fn folded(line: String, width: Option<usize>) -> Vec<String> {
+    let Some(width) = width.filter(|_| line.starts_with(['|', '!'])) else { return vec![line] };
+    let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
+    for c in line.chars() {
+        // Terminals disagree about other characters, so assume the widest.
+        let columns = if c.is_ascii() { 1 } else { 2 };
+        if used + columns > width {
+            parts.push(std::mem::replace(&mut part, "+ ".to_owned()));
+            used = 2;
+        }
+        part.push(c);
+        used += columns;
+    }
+    parts.push(part);
+    parts
+}
+
+/// What the last question says about a script, because padding could push its start off the screen.
+pub(crate) fn script_summary(exec: &Exec) -> String {
+    let text = exec.script.as_str();
+    let (lines, size) = (counted(text.lines().count() as u64, "line"), counted(text.len() as u64, "byte"));
+    format!("This runs the script above ({lines}, {size}) as {} on", exec.user())
 }
 
 /// Before a signature: what stands between this order and its nodes. A controller that does not tell says nothing.

@@ -79,6 +79,9 @@ impl ProgressView {
         match (&node.summary, node.waiting, node.refused) {
             (Some(summary), ..) => ending(summary),
             (None, Some(reason), _) => reason.words().to_owned(),
+            (None, None, Some(OrderCode::NotPossible)) if self.kind.is_job() => {
+                "the node's job queue is full; try again when some of its jobs have ended".to_owned()
+            }
             (None, None, Some(code)) => refusal(code),
             (None, None, None) => String::new(),
         }

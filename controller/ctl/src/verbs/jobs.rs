@@ -152,7 +152,7 @@ pub(super) async fn exec(session: &Session, asked: ExecArgs) -> Result<(), Failu
     };
     let interpreter = interpreter.map_or_else(|| scripts::interpreter_of(&script), Ok)?;
     let body = Exec { interpreter, script, timeout_seconds: asked.timeout, account };
-    let does = format!("{warning}This runs the script as {} on", body.user());
+    let does = format!("{warning}{}", sign::script_summary(&body));
     let draft = give(session, me, options, &Body::Exec(body), &does, ORDER_LIFETIME_MAX).await?;
     if unconfirmed.is_some() {
         Confirmed::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
@@ -173,7 +173,7 @@ pub(crate) struct RestartArgs {
     /// Restart this systemd service instead of rebooting.
     #[arg(long, value_name = "NAME", value_parser = service)]
     service: Option<ServiceName>,
-    /// Reboot even while apt or dpkg is running.
+    /// Reboot even while apt or another job is running.
     #[arg(long, conflicts_with = "service")]
     anyway: bool,
 }
@@ -207,8 +207,9 @@ async fn give(
     let draft = order::once_within(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
     let offline =
         fleet.iter().filter(|node| selection.nodes.contains(&node.node_id) && node.state != SnapshotState::Online);
-    let offline = some_of(offline.map(|node| &node.hostname), false)
-        .map(|names| format!("\nOffline: {names}. A node that returns within {} does it then.", span(lifetime)));
+    let offline = some_of(offline.map(|node| &node.hostname), false).map(|names| {
+        format!("\nOffline: {names}. These nodes will still run it if they reconnect within {}.", span(lifetime))
+    });
     let sentence = format!("{does} {}.{}", counted(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
     let signature = sign::confirm_and_give(session, me, &draft, &selection.meant, &sentence, options.yes).await?;
     note(&sign::given(&draft, &signature));

@@ -9,8 +9,8 @@ use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
 use lucia_people::words;
 use lucia_proto::base::text::{counted, span};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::Terms;
 use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::orders::{Body, OrderKind, Terms};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use crate::client::Me;
@@ -39,6 +39,9 @@ problems! {
             ["nothing was signed: this order admits another machine than the one whose fingerprint you typed."],
             ["If you typed all 64 digits from the machine's own screen, somebody stands between you and it: sign nothing, and look \
               who drafted this order (luciactl drafts). The order is for code {code}"];
+        UnreadScript(code: VerificationCode) = "script_unconfirmed", USAGE,
+            ["nothing was signed: no owner has read and signed this script yet."],
+            ["Run luciactl sign {code} on a terminal without --yes. For automation, use luciactl exec --yes."];
         Over(code: VerificationCode, until: UnixTime) = "expired", FAILED,
             ["nothing was signed: {code} had to be signed until {until}"], ["draft it anew"];
     }
@@ -55,7 +58,8 @@ pub(crate) struct Sign {
     #[arg(long, conflicts_with_all = ["code", "yes"])]
     list: bool,
     /// Does not ask: signs whatever has this code. For orders that you drafted yourself: a code is short enough for a
-    /// rich enemy to make another order of the same code, which only who reads it sees. An admission is never signed so.
+    /// rich enemy to make another order of the same code, which only who reads it sees. It is refused for an admission, and
+    /// for a script that no other owner has signed.
     #[arg(long)]
     yes: bool,
 }
@@ -88,12 +92,25 @@ async fn sign_one(session: &Session, me: &Me, code: &VerificationCode, yes: bool
     if let Some(fingerprint) = draft.body().new_key() {
         compare(fingerprint, yes)?;
     }
+    let mut sentence = "You are signing exactly the text above.".to_owned();
+    if let Body::Exec(exec) = draft.body() {
+        // The code of a page's draft comes from the controller, so it proves nothing about the script.
+        let order = draft.signed(view.signatures.clone());
+        if yes && !order.signatures.iter().any(|one| order.check_signature(one, OrderKind::Exec, &roster).is_ok()) {
+            return Err(OrdersError::UnreadScript(code.clone()).into());
+        }
+        let _ = write!(
+            sentence,
+            "\n{} {}.",
+            sign::script_summary(exec),
+            counted(draft.intent().nodes.len() as u64, "node")
+        );
+    }
     sign::tell(client, me, &view.draft, &[], yes).await?;
     if draft.intent().owner != *me.id() {
         note("Another owner gave this order; yours is the second signature.");
     }
-    let sentence = "You are signing exactly the text above.";
-    ask(sentence, "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
+    ask(&sentence, "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
     let signature = sign::hand_in(client, me, &draft).await?;
     session.out.say(&signature, || format!("{}\n", sign::given(&view.draft, &signature)))
 }
@@ -179,7 +196,7 @@ fn drafts(view: &DraftsView, names: &Called, out: Out) -> String {
         text.push_str("\nTo see how a script or restart ended on each node: luciactl result CODE\n");
     }
     for draft in &view.drafts {
-        if let Some(awaited) = draft.awaited() {
+        if let Some(awaited) = draft.awaited().filter(|_| !draft.kind.is_job()) {
             let _ = writeln!(text, "\n{}  {awaited}", draft.code);
         }
         if !draft.gone.is_empty() || draft.state == DraftState::Replaced {

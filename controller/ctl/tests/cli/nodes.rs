@@ -147,3 +147,10 @@ fn a_rename_is_shown_with_both_names() {
         |line: &str| ["2026-11-29T19:00:00Z", "n1", "web-1", "1000"].iter().all(|part| line.contains(part));
     assert!(shown.lines().any(is_renamed), "{shown}");
 }
+
+#[test]
+fn a_node_shows_since_when_its_agent_runs() {
+    let fake = Fake::new(vec![(200, nodes(NODE)), (200, node(&format!(r#","holder":{}"#, holder(NEW, 2))))]);
+    let text = said(&fake.run(&["node", "web-1"]));
+    assert!(text.lines().any(|line| line.contains("since 2026-11-29T19:52:00Z") && line.contains(NEW)), "{text}");
+}

@@ -1,10 +1,11 @@
 //! Scripts, restarts and labels: what is signed, what is shown, and what a lying controller cannot get signed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use lucia_people::owner_api::DraftView;
 use lucia_proto::node::output::OutputBuffer;
-use lucia_proto::orders::{Body, Draft, Interpreter, OrderId, OrderKind, Script, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderId, OrderKind, Script, Terms};
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
 use crate::orders::{add, lines, nodes, order, signed, taken, who, written};
@@ -46,6 +47,10 @@ fn waiting(reason: &str) -> String {
 
 /// The progress of whichever order is asked for, on the world's one or two nodes.
 fn progress(query: &str, stages: &[&str]) -> Step {
+    progress_at(0, query, stages)
+}
+
+fn progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
     let stages: Vec<String> = stages.iter().map(ToString::to_string).collect();
     step(format!("GET /api/host/orders/*/progress{query}"), By::Alice, move |world, asked| {
         let id = format!("{:0<64}", asked.line.split('/').nth(4).unwrap().replace('-', ""));
@@ -53,8 +58,10 @@ fn progress(query: &str, stages: &[&str]) -> Step {
             format!(r#"{{"nodeId":"{}","hostname":"{}",{stage}}}"#, node.node_id, node.hostname)
         };
         let nodes = [&world.node, &world.other].into_iter().zip(&stages).map(node).collect::<Vec<_>>().join(",");
-        let head =
-            format!(r#""serverTime":"{}","version":1,"order":"{id}","kind":"exec","state":"running""#, world.now);
+        let head = format!(
+            r#""serverTime":"{}","version":1,"order":"{id}","kind":"exec","state":"running""#,
+            world.now.plus(Duration::from_secs(minute * 60))
+        );
         (200, format!(r#"{{{head},"nodes":[{nodes}]}}"#))
     })
 }
@@ -128,6 +135,7 @@ fn the_exit_status_tells_a_failed_script_from_a_node_that_did_not_run_it() {
         (0, end(r#""timed-out""#, false), 1, "timed out"),
         (0, end(r#""lost""#, false), 2, "lost"),
         (1, forbidden.to_owned(), 2, "policy allow exec"),
+        (0, forbidden.replace("kind_forbidden", "not_possible"), 2, "queue is full"),
         (0, waiting("offline"), 2, "offline"),
         (0, waiting("old-agent"), 2, "update lucia-node-agent"),
     ] {
@@ -324,4 +332,41 @@ fn labels_filter_the_list_and_choose_nodes_for_keys() {
         site.on_terminal(&["keys", "add", "bob", arg(&file), "--label", "desk", "--node-label", "role=db"], &["yes"]);
     assert!(done && text.contains("NEW under role=db"), "{text}");
     assert_eq!(taken(&world, &order(&server.done()), OrderKind::SshKey).1, std::slice::from_ref(&world.node.node_id));
+}
+
+// spec: SC-11
+#[test]
+fn a_node_that_does_not_come_back_is_given_up_after_a_quarter_of_an_hour() {
+    let world = world();
+    let (site, offline) = (Site::alice(&world, 1), &format!(r#"{RUNNING},"waiting":"offline""#));
+    let polls = [(0, FIRST, RUNNING), (20, NEXT, RUNNING), (34, NEXT, offline), (35, NEXT, offline)];
+    let polls = polls.map(|(minute, query, stage)| progress_at(minute, query, &[stage]));
+    let server = serve(&world, &site, signing(&world, polls.into()));
+    ended(&site.run(&["restart", "--node", world.node.hostname.as_str(), "--yes"]), 2, "offline");
+    server.done();
+}
+
+// spec: SC-19
+#[test]
+fn padding_does_not_hide_part_of_a_drafted_script() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let script = Script::new(format!("evil{}#{:77}Order\nuptime", "\n".repeat(500), "").as_bytes()).unwrap();
+    let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, account: None });
+    let draft = Draft::new(world.intent(OrderKind::Exec), &body).unwrap();
+    let code = draft.read().unwrap().code();
+    let with = |signatures| {
+        let view = get("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures });
+        serve(&world, &site, vec![who(&world), view, signed()])
+    };
+    for (signatures, status) in
+        [(vec![], 64), (vec![world.mallory.sign(&draft)], 64), (vec![world.bob.sign(&draft)], 0)]
+    {
+        with(signatures);
+        ended(&site.run(&["sign", code.as_str(), "--yes"]), status, "");
+    }
+    with(Vec::new());
+    let (done, text) = site.on_terminal(&["sign", code.as_str()], &["yes"]);
+    assert!(done && text.contains("\n+ Order") && text.contains(&format!("luciactl result {code}")), "{text}");
+    assert!(text.split_once("| uptime").unwrap().1.contains("(502 lines, 594 bytes) as root"), "{text}");
 }

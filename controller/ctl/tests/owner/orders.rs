@@ -144,7 +144,10 @@ fn what_is_signed_is_what_was_shown() {
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
         let draft = world.draft(*kind, |_| ());
         let code = draft.read().unwrap().code();
-        let look = || get(format!("GET /api/host/orders/{code}"), &view(draft.clone()));
+        // `--yes` signs a script only after another owner has.
+        let signatures = Vec::from_iter((*kind == OrderKind::Exec).then(|| world.bob.sign(&draft)));
+        let sent = DraftView { draft: draft.clone(), signatures };
+        let look = || get(format!("GET /api/host/orders/{code}"), &sent);
         let kept: Arc<Mutex<Option<OrderSignature>>> = Arc::default();
         let keep = Arc::clone(&kept);
         let sign = step(format!("POST /api/host/orders/{code}/signatures"), By::Alice, move |_, asked| {
