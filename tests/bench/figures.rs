@@ -1,6 +1,7 @@
 //! The table that is printed: name, value, goal, ok or MISS.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Every figure measured so far.
 #[derive(Default)]
@@ -34,6 +35,12 @@ impl Figures {
         println!("{name:<58} {value:>10.2} {unit:<8} goal {sign} {bound:<8} {verdict}");
     }
 
+    /// Prints the median and the 99th percentile of an order's delay.
+    pub(crate) fn delay(&mut self, name: &str, [median, p99]: [f64; 2]) {
+        self.add(&format!("{name}, median"), median, "ms", Goal::Most(150.0));
+        self.add(&format!("{name}, p99"), p99, "ms", Goal::Most(500.0));
+    }
+
     /// Prints what is no figure but belongs to one.
     pub(crate) fn note(&self, text: &str) {
         println!("  {text}");
@@ -44,4 +51,10 @@ impl Figures {
         println!("bench: {} figures, {} missed", self.printed, self.missed);
         if self.printed == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }
+}
+
+/// The median and the 99th percentile in milliseconds.
+pub(crate) fn percentiles(mut times: Vec<Duration>) -> [f64; 2] {
+    times.sort();
+    [50, 99].map(|rank| times.get(times.len() * rank / 100).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3))
 }

@@ -5,8 +5,8 @@
 //! differ by over 12 % is dropped and counted. CPU time is the process's own, never the wall clock's.
 //!
 //! `make bench` builds the programs in release mode first. `QUICK=1` shortens or leaves out what takes minutes;
-//! `--programs DIR` takes the programs from elsewhere, for a build with symbols; `--only PART` measures one of
-//! `controller`, `page`, `scale`, `flood`, `strangers` and `agent`.
+//! `--programs DIR` takes the programs from elsewhere, for a build with symbols; `--only A,B` (`ONLY=A,B`) measures some of
+//! [`GROUPS`]; `--nodes N` lets another number of nodes than 5,000 wait.
 
 mod agent;
 mod controller;
@@ -17,15 +17,20 @@ mod life;
 mod page;
 mod people;
 mod scale;
+mod signer;
 mod site;
+mod started;
 mod strangers;
 mod trace;
+mod waiting;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use figures::Figures;
 use lucia_tests::sim::Failure;
+
+const GROUPS: [&str; 8] = ["controller", "page", "scale", "flood", "strangers", "waiting", "started", "agent"];
 
 fn main() -> ExitCode {
     match run() {
@@ -48,9 +53,11 @@ fn run() -> Result<Figures, Failure> {
     // The process's own thread keeps CPU 0 with the program under test; whatever drives it runs on CPU 1.
     cost::pin(0)?;
     cost::raise_file_limit()?;
-    // One part alone while something is worked on.
-    let only = after("--only");
-    let wanted = |part: &str| only.is_none_or(|only| only == part);
+    let only = after("--only").map_or_else(|| GROUPS.to_vec(), |only| only.split(',').collect());
+    if let Some(unknown) = only.iter().find(|group| !GROUPS.contains(group)) {
+        return Err(format!("unknown group {unknown}; choose from {}", GROUPS.join(",")).into());
+    }
+    let wanted = |part: &str| only.contains(&part);
     if wanted("controller") {
         controller::measure(&bin, quick, &mut figures)?;
     }
@@ -65,6 +72,11 @@ fn run() -> Result<Figures, Failure> {
     }
     if wanted("strangers") {
         strangers::measure(&bin, &mut figures)?;
+    }
+    let nodes = after("--nodes").map_or(Ok(5000), |nodes| nodes.parse())?;
+    let delivery = wanted("waiting").then(|| waiting::measure(&bin, nodes, quick, &mut figures)).transpose()?;
+    if wanted("started") {
+        started::measure(&bin, quick, delivery, &mut figures)?;
     }
     if !wanted("agent") {
         return Ok(figures);

@@ -102,7 +102,7 @@ impl Page {
 }
 
 /// Asks again until it is there.
-async fn soon<T>(mut ask: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(crate) async fn soon<T>(mut ask: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     for _ in 1..LOOKS {
         if let Ok(value) = ask() {
             return Ok(value);

@@ -127,7 +127,7 @@ fn living(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure>
 }
 
 /// An hour of samples for everybody, as fast as nodes may speak.
-async fn fill(fleet: &mut Fleet) -> Result<(), Failure> {
+pub(crate) async fn fill(fleet: &mut Fleet) -> Result<(), Failure> {
     for _ in 0..HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs() {
         for node in &mut fleet.nodes {
             let answer = node.heartbeat().await?;

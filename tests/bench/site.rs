@@ -38,7 +38,7 @@ pub(crate) enum Layout {
 }
 
 /// 127.1.0.1: where addresses of nodes begin.
-const OWN_ADDRESSES: u32 = 0x7f01_0001;
+pub(crate) const OWN_ADDRESSES: u32 = 0x7f01_0001;
 
 type Job = Box<dyn FnOnce(&Runtime, &mut Fleet) + Send>;
 
@@ -230,7 +230,7 @@ impl Fleet {
         self.settle().await
     }
 
-    async fn settle(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn settle(&mut self) -> Result<(), Failure> {
         cost::pin_process(Pid::from_raw(self.controller.pid()), 0)?;
         self.wait_for_controller().await?;
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.controller.pid()))? {

@@ -16,6 +16,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{BootId, NodeId, RequestId, StartId, TaskId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
+use lucia_proto::node::agent::features;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::node::first_contact::{Discovered, Installation};
@@ -23,9 +24,12 @@ use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
 use lucia_proto::node::phase::DevicePhase;
 use lucia_proto::node::report::{
-    DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, PROOF_HEADER, Progress,
-    Proof, Purpose, Question, Report,
+    BodyCall, BodyProof, DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall,
+    PROOF_HEADER, Progress, Proof, Purpose, Question, Report,
 };
+use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use lucia_proto::node::results::{JobResult, ResultsBody};
+use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::key::NodeKey;
 use serde::Serialize;
@@ -150,6 +154,8 @@ pub struct SimNode {
     pub load: f64,
     /// Its certificate chain, once it has one.
     pub certificate_pem: Option<String>,
+    /// What its heartbeats say of orders. With it they also name the features of this version.
+    pub orders: Option<OrdersReport>,
     target: Target,
     sender: SendRequest<Full<Bytes>>,
     next: Option<Challenge>,
@@ -193,6 +199,7 @@ impl SimNode {
             hostname: hostname_of(number)?,
             load: 0.25,
             certificate_pem: None,
+            orders: None,
             target: target.clone(),
             sender: target.connect().await?,
             next: None,
@@ -315,6 +322,34 @@ impl SimNode {
         self.node_call(Endpoint::Heartbeat, proof).await
     }
 
+    /// One held `requests` call.
+    ///
+    /// # Errors
+    /// When it is refused.
+    pub async fn requests(&mut self) -> Result<RequestsReply, Failure> {
+        let (node_id, start_id) = (self.id.clone(), self.start_id.clone());
+        let report = RequestsReport { node_id, purpose: Purpose::Requests, start_id, running: Default::default() };
+        let proof = self.sign(&report, Endpoint::NodeChallenge).await?;
+        expect(&self.node_call(Endpoint::Requests, proof).await?, StatusCode::OK)
+    }
+
+    /// Reports the result of a job.
+    ///
+    /// # Errors
+    /// When it is refused.
+    pub async fn result(&mut self, result: JobResult) -> Result<(), Failure> {
+        let ((running, answers), results) = (Default::default(), [result].into_iter().collect());
+        let body = serde_json::to_string(&ResultsBody { start_id: self.start_id.clone(), running, results, answers })?;
+        let report = BodyProof {
+            node_id: self.id.clone(),
+            purpose: Purpose::RequestResult,
+            body_sha256: Digest::of(body.as_bytes()),
+        };
+        let proof = self.sign(&report, Endpoint::NodeChallenge).await?;
+        let call = BodyCall { certificate_pem: self.certificate_pem.clone().ok_or("no certificate yet")?, proof, body };
+        expect::<Value>(&self.send(Endpoint::Results, Some(&call), None).await?, StatusCode::OK).map(drop)
+    }
+
     /// Sends a proof with the certificate.
     ///
     /// # Errors
@@ -368,13 +403,13 @@ impl SimNode {
             cpu_temperature_celsius: Some(41.25 + self.load),
             gpu_percent: None,
             gpu_temperature_celsius: None,
-            features: Default::default(),
+            features: self.orders.as_ref().map(|_| features()).unwrap_or_default(),
             start_id: Some(self.start_id.clone()),
             former_starts: Vec::new(),
             chain: self.chain,
             boot_id: Some(self.boot_id.clone()),
             directory: None,
-            orders: None,
+            orders: self.orders.clone(),
             extensions: Default::default(),
         })?)
     }

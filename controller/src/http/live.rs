@@ -186,7 +186,7 @@ mod tests {
 
     fn seen(rows: &[(&str, &str)], sequence: u64) -> LastSent {
         let rows = rows.iter().map(|(id, load)| (id.repeat(32).parse().unwrap(), cell(load)));
-        LastSent { rows: rows.collect(), sequence }
+        LastSent { rows: rows.collect(), sequence, orders: 0 }
     }
 
     // spec: PG-14, PG-37
@@ -197,6 +197,8 @@ mod tests {
         let told = news(&old, &seen(&[("1", "0.1"), ("2", "0.3")], 8));
         assert!(told.starts_with("event: nodes\ndata: {\"rows\":[{\"id\":\"2222") && told.contains("\"load\":\"0.3\""));
         assert!(!told.contains("1111") && told.ends_with("event: list\ndata: {\"sequence\":8}\n\n"), "{told}");
+        let ordered = LastSent { orders: 3, ..seen(&[], 7) };
+        assert_eq!(news(&old, &ordered), "event: orders\ndata: {\"version\":3}\n\n");
         // Who comes hears of everything, and after which event: a document from before it is out of date.
         let now = UnixTime::from_secs(1_795_982_400);
         let tick = "event: tick\ndata: {\"at\":\"2026-11-29T20:00:00Z\",\"every\":4}\n\n";

@@ -10,6 +10,7 @@ mod drafting;
 mod durability;
 mod each;
 mod enrolment;
+mod jobs;
 mod join;
 mod keys;
 mod lists;

@@ -21,6 +21,7 @@ use super::drafts::{DraftRow, ORDER, read_order};
 use super::json_file::{JsonFile, JsonFileError};
 use crate::config::{RESULTS_MIB_MAX, Retention};
 use crate::lock::lock;
+use crate::refusal::chain;
 
 const RESULT: JsonFile = JsonFile { what: "a result", without: "only its output is lost", max: RESULTS_CALL_MAX };
 /// Files count in whole blocks, as on the disk. That also bounds how many there are.
@@ -112,14 +113,16 @@ impl ResultFiles {
     }
 
     /// Stores a result unless the node has already sent one for that order. Returns the one that stands.
-    pub(crate) fn keep_first(&self, node: &NodeId, row: ResultRow) -> Result<ResultRow, JsonFileError> {
+    pub(crate) fn keep_first(&self, node: &NodeId, mut row: ResultRow) -> Result<ResultRow, JsonFileError> {
         self.prune(row.received_at)?;
         let key = FileKey::Result(row.result.order, node.clone());
         let index = &mut lock(&self.index);
-        if let Some(at) = index.newest.get(&key)
-            && let Some(first) = RESULT.read(&self.dir, &key.file(*at))?
-        {
-            return Ok(first);
+        if let Some(at) = index.newest.get(&key) {
+            if let Some(first) = unless_damaged(RESULT.read(&self.dir, &key.file(*at)))? {
+                return Ok(first);
+            }
+            // The lost one may have a line anywhere in the audit.
+            row.audit_after = 0;
         }
         RESULT.write(&self.dir, &key.file(row.received_at), &row)?;
         self.add(index, key, row.received_at)?;
@@ -147,7 +150,9 @@ impl ResultFiles {
         // A code is the first twelve digits of an id.
         let Ok(lowest) = format!("{:0<64}", code.as_str().replace('-', "")).parse() else { return Ok(None) };
         match lock(&self.index).newest.range(FileKey::Order(lowest)..).next() {
-            Some((key @ FileKey::Order(id), at)) if id.code() == *code => read_order(&self.dir, &key.file(*at), id),
+            Some((key @ FileKey::Order(id), at)) if id.code() == *code => {
+                unless_damaged(read_order(&self.dir, &key.file(*at), id))
+            }
             Some(_) | None => Ok(None),
         }
     }
@@ -180,4 +185,13 @@ impl ResultFiles {
     pub(crate) fn usage(&self) -> (u64, u64) {
         (lock(&self.index).bytes, self.retention.bytes())
     }
+}
+
+/// A damaged file counts as missing. Otherwise its node would repeat the same call for ever, and report nothing else.
+fn unless_damaged<T>(read: Result<Option<T>, JsonFileError>) -> Result<Option<T>, JsonFileError> {
+    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::Other { .. })) = &read {
+        tracing::warn!("ignoring a file: {}", chain(error));
+        return Ok(None);
+    }
+    read
 }

@@ -23,6 +23,8 @@ fn ask(site: &Site, endpoint: Endpoint, who: &Machine) -> String {
         Endpoint::Heartbeat => who.heartbeat(site),
         Endpoint::Renew => who.renew(site),
         Endpoint::Leave => who.leave(site),
+        Endpoint::Requests => site.send(&crate::jobs::requests(site, who, &[])),
+        Endpoint::Results => crate::jobs::results(site, who, &[], &[]),
         _ => return nobody(site, endpoint, who),
     };
     answer.code()

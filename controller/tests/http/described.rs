@@ -59,6 +59,7 @@ pub(crate) fn fits(wanted: &str, found: &str) -> bool {
     match wanted {
         "{id}" => found.parse::<NodeId>().is_ok(),
         "{code}" => found.parse::<VerificationCode>().is_ok_and(|code| code.as_str() == found),
+        "{name}" => found.parse::<lucia_people::scripts::ScriptName>().is_ok(),
         _ => wanted == found,
     }
 }

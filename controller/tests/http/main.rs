@@ -16,6 +16,7 @@ mod bodies;
 mod certificate;
 mod described;
 mod edge;
+mod jobs;
 mod json;
 #[path = "../../src/http/openapi/judge.rs"]
 mod judge;

@@ -97,7 +97,7 @@ pub(crate) fn freeze(site: &Site, node: &Machine) {
 }
 
 fn path(base: &str, id: &Machine) -> String {
-    base.replace("{id}", id.id().as_str()).replace("{code}", "1a2b-3c4d-5e6f")
+    base.replace("{id}", id.id().as_str()).replace("{code}", "1a2b-3c4d-5e6f").replace("{name}", "a.sh")
 }
 
 /// What a node can send to a row that is not its own: its proof of another call.
@@ -108,7 +108,7 @@ fn as_node(site: &Site, node: &Machine, method: &str, target: &str, body: &str) 
 }
 
 /// A token of alice's with every scope.
-fn token(site: &Site, world: &OrderWorld) -> String {
+pub(crate) fn token(site: &Site, world: &OrderWorld) -> String {
     let scopes: Vec<&str> = TokenScope::ALL.iter().map(|scope| scope.as_str()).collect();
     let form = format!(r#"{{"name":"all","scopes":{scopes:?},"days":1}}"#);
     let made: TokenMade = call(site, &world.alice, "POST", PeopleCall::MakeToken.path(), &form).read();
@@ -116,7 +116,7 @@ fn token(site: &Site, world: &OrderWorld) -> String {
 }
 
 /// One call with a token; one that called too often asks again.
-fn with_token(site: &Site, token: &str, method: &str, target: &str, body: &str) -> Answer {
+pub(crate) fn with_token(site: &Site, token: &str, method: &str, target: &str, body: &str) -> Answer {
     let mut answer = None;
     wait_until("an answer that is not about the rate", || {
         let bearer = format!("Bearer {token}");

@@ -30,7 +30,7 @@ use crate::site::{Answer, NAME, Scratch, Site, answer};
 const EXAMPLES: &str = "8";
 /// It is let go after this long.
 const PATIENCE: Duration = Duration::from_secs(480);
-/// An owner has ten calls a second; what comes sooner goes over the socket, where nobody counts.
+/// An owner's calls are rate-limited; what comes sooner goes over the socket, where nobody counts.
 const BETWEEN_PROOFS: Duration = Duration::from_millis(120);
 
 /// Where `make setup` puts it.

@@ -106,6 +106,8 @@ pub enum WaitReason {
     OldAgent,
     /// Its identity was seen twice.
     Frozen,
+    /// An owner has stopped the script and the node did not take the stop, so the script is not sent.
+    Stopped,
 }
 
 impl WaitReason {
@@ -116,6 +118,7 @@ impl WaitReason {
             Self::Unsigned => "the order needs a signature",
             Self::Offline => "the node is offline",
             Self::OldAgent => "the agent is too old for this order; update lucia-node-agent on the node",
+            Self::Stopped => "the script is withheld because the node did not accept its stop",
             Self::Frozen => "the node is frozen because its identity was seen twice",
         }
     }

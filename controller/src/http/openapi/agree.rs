@@ -99,7 +99,7 @@ fn what_the_description_takes_the_programs_take_member_by_member() {
 #[test]
 fn every_schema_is_valid_and_has_no_keyword_that_a_validator_would_ignore() {
     const KEYWORDS: &str = "$ref additionalProperties anyOf const contentEncoding default description enum format items \
-        maxItems maxLength maximum minItems minLength minimum not oneOf pattern properties propertyNames required \
+        maxItems maxLength maxProperties maximum minItems minLength minimum not oneOf pattern properties propertyNames required \
         type uniqueItems";
     let root = committed();
     let mut known = RecursiveTransform(|schema: &mut Schema| {

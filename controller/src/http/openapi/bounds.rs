@@ -2,11 +2,11 @@
 
 use lucia_people::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
 use lucia_proto::base::limits::{
-    ADDRESSES_PER_INTERFACE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, DEVICES_MAX, DISK_BYTES_MAX,
-    DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, INTERFACES_MAX, MEMORY_BYTES_MAX,
-    NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX, ORDER_SIGNATURES_MAX, ORDERS_TOLD_MAX,
-    OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PUBLIC_KEY_PEM_MAX, SAMPLES_MAX, SESSIONS_PER_OWNER_MAX, SIGNATURE_DER_MAX,
-    SPKI_DER_MAX, TOKENS_PER_OWNER_MAX,
+    ADDRESSES_PER_INTERFACE_MAX, ASK_BODY_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, DEVICES_MAX,
+    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, HOST_BODY_MAX, INTERFACES_MAX,
+    MEMORY_BYTES_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX, ORDER_SIGNATURES_MAX,
+    ORDERS_TOLD_MAX, OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PUBLIC_KEY_PEM_MAX, SAMPLES_MAX, SESSIONS_PER_OWNER_MAX,
+    SIGNATURE_DER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX,
 };
 use lucia_proto::test_support::schemas::{SIGNATURE, base64};
 use serde_json::{Value, json};
@@ -55,6 +55,12 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("PasskeysView", "passkeys") => items(OWNERS_MAX * PASSKEYS_PER_OWNER_MAX),
         ("SessionsView", "sessions") => items(OWNERS_MAX * SESSIONS_PER_OWNER_MAX),
         ("TokensView", "tokens") => items(OWNERS_MAX * TOKENS_PER_OWNER_MAX),
+        ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
+        ("AskForm", "body") => chars(ASK_BODY_MAX),
+        ("LabelsView", "nodes") => items(DEVICES_MAX),
+        // Only the body's size bounds it, and a key takes at least four bytes there.
+        ("LabelsForm", "remove") => items(HOST_BODY_MAX / 4),
+        ("ScriptsView", "scripts") => items(lucia_people::scripts::SCRIPTS_MAX),
         ("AuditView", "entries") => items(AUDIT_PER_ANSWER_MAX),
         ("ErrorText", "message") => chars(4096),
         _ => return None,

@@ -95,7 +95,7 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
         }
     }
     let mut parameters = rows::query(call);
-    for (place, name) in [("id", "NodeId"), ("code", "VerificationCode")] {
+    for (place, name) in [("id", "NodeId"), ("code", "VerificationCode"), ("name", "ScriptName")] {
         if call.path().contains(&format!("{{{place}}}")) {
             parameters.push(json!({
                 "name": place, "in": "path", "required": true,

@@ -50,6 +50,12 @@ pub(super) fn query(call: PeopleCall) -> Vec<Value> {
     };
     let count = |limit: usize| u64::try_from(limit).unwrap();
     let of = |query: &Query| match *query {
+        Query::AfterNumber if call == PeopleCall::Progress => {
+            number("after", "The version that the caller has seen.", 0, 1 << 53, 0)
+        }
+        Query::Wait(most) if call == PeopleCall::Progress => {
+            number("wait", "Seconds to wait for another version.", 0, most, 0)
+        }
         Query::AfterNumber => number("after", "Only what has a higher number.", 0, 1 << 53, 0),
         Query::AfterName => named("Only those of a later name.", "Hostname"),
         Query::AfterCode => named("Only those older than the one of this code.", "VerificationCode"),

@@ -5,7 +5,10 @@ use lucia_people::audit::AuditView;
 use lucia_people::host_api::{
     ApproveForm, EventsView, KeepForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
+use lucia_people::jobs::{AskForm, AskView, ProgressView, ResultView};
+use lucia_people::labels::{LabelsForm, LabelsView};
 use lucia_people::owner_api::{Applied, DraftForm, DraftView, DraftsView, InForceView, NamesView, RosterView};
+use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::sign_in::{PasskeyAsked, PasskeyForm, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
 use lucia_people::token::{TokenForm, TokenMade, TokensView};
 use lucia_proto::base::code::ErrorBody;
@@ -45,6 +48,7 @@ pub(super) fn all() -> Vec<Sample> {
     let mut all = forms();
     all.extend(looks());
     all.extend(people());
+    all.extend(jobs());
     all
 }
 
@@ -101,6 +105,7 @@ fn holder() -> Value {
 fn line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
+        "keysSkipped": ["root"],
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
         "directory": "Ready",
     })
@@ -209,7 +214,8 @@ fn people() -> Vec<Sample> {
         json!({
             "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
             "intent": HASH, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
-            "prev": HASH,
+            "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
+            "script": {"name": "uptime", "sha256": HASH}, "ask": "exec-status", "prev": HASH,
         })
     };
     vec![
@@ -257,5 +263,37 @@ fn people() -> Vec<Sample> {
                 entry(json!({"kind": "controller"})),
             ]}),
         ),
+    ]
+}
+
+fn jobs() -> Vec<Sample> {
+    let summary = json!({
+        "end": "killed", "exitCode": 1, "signal": 9, "reason": "out of memory", "startedAt": AT, "endedAt": AT,
+        "cpuMillis": 1, "peakMemoryBytes": 1,
+    });
+    let node = json!({
+        "nodeId": ID, "hostname": "web-1", "stage": "ended", "waiting": "offline", "refused": "expired",
+        "summary": summary, "hasResult": true,
+    });
+    let output = json!({"head": "AAAA", "omittedBytes": 1, "tail": "AAAA"});
+    let result = json!({"order": HASH, "summary": summary, "output": output});
+    let line =
+        json!({"name": "id", "interpreter": "sh", "sha256": HASH, "bytes": 3, "savedAt": AT, "savedBy": "owner:alice"});
+    vec![
+        Sample::new::<ProgressView>(
+            "ProgressView",
+            json!({"serverTime": AT, "version": 1, "order": HASH, "kind": "exec", "state": "failed", "nodes": [node]}),
+        ),
+        Sample::new::<ResultView>("ResultView", json!({"nodeId": ID, "receivedAt": AT, "result": result})),
+        Sample::new::<AskForm>("AskForm", json!({"kind": "exec-status", "body": "{}"})),
+        Sample::new::<AskView>("AskView", json!({"execStatus": {"state": "running", "output": output}})),
+        Sample::new::<LabelsForm>("LabelsForm", json!({"set": {"role": "db"}, "remove": ["rack"]})),
+        Sample::new::<LabelsView>(
+            "LabelsView",
+            json!({"nodes": [{"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}}]}),
+        ),
+        Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
+        Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
+        Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
     ]
 }

@@ -78,6 +78,7 @@ fn narrow(schema: &mut Schema) {
         // The largest integer that every JSON reader keeps exactly.
         Some("uint64") => ("maximum", json!(1_u64 << 53)),
         Some("uint32") => ("maximum", json!(u32::MAX)),
+        Some("uint8") => ("maximum", json!(u8::MAX)),
         Some("double") => ("type", json!("number")),
         Some("ip") => {
             schema.remove("type");

@@ -52,7 +52,7 @@ impl Jobs {
             None => {}
             Some(WaitReason::OldAgent) => return Err(refused(kind, AskRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(refused(kind, AskRefusal::Frozen)),
-            Some(WaitReason::Offline | WaitReason::Unsigned) => {
+            Some(WaitReason::Offline | WaitReason::Unsigned | WaitReason::Stopped) => {
                 return Err(Refusal::new(Code::AskFailed, format!("The node is offline. See luciactl why {node}")));
             }
         }
@@ -78,7 +78,9 @@ pub(crate) fn read_answer(kind: AskKind, answer: AskAnswer) -> Result<AskView, R
 fn refused(kind: AskKind, why: AskRefusal) -> Refusal {
     let kind = kind.as_str();
     let message = match why {
-        AskRefusal::Unknown => format!("The node's agent does not know {kind}. Update lucia-node-agent on the node."),
+        AskRefusal::Unknown => format!(
+            "The node's agent does not know {kind}. Update it, then run on the node: lucia-node-agent policy allow {kind}"
+        ),
         AskRefusal::Forbidden => {
             format!(
                 "The node's policy forbids {kind}. To allow it, run on the node: lucia-node-agent policy allow {kind}"

@@ -70,7 +70,7 @@ impl OrderBook {
         self.archive.archive(entry.id, &entry.row, now).map_err(Refusal::persistence)
     }
 
-    /// Takes an order that is over out of the book. A job goes to the archive, so its results stay reachable and late ones
+    /// Takes an order that nobody has yet to receive out of the book. A job goes to the archive, so its results stay reachable and late ones
     /// are still accepted.
     pub(super) fn retire(&mut self, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
         if let Some(job) = self.get(id).filter(|entry| entry.kind().is_job() && entry.row.signed_at.is_some()) {
@@ -106,15 +106,15 @@ impl OrderBook {
         Ok(())
     }
 
-    /// Bytes that all of them take in memory.
-    pub(super) fn bytes(&self) -> usize {
+    /// Bytes that these orders take in memory.
+    pub(super) fn bytes<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
         let bytes = |Entry { row, intent, .. }: &Entry| {
             let nodes = if intent.kind.is_job() && row.signed_at.is_some() { intent.nodes.len() } else { 0 };
             let reasons =
                 row.jobs.values().filter_map(|job| Some(job.summary.as_ref()?.reason.as_ref()?.as_str().len()));
             row.draft.intent_json.len() + row.draft.body.len() + nodes * NODE_JOB_BYTES + reasons.sum::<usize>()
         };
-        self.entries.values().map(bytes).sum()
+        entries.map(bytes).sum()
     }
 }
 

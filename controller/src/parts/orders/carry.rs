@@ -25,7 +25,7 @@ use lucia_proto::orders::{Actor, Checker, Effect, OrderCode, OrderId, OrderKind,
 use super::Orders;
 use super::book::{OrderBook, signed};
 use super::progress::{Entry, in_force, is_done, is_final};
-use super::relay::{OutcomeNote, Waiting};
+use super::relay::{OutcomeNote, Waiting, WithheldScripts};
 use crate::lock::lock;
 use crate::parts::fleet::CallerKind;
 use crate::refusal::Refusal;
@@ -214,9 +214,7 @@ impl Orders {
             .filter_map(|entry| Some((entry, in_force(&entry.row.signatures, &roster).err()?)))
             .filter(|(entry, _)| !entry.is_ended(now, |node| self.fleet.is_there(node)))
             // A job that every node has is out of the controller's hands.
-            .filter(|(entry, _)| {
-                !entry.kind().is_job() || entry.intent.nodes.iter().any(|node| entry.waits_for_node(node, now))
-            })
+            .filter(|(entry, _)| !entry.kind().is_job() || entry.is_undelivered(now, |node| self.fleet.is_there(node)))
             .map(|(entry, code)| (entry.clone(), code))
             .collect();
         let is_news = !stopped.is_empty();
@@ -398,10 +396,12 @@ impl Orders {
         let now = self.clock.now();
         let Index { waiting, decisions } = index(orders, now);
         let overtaken = orders.all().flat_map(Entry::overtaken).collect();
+        let withheld = withheld(orders, now);
         let ends = orders.all().filter(|entry| entry.is_ending(now));
         let leaving = ends.filter_map(|entry| entry.node().cloned()).collect();
         self.fleet.set_leaving(leaving);
         let mut relay = lock(&self.relay);
+        relay.set_withheld(withheld);
         relay.set_orders(waiting, decisions);
         relay.set_overtaken(overtaken);
     }
@@ -412,6 +412,19 @@ fn is_answer(answer: &OrderAnswerFile, entry: &Entry) -> bool {
     answer.intent == entry.id
         && entry.intent.nodes.contains(&answer.outcome.node_id)
         && entry.row.former.as_ref() != Some(&answer.outcome)
+}
+
+/// A node that has not taken a script's stop would run the script, so it does not get it.
+fn withheld(orders: &OrderBook, now: UnixTime) -> WithheldScripts {
+    let mut withheld = WithheldScripts::new();
+    for stop in orders.all() {
+        let Some(script) = stop.stops().and_then(|id| orders.get(&id)) else { continue };
+        for node in stop.intent.nodes.iter().filter(|node| script.waits_for_node(node, now)) {
+            withheld.entry((node.clone(), script.id)).or_default().push(stop.id);
+        }
+    }
+    withheld.retain(|(node, _), stops| !stops.iter().filter_map(|stop| orders.get(stop)?.of_node(node)).any(is_done));
+    withheld
 }
 
 /// What nodes are to be handed.

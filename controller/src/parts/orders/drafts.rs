@@ -17,7 +17,8 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
-    DRAFTS_PER_ANSWER_MAX, DRAFTS_TOLD_PER_ANSWER_MAX, ORDER_AHEAD, ORDER_SIGNATURES_MAX, SIGNED_INTENT_MAX,
+    DRAFTS_PER_ANSWER_MAX, DRAFTS_TOLD_PER_ANSWER_MAX, ORDER_AHEAD, ORDER_LIFETIME_MAX, ORDER_SIGNATURES_MAX,
+    SIGNED_INTENT_MAX,
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Event;
@@ -45,6 +46,15 @@ use crate::store::drafts::DraftRow;
 const DRAFTED_FOR: Duration = Duration::from_secs(12 * 3600);
 /// Shorter, because a node that returns hours later should not restart then.
 const RESTART_DRAFTED_FOR: Duration = Duration::from_secs(3600);
+
+const fn lifetime(kind: OrderKind) -> Duration {
+    match kind {
+        // A stop must outlive its script's order, or a node that comes back late would still run the script.
+        OrderKind::ExecStop => ORDER_LIFETIME_MAX,
+        OrderKind::Restart | OrderKind::RestartService => RESTART_DRAFTED_FOR,
+        _ => DRAFTED_FOR,
+    }
+}
 
 /// Room for two signatures beside an order.
 const SIGNATURES_ROOM: usize = 4096;
@@ -204,7 +214,7 @@ impl Orders {
             let bytes = new.row.draft.intent_json.len() + new.row.draft.body.len();
             let is_there = |node: &NodeId| self.fleet.is_there(node);
             let (by, owner) = (&new.row.drafted_by, &new.intent.owner);
-            orders.make_room(by, owner, bytes, now, is_there)?;
+            orders.make_room(by, (owner, new.kind()), bytes, now, is_there)?;
             let answer = view(&new);
             orders.write(new)?;
             Ok(answer)
@@ -222,11 +232,10 @@ impl Orders {
         let now = self.clock.now();
         let terms = match (form.kind.is_state(), form.subject, form.revision) {
             (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
-            (false, None, None) => {
-                let restarts = matches!(form.kind, OrderKind::Restart | OrderKind::RestartService);
-                let lifetime = if restarts { RESTART_DRAFTED_FOR } else { DRAFTED_FOR };
-                Terms::Once { not_after: now.plus(lifetime), nonce: Nonce::from_bytes(&random::bytes::<32>()?) }
-            }
+            (false, None, None) => Terms::Once {
+                not_after: now.plus(lifetime(form.kind)),
+                nonce: Nonce::from_bytes(&random::bytes::<32>()?),
+            },
             _ => return Err(Refusal::invalid("subject, revision: both of a state, and neither of what is done once.")),
         };
         let DraftForm { kind, mut nodes, body, .. } = form;
@@ -414,15 +423,18 @@ impl Orders {
         self.audit.audited(by, &act, || {
             let mut orders = lock(&self.book);
             let there = orders.of_code(code).ok_or_else(|| not_found(code))?;
-            if there.is_begun() {
-                let message = if there.kind().is_job() {
-                    "A node has already accepted this order, so it cannot be dropped. To stop a script, use luciactl stop."
-                } else {
-                    "The order was carried out already, so there is nothing to drop; another order undoes what it did."
-                };
+            let now = self.clock.now();
+            if there.kind().is_job() && (there.is_begun() || self.is_handed_out(there, now)) {
+                let can_stop = there.kind() == OrderKind::Exec && !there.is_ended(now, |node| self.fleet.is_there(node));
+                let cure = if can_stop { "To stop the script: luciactl stop" } else { "To see its result: luciactl result" };
+                let message = format!("The order has already been sent to a node and cannot be dropped. {cure} {code}");
                 return Err(Refusal::new(Code::IntentRefused, message));
             }
-            let now = self.clock.now();
+            if there.is_begun() {
+                let message =
+                    "The order was carried out already, so there is nothing to drop; another order undoes what it did.";
+                return Err(Refusal::new(Code::IntentRefused, message));
+            }
             if self.is_handed_out(there, now) {
                 let until = there.not_after().map(|last| format!(" until {last}")).unwrap_or_default();
                 let message = format!(

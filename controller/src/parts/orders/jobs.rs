@@ -138,6 +138,9 @@ impl Orders {
             NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
                 waiting = self.fleet.obstacle(node, |features| Carries::of(features).has(entry.kind()));
                 waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
+                if stage == NodeStage::Waiting && lock(&self.relay).is_withheld_for_good(node, entry.id, now) {
+                    waiting = Some(WaitReason::Stopped);
+                }
                 refused = entry.of_node(node).filter(|outcome| !is_final(outcome));
             }
             NodeStage::Refused => {

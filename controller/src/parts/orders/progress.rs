@@ -141,6 +141,16 @@ impl Entry {
         self.intent.nodes.binary_search(node).is_ok()
     }
 
+    /// Whether some node has yet to receive it.
+    pub(super) fn is_undelivered(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool) -> bool {
+        self.intent.nodes.iter().any(|node| self.waits_for_node(node, now) && is_there(node))
+    }
+
+    /// The script that it stops, once it is signed.
+    pub(super) fn stops(&self) -> Option<OrderId> {
+        if let Body::ExecStop(stop) = &self.body { self.row.signed_at.map(|_| stop.order) } else { None }
+    }
+
     /// How its job ended on this node.
     pub(super) fn summary(&self, node: &NodeId) -> Option<&JobSummary> {
         self.row.jobs.get(node)?.summary.as_ref()
@@ -297,7 +307,7 @@ impl Entry {
         self.state(now, is_there).is_over()
             && !self.waits_for_worker(now)
             && !self.waits_for_controller(now, is_there)
-            && !self.intent.nodes.iter().any(|node| is_there(node) && self.waits_for_node(node, now))
+            && !self.is_undelivered(now, is_there)
     }
 
     /// Why one more signature would change nothing: somebody refused it for another reason than that a second owner is

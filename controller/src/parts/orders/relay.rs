@@ -90,6 +90,9 @@ pub(super) struct OutcomeNote {
     pub(super) at: UnixTime,
 }
 
+/// Scripts that a node gets only after it has taken one of these stops.
+pub(super) type WithheldScripts = BTreeMap<(NodeId, OrderId), Vec<OrderId>>;
+
 /// All of it.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
@@ -121,6 +124,7 @@ pub(super) struct Relay {
     wakes: BTreeMap<NodeId, Duration>,
     /// Nodes whose last reply had no room for their order.
     crowded: BTreeSet<NodeId>,
+    withheld: WithheldScripts,
     lobby: Arc<Lobby>,
 }
 
@@ -209,6 +213,21 @@ impl Relay {
         nodes.iter().for_each(|node| self.wake(node));
     }
 
+    pub(super) fn set_withheld(&mut self, withheld: WithheldScripts) {
+        let before = std::mem::replace(&mut self.withheld, withheld);
+        for key in before.keys() {
+            if !self.withheld.contains_key(key) {
+                self.wake(&key.0);
+            }
+        }
+    }
+
+    /// Whether this script is withheld from the node and none of its stops is still on the way there.
+    pub(super) fn is_withheld_for_good(&self, node: &NodeId, script: OrderId, now: UnixTime) -> bool {
+        let mut waiting = self.waiting.get(node).into_iter().flatten().filter(|order| !order.is_over(now));
+        self.withheld.get(&(node.clone(), script)).is_some_and(|stops| !waiting.any(|order| stops.contains(&order.id)))
+    }
+
     /// Of which orders a node is still heard, if it says that it carried them out.
     pub(super) fn set_overtaken(&mut self, overtaken: BTreeSet<(NodeId, OrderId)>) {
         self.overtaken = overtaken;
@@ -249,6 +268,9 @@ impl Relay {
         let Some(orders) = self.waiting.get_mut(node) else { return };
         if !orders.iter().any(|order| order.id == outcome.intent) {
             return;
+        }
+        if done {
+            self.withheld.retain(|(from, _), stops| from != node || !stops.contains(&outcome.intent));
         }
         match outcome.refused.filter(|code| is_retried(*code)) {
             Some(code) => {
@@ -342,7 +364,11 @@ impl Relay {
 
     /// One of a kind that its agent did not name waits until that is updated, and holds up none behind it.
     fn next_order(&self, node: &NodeId, (standing, carries): (CallerKind, Carries), now: UnixTime) -> Option<&Waiting> {
-        let is_due = |order: &&Arc<Waiting>| carries.has(order.kind) && self.is_given(order, now);
+        let is_due = |order: &&Arc<Waiting>| {
+            carries.has(order.kind)
+                && self.is_given(order, now)
+                && !self.withheld.contains_key(&(node.clone(), order.id))
+        };
         let mut waiting = self.waiting.get(node).into_iter().flatten().filter(is_due);
         let decision = self.decisions.get(node).filter(|order| self.is_given(order, now));
         let split = decision.filter(|order| order.splits);

@@ -13,7 +13,7 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::OwnerId;
-use lucia_proto::orders::{OrderId, Terms};
+use lucia_proto::orders::{OrderId, OrderKind, Terms};
 
 use super::book::OrderBook;
 use super::progress::Entry;
@@ -30,14 +30,26 @@ impl OrderBook {
     pub(super) fn make_room(
         &mut self,
         by: &Label,
-        owner: &OwnerId,
+        (owner, kind): (&OwnerId, OrderKind),
         bytes: usize,
         now: UnixTime,
         is_there: impl Fn(&NodeId) -> bool + Copy,
     ) -> Result<(), Refusal> {
         let is_ended = |entry: &Entry| entry.is_ended(now, is_there);
-        let is_given = |entry: &&Entry| entry.row.signed_at.is_some() && entry.intent.owner == *owner;
-        if self.all().filter(is_given).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
+        let signed = self.all().filter(|entry| entry.row.signed_at.is_some() && entry.kind().is_job() == kind.is_job());
+        let is_own = |entry: &&Entry| entry.intent.owner == *owner;
+        if kind.is_job() {
+            // Jobs count apart and fill at most half of the book, so a stop or a revocation always has room.
+            let jobs = signed.filter(|entry| entry.is_undelivered(now, is_there)).collect::<Vec<_>>().into_iter();
+            if jobs.clone().filter(is_own).count() >= ORDERS_PER_OWNER_MAX
+                || jobs.len() >= DRAFTS_MAX / 2
+                || Self::bytes(jobs) >= DRAFTS_BYTES_MAX / 2
+            {
+                let message = "Too many jobs are waiting for nodes that have not received them (luciactl drafts). Bring those nodes \
+                               back, remove them, or wait until the jobs expire. Give frequent jobs a shorter --valid-for.";
+                return Err(Refusal::new(Code::RegistryFull, message));
+            }
+        } else if signed.filter(is_own).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
             let message = format!(
                 "{ORDERS_PER_OWNER_MAX} orders of this owner wait to be carried out, as many as may; drop some first \
                  (luciactl drafts)."
@@ -45,8 +57,8 @@ impl OrderBook {
             return Err(Refusal::new(Code::RegistryFull, message));
         }
         self.make_room_of(by, is_ended)?;
-        while self.all().count() >= DRAFTS_MAX || self.bytes() + bytes > DRAFTS_BYTES_MAX {
-            let Some(leaves) = self.leaves(is_ended, is_there) else {
+        while self.all().count() >= DRAFTS_MAX || Self::bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
+            let Some(leaves) = self.leaves(now, is_there) else {
                 let message = "As many orders wait as may; sign or drop some first (luciactl drafts).";
                 return Err(Refusal::new(Code::RegistryFull, message));
             };
@@ -76,12 +88,23 @@ impl OrderBook {
         leave.iter().try_for_each(|id| self.remove(id))
     }
 
-    /// What is missed least: drafts that ran out, then what was carried out or refused, the oldest first. The last orders
+    /// What is missed least: drafts that ran out, then what was carried out or refused, then jobs that every node has
+    /// received, each the oldest first. The last orders
     /// about subjects leave when nothing else is left, of the owner who has most of them, so that nobody's push out another's.
-    fn leaves(&self, is_ended: impl Fn(&Entry) -> bool, is_there: impl Fn(&NodeId) -> bool) -> Option<OrderId> {
-        let mut ended: Vec<&Entry> = self.all().filter(|entry| is_ended(entry)).collect();
-        ended.sort_by_key(|entry| (entry.row.signed_at.is_some(), entry.row.at, entry.id));
-        if let Some(entry) = ended.iter().find(|entry| !self.is_last(entry, &is_there)) {
+    fn leaves(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> Option<OrderId> {
+        let may_leave = |entry: &&Entry| {
+            if entry.kind().is_job() && entry.row.signed_at.is_some() {
+                return !entry.is_undelivered(now, is_there);
+            }
+            // A stop may be what withholds its script.
+            let script = entry.stops().and_then(|id| self.get(&id));
+            entry.is_ended(now, is_there) && !script.is_some_and(|script| script.is_undelivered(now, is_there))
+        };
+        let mut ended: Vec<&Entry> = self.all().filter(may_leave).collect();
+        ended.sort_by_cached_key(|entry| {
+            (!entry.is_ended(now, is_there), entry.row.signed_at.is_some(), entry.row.at, entry.id)
+        });
+        if let Some(entry) = ended.iter().find(|entry| !self.is_last(entry, is_there)) {
             return Some(entry.id);
         }
         let mut of: BTreeMap<&OwnerId, usize> = BTreeMap::new();

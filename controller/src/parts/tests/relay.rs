@@ -39,13 +39,13 @@ fn owned() -> (World, OrderWorld, Machine) {
 }
 
 /// What a node that has everything says.
-fn holding(fleet: &OrderWorld) -> OrdersReport {
+pub(super) fn holding(fleet: &OrderWorld) -> OrdersReport {
     let (bundle_version, roster_version) = (fleet.bundle.bundle().version, fleet.roster.version());
     OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new() }
 }
 
 /// A heartbeat with this, of the start `start` if one is told.
-fn say(world: &World, node: &Machine, report: &OrdersReport, more: &str) -> HeartbeatReply {
+pub(super) fn say(world: &World, node: &Machine, report: &OrdersReport, more: &str) -> HeartbeatReply {
     let mut text = json::to_string(&node.beat()).unwrap();
     text.pop();
     let orders = json::to_string(report).unwrap();
@@ -121,7 +121,8 @@ fn orders_come_one_at_a_time_oldest_first_until_the_node_told_what_became_of_the
     for _ in 0..3 {
         assert_eq!(handed(&world, &node, &fleet), Some(first), "again and again");
     }
-    // What is missing comes: the same order stays, and the same words again write nothing.
+    tells(&world, &node, &fleet, second, Some(OrderCode::NoFreshness));
+    // Both have to wait, so the first stays, and the same words again write nothing.
     for code in [OrderCode::NoFreshness, OrderCode::RosterBehind, OrderCode::BundleBehind] {
         let reply = tells(&world, &node, &fleet, first, Some(code));
         assert_eq!(reply.intent.map(|intent| intent.id()), Some(first), "{code:?}");

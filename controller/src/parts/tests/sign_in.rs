@@ -10,7 +10,7 @@ use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{
     OWNER_CALLS_PER_SOURCE, PASSKEY_REQUEST_LIFETIME, PASSKEY_REQUESTS_MAX, PASSKEY_REQUESTS_OPEN_PER_SOURCE,
-    PASSKEYS_PER_OWNER_MAX, PROOFS_PER_SECOND, SIGN_INS_PER_SOURCE,
+    PASSKEYS_PER_OWNER_MAX, SIGN_INS_PER_SOURCE,
 };
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::orders::application::Application;
@@ -147,7 +147,7 @@ fn a_change_in_a_session_counts_as_a_call_with_a_proof_does() {
     publish(&world, &fleet);
     add(&world, 71, &fleet.alice).unwrap();
     let change = |who: &TestOwner, from| code(world.parts.people.count_change(&who.id, from));
-    let most = u8::try_from(PROOFS_PER_SECOND).unwrap();
+    let most = u8::try_from(crate::parts::challenges::OWNER_PROOFS_PER_SECOND).unwrap();
     for n in 0..most {
         assert_eq!(change(&fleet.alice, ip(n)), None, "{n}");
     }
@@ -163,10 +163,10 @@ fn a_change_in_a_session_counts_as_a_call_with_a_proof_does() {
     let changes = [&fleet.alice, &fleet.bob, &fleet.victor, &fleet.mallory].into_iter().cycle();
     let taken =
         |who: &TestOwner| world.parts.people.count_change(&OwnerId::of(&who.key.public().fingerprint()), ip(1)).is_ok();
-    assert_eq!(changes.take(4 * usize::from(most)).filter(|who| taken(who)).count(), 4 * usize::from(most));
+    assert_eq!(changes.take(usize::from(most)).filter(|who| taken(who)).count(), usize::from(most));
     let strangers = (0..u32::from(most) * 9).map(|n| format!("{n:032x}").parse::<OwnerId>().unwrap());
     let taken = strangers.filter(|who| world.parts.people.count_change(who, ip(1)).is_ok()).count();
-    assert_eq!(taken, usize::try_from(OWNER_CALLS_PER_SOURCE).unwrap() - 4 * usize::from(most));
+    assert_eq!(taken, usize::try_from(OWNER_CALLS_PER_SOURCE).unwrap() - usize::from(most));
 }
 
 // spec: AU-42

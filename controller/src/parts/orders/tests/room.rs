@@ -99,7 +99,11 @@ fn drafts_are_so_many_and_ended_ones_make_room_oldest_first() {
     // The day after all of them ran out but the last.
     world.advance(ORDER_LIFETIME_MAX.as_secs());
     world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &OPERATOR).unwrap();
-    assert_eq!(std::fs::read_dir(world.file("orders")).unwrap().count(), DRAFTS_MAX + 1, "and the mark");
+    assert_eq!(
+        std::fs::read_dir(world.file("orders")).unwrap().count(),
+        DRAFTS_MAX + 4,
+        "and the mark and three directories"
+    );
     let known = |draft: &Draft| world.parts.orders.draft(&code_of(draft)).is_ok();
     assert!(known(&nth(&fleet, most)));
     let gone = (0..most).filter(|n| *n != 9 && !known(&nth(&fleet, *n))).count();

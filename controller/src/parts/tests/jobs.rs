@@ -1,0 +1,153 @@
+//! A node of this version that waits, takes jobs and reports on them.
+
+mod results;
+mod saved;
+mod waiting;
+
+use lucia_people::audit::AuditEntry;
+use lucia_people::jobs::{NodeProgress, NodeStage, WaitReason};
+use lucia_people::owner_api::DraftState;
+use lucia_proto::base::acts::Act;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::StartId;
+use lucia_proto::base::json;
+use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
+use lucia_proto::node::agent::features;
+use lucia_proto::node::challenge::Nonce;
+use lucia_proto::node::heartbeat::HeartbeatReply;
+use lucia_proto::node::output::OutputBuffer;
+use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
+use lucia_proto::node::results::{JobEnd, JobResult, JobSummary, ResultsBody};
+use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
+use lucia_proto::orders::{Draft, OrderCode, OrderId, OrderKind, Terms};
+use lucia_proto::test_support::OrderWorld;
+
+use super::bench::{Machine, OPERATOR, World, code};
+use super::owners::{fleet, publish};
+use super::relay::{holding, ordered, say};
+use crate::parts::{By, Refusal};
+
+const ROOT: &By = &By::Operator(0);
+const DAY: u64 = 86_400;
+
+fn start(number: u8) -> StartId {
+    StartId::from_random([number; 16])
+}
+
+/// A call's body that says nothing.
+fn empty() -> ResultsBody {
+    let (running, results, answers) = Default::default();
+    ResultsBody { start_id: start(1), running, results, answers }
+}
+
+struct Story {
+    world: World,
+    fleet: OrderWorld,
+    node: Machine,
+}
+
+impl Story {
+    fn new() -> Self {
+        Self::with("")
+    }
+
+    fn with(settings: &str) -> Self {
+        let world = World::with(settings);
+        let story = Self { node: world.node(7), fleet: fleet(&world), world };
+        publish(&story.world, &story.fleet);
+        story.beat(&[]);
+        story.world.parts.flush();
+        story
+    }
+
+    fn restart(self) -> Self {
+        Self { world: self.world.restart(), ..self }
+    }
+
+    fn other(&self) -> Machine {
+        let other = self.world.node(8);
+        self.beat_as(&other, 1, &holding(&self.fleet));
+        other
+    }
+
+    fn later(&mut self, seconds: u64) {
+        self.world.advance(seconds);
+        self.node.certificate = self.world.ca.issue(&self.node.node, self.world.now());
+        self.world.parts.tick();
+    }
+
+    fn beat_as(&self, node: &Machine, instance: u8, report: &OrdersReport) -> HeartbeatReply {
+        let more = format!(r#","startId":"{}","features":{}"#, start(instance), json::to_string(&features()).unwrap());
+        say(&self.world, node, report, &more)
+    }
+
+    /// A heartbeat with these outcomes. Returns the order in its reply.
+    fn beat(&self, outcomes: &[(OrderId, Option<OrderCode>)]) -> Option<OrderId> {
+        let outcomes = outcomes.iter().map(|&(intent, refused)| NodeOutcome { intent, refused }).collect();
+        let reply = self.beat_as(&self.node, 1, &OrdersReport { outcomes, ..holding(&self.fleet) });
+        Some(reply.orders?.intent?.id())
+    }
+
+    fn draft(&self, kind: OrderKind, nodes: &[&Machine]) -> Draft {
+        let nonce = Nonce::from_bytes(Digest::of(&self.world.parts.audit.size().0.to_be_bytes()).as_bytes());
+        self.fleet.draft(kind, |head| {
+            head.issued_at = self.world.now();
+            head.terms = Terms::Once { not_after: head.issued_at.plus(ORDER_LIFETIME_MAX), nonce };
+            head.nodes = nodes.iter().map(|node| node.id().clone()).collect();
+            head.nodes.sort();
+        })
+    }
+
+    fn order(&self, kind: OrderKind) -> OrderId {
+        ordered(&self.world, &self.fleet, &self.draft(kind, &[&self.node]))
+    }
+
+    fn call(&self, node: &Machine, purpose: Purpose, body: &ResultsBody) -> BodyCall {
+        let body = json::to_string(body).unwrap();
+        let proof = BodyProof { node_id: node.id().clone(), purpose, body_sha256: Digest::of(body.as_bytes()) };
+        BodyCall { certificate_pem: node.certificate.clone(), proof: node.sign(&self.world, &proof), body }
+    }
+
+    fn report(&self, node: &Machine, body: &ResultsBody) -> Result<(), Refusal> {
+        self.world.advance(1);
+        self.world.parts.jobs.report(node.id(), self.call(node, Purpose::RequestResult, body), node.from)
+    }
+
+    fn ended(&self, order: OrderId, exit_code: u8, printed: &str) -> ResultsBody {
+        let mut output = OutputBuffer::default();
+        output.push(printed.as_bytes());
+        let summary = JobSummary { exit_code: Some(exit_code), ..JobSummary::new(JobEnd::Done, self.world.now()) };
+        ResultsBody {
+            results: [JobResult { order, summary, output: output.output() }].into_iter().collect(),
+            ..empty()
+        }
+    }
+
+    fn end(&self, order: OrderId, exit_code: u8, printed: &str) {
+        self.report(&self.node, &self.ended(order, exit_code, printed)).unwrap();
+    }
+
+    fn progress(&self, order: OrderId) -> NodeProgress {
+        let view = self.world.parts.jobs.progress(&order.code()).unwrap();
+        assert_eq!(view.state, self.state(order));
+        view.nodes.into_iter().find(|node| node.node_id == *self.node.id()).unwrap()
+    }
+
+    fn state(&self, order: OrderId) -> DraftState {
+        self.world.parts.orders.line(&order.code()).unwrap().state
+    }
+
+    fn output(&self, order: OrderId) -> Result<String, Code> {
+        let view = self.world.parts.jobs.result(&order.code(), self.node.id());
+        view.map(|view| view.result.output.shown()).map_err(|refusal| refusal.code)
+    }
+
+    fn lines(&self, act: Act) -> Vec<AuditEntry> {
+        self.world.parts.audit.entries(0, 500).unwrap().entries.into_iter().filter(|line| line.action == act).collect()
+    }
+
+    fn files(&self, dir: &str) -> usize {
+        std::fs::read_dir(self.world.file("orders").join(dir)).unwrap().count()
+    }
+}

@@ -1,0 +1,171 @@
+//! Held calls, results and asks over TLS, and who may read scripts and output.
+
+use std::io::Write as _;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::jobs::{AskForm, AskView, NodeStage, ProgressView};
+use lucia_people::owner_api::DraftsView;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::StartId;
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::agent::features;
+use lucia_proto::node::heartbeat::Heartbeat;
+use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
+use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::test_support::OrderWorld;
+use serde_json::{Value, json};
+
+use crate::machine::{Machine, next};
+use crate::owners::{call, publish, token, with_token};
+use crate::site::{Answer, Site, Tls, answer, exchange, request};
+use crate::slow::wait_until;
+
+/// `uptime`, the script of the sample order, and `secret`, both in base64.
+const SCRIPT: &str = "dXB0aW1lCg==";
+const OUTPUT: &str = "c2VjcmV0";
+
+fn start() -> StartId {
+    StartId::from_random([1; 16])
+}
+
+pub(crate) fn requests(site: &Site, node: &Machine, running: &[OrderId]) -> Vec<u8> {
+    let running = running.iter().copied().collect();
+    let report = RequestsReport { node_id: node.id().clone(), purpose: Purpose::Requests, start_id: start(), running };
+    node.node_request(Endpoint::Requests, node.sign(site, &report))
+}
+
+pub(crate) fn results(site: &Site, node: &Machine, results: &[Value], answers: &[Value]) -> Answer {
+    let body = json!({"startId": start(), "running": [], "results": results, "answers": answers}).to_string();
+    let proof = BodyProof {
+        node_id: node.id().clone(),
+        purpose: Purpose::RequestResult,
+        body_sha256: Digest::of(body.as_bytes()),
+    };
+    let call = BodyCall { certificate_pem: node.certificate.clone(), proof: node.sign(site, &proof), body };
+    site.send(&request("POST", &Endpoint::Results.path_for(node.id()), &[], &json!(call).to_string()))
+}
+
+fn fleet() -> (Site, OrderWorld, Machine) {
+    let site = Site::with("metrics = { listen = \"127.0.0.1:0\" }\n", Default::default());
+    let (world, node) = (OrderWorld::new(site.at), Machine::managed(&site, 7));
+    publish(&site, &world);
+    let mut fields = (*node.beat()).clone();
+    (fields.start_id, fields.features) = (Some(start()), features());
+    let proof = node.sign(&site, &Heartbeat::try_from(fields).unwrap());
+    assert_eq!(node.node_call(&site, Endpoint::Heartbeat, proof).status, 200);
+    (site, world, node)
+}
+
+fn until_held(site: &Site, count: usize) {
+    wait_until("the number of held calls", || {
+        let mut stream = std::net::TcpStream::connect(site.metrics.unwrap()).unwrap();
+        let page = exchange(&mut stream, b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        page.body.contains(&format!("\nlucia_controller_requests_held {count}\n"))
+    });
+}
+
+fn hold(site: &Site, node: &Machine) -> Tls {
+    let mut stream = site.tls();
+    stream.write_all(&requests(site, node, &[])).unwrap();
+    until_held(site, 1);
+    stream
+}
+
+fn sign(site: &Site, world: &OrderWorld, kind: OrderKind) -> OrderId {
+    let draft = world.draft(kind, |_| ());
+    let order = OrderId::of(&draft.intent_json);
+    assert_eq!(site.order("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
+    let signature = json!(world.alice.sign(&draft)).to_string();
+    assert_eq!(site.order("POST", &PeopleCall::Sign.path_for(&order.code()), &signature).status, 200);
+    order
+}
+
+fn output() -> Value {
+    json!({"head": OUTPUT, "omittedBytes": 0, "tail": ""})
+}
+
+fn end(site: &Site, node: &Machine, order: OrderId) {
+    let summary = json!({"end": "done", "exitCode": 0, "endedAt": site.now()});
+    assert_eq!(
+        results(site, node, &[json!({"order": order, "summary": summary, "output": output()})], &[]).status,
+        200
+    );
+}
+
+// spec: RQ-1, RQ-7, RQ-17
+#[test]
+fn a_script_is_followed_from_its_signature_to_its_end() {
+    let (site, world, node) = fleet();
+    let mut waiting = hold(&site, &node);
+    let order = sign(&site, &world, OrderKind::Exec);
+    let woken = answer(&mut waiting).unwrap();
+    assert!(woken.read::<RequestsReply>().wake);
+    next(&woken);
+    let path = PeopleCall::Progress.path_for(&order.code());
+    let stage_after = |event: &mut dyn FnMut()| {
+        let (seen, mut person) = (site.order("GET", &path, "").read::<ProgressView>().version, site.operator());
+        person.write_all(&request("GET", &format!("{path}?after={seen}&wait=25"), &[], "")).unwrap();
+        event();
+        answer(&mut person).unwrap().read::<ProgressView>().nodes[0].stage
+    };
+    assert_eq!(stage_after(&mut || waiting.write_all(&requests(&site, &node, &[order])).unwrap()), NodeStage::Running);
+
+    let (mut person, form) = (site.operator(), json!(AskForm::exec_status(&order)).to_string());
+    person.write_all(&request("POST", &PeopleCall::Ask.path_for(node.id()), &[], &form)).unwrap();
+    let asked: RequestsReply = answer(&mut waiting).unwrap().read();
+    let body = json!({"state": "running", "output": output()}).to_string();
+    assert_eq!(results(&site, &node, &[], &[json!({"id": asked.asks[0].id, "body": body})]).status, 200);
+    assert_eq!(answer(&mut person).unwrap().read::<AskView>().exec_status.unwrap().output.shown(), "secret");
+
+    assert_eq!(stage_after(&mut || end(&site, &node, order)), NodeStage::Ended);
+}
+
+// spec: RQ-2
+#[test]
+fn a_held_call_ends_when_its_node_hangs_up_or_the_controller_stops() {
+    let (site, _, node) = fleet();
+    drop(hold(&site, &node));
+    until_held(&site, 0);
+    let mut waiting = hold(&site, &node);
+    site.stopping();
+    assert_eq!(answer(&mut waiting).unwrap().read::<RequestsReply>(), RequestsReply::default());
+}
+
+// spec: RQ-20
+#[test]
+fn no_call_shows_a_script_or_its_output_to_a_viewer_or_a_token() {
+    let (site, world, node) = fleet();
+    let (order, token) = (sign(&site, &world, OrderKind::Exec), token(&site, &world));
+    end(&site, &node, order);
+    let form = json!({"name": "saved", "interpreter": "sh", "script": SCRIPT}).to_string();
+    assert_eq!(site.order("POST", PeopleCall::SaveScript.path(), &form).status, 200);
+    let shows = |answer: Answer| [SCRIPT, OUTPUT, "uptime\\", "secret\""].iter().any(|text| answer.body.contains(text));
+    let mut shown = Vec::new();
+    for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.person().is_some()) {
+        let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", order.code().as_str());
+        let path = path.replace("{name}", "saved");
+        for path in [&path, &path.replace("/orders", "/intents")] {
+            assert!(!shows(call(&site, &world.victor, "GET", path, "")), "{path}");
+            assert!(!shows(with_token(&site, &token, "GET", path, "")), "{path}");
+        }
+        shown.extend(shows(call(&site, &world.bob, "GET", &path, "")).then_some(*row));
+    }
+    assert_eq!(shown, [PeopleCall::Draft, PeopleCall::JobResult, PeopleCall::Script]);
+    let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).code());
+    assert_eq!(call(&site, &world.victor, "GET", &restart, "").status, 200);
+}
+
+// spec: RQ-21
+#[test]
+fn the_previous_luciactl_is_listed_only_the_kinds_that_it_knows() {
+    let (site, world, _) = fleet();
+    for kind in [OrderKind::SshKey, OrderKind::Exec, OrderKind::ExecStop] {
+        sign(&site, &world, kind);
+    }
+    let headers = [("Accept", "application/json"), ("User-Agent", "luciactl/0.3.0")];
+    for (headers, count) in [(&headers[..0], 3), (&headers[..1], 1), (&headers[..2], 3)] {
+        let list = exchange(&mut site.operator(), &request("GET", PeopleCall::Drafts.path(), headers, ""));
+        assert_eq!(list.unwrap().read::<DraftsView>().drafts.len(), count, "{headers:?}");
+    }
+}

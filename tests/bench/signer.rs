@@ -1,0 +1,80 @@
+//! An owner whose key is in the bench's own memory, so that the moment of a signature is known.
+
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
+use hyper::body::Bytes;
+use lucia_daemon::clock::SystemClock;
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::{Applied, DraftForm, DraftView};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::Clock as _;
+use lucia_proto::orders::application::Application;
+use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
+use lucia_proto::orders::{Exec, Interpreter, OrderKind, Script};
+use lucia_proto::pki::chain::Root;
+use lucia_proto::test_support::TestOwner;
+use lucia_tests::programs::CONTROLLER_NAME;
+use lucia_tests::sim::{Failure, Target};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::people::soon;
+use crate::site::Fleet;
+
+pub(crate) struct Signer {
+    owner: TestOwner,
+    fleet: Digest,
+    target: Target,
+}
+
+impl Signer {
+    /// Applies, and is approved on the worker's host.
+    pub(crate) async fn approved(Fleet { site, target, .. }: &Fleet) -> Result<Self, Failure> {
+        let (owner, fleet) = (TestOwner::new("alice", 41), Root::from_pem(&site.root_pem()?)?.sha256());
+        let application = Application::sign(owner.name.parse()?, fleet, SystemClock.now(), &owner.key);
+        let hex = owner.key.public().fingerprint().to_string();
+        let signer = Self { owner, fleet, target: target.clone() };
+        let (_, applied) = signer.post(PeopleCall::Apply.path(), &application).await?;
+        let code = serde_json::from_slice::<Applied>(&applied)?.verification_code;
+        let approve = ["owner", "approve", code.as_str(), "--fingerprint", &hex, "--config", &site.file("worker.toml")];
+        soon(|| site.run("lucia-enrollment-worker", &approve)).await?;
+        Ok(signer)
+    }
+
+    /// Orders a script. Returns when its signature was sent.
+    pub(crate) async fn exec(&self, nodes: Vec<NodeId>) -> Result<Instant, Failure> {
+        let exec =
+            Exec { interpreter: Interpreter::Sh, script: Script::new(b"uptime")?, timeout_seconds: 60, account: None };
+        let form = DraftForm {
+            kind: OrderKind::Exec,
+            nodes,
+            body: serde_json::to_string(&exec)?,
+            subject: None,
+            revision: None,
+        };
+        let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
+        Ok(self.post(&PeopleCall::Sign.path_for(&draft.read()?.code()), &self.owner.sign(&draft)).await?.0)
+    }
+
+    /// One call with a proof: when it was sent, and its answer.
+    async fn post(&self, path: &str, body: &impl Serialize) -> Result<(Instant, Bytes), Failure> {
+        let (mut sender, body) = (self.target.connect().await?, serde_json::to_vec(body)?);
+        let get = Request::get(PeopleCall::Challenge.path()).header("Host", CONTROLLER_NAME).body(Full::default())?;
+        let challenge = serde_json::from_slice(&sender.send_request(get).await?.collect().await?.to_bytes())?;
+        let (owner, body_sha256) = (self.owner.id.clone(), Digest::of(&body));
+        let request =
+            OwnerRequest { fleet: self.fleet, owner, method: Method::Post, target: path.parse()?, body_sha256 };
+        let proof = OwnerProof::sign(&request, &challenge, &self.owner.key)?.to_header();
+        let post = Request::post(path).header("Host", CONTROLLER_NAME).header("Content-Type", "application/json");
+        sender.ready().await?;
+        let sent = Instant::now();
+        let answer = sender.send_request(post.header(OWNER_PROOF_HEADER, proof).body(Full::from(body))?).await?;
+        let (status, body) = (answer.status(), answer.collect().await?.to_bytes());
+        if status.is_success() {
+            Ok((sent, body))
+        } else {
+            Err(format!("{path}: {}", String::from_utf8_lossy(&body)).into())
+        }
+    }
+}
