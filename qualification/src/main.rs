@@ -141,7 +141,7 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
     let figures = Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen))
-        .map(|fleet| fleet.figures);
+        .and_then(|mut fleet| fleet.show_jobs(&screen).map(|_| fleet.figures));
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
     screen.plain(&format!(

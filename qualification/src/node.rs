@@ -74,6 +74,12 @@ pub enum NodeError {
         /// The keeper's words.
         said: String,
     },
+    /// It was to reboot, and kept running.
+    #[error("node {name} did not shut down")]
+    StillUp {
+        /// The node.
+        name: String,
+    },
     /// Init answered, but never said that the start was finished.
     #[error("node {name} did not finish starting within {} s", BOOT_LIMIT.as_secs())]
     NotReady {
@@ -88,7 +94,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// A running node. Dropping it ends it at once and removes everything it stood on but its `upper` directory.
 #[derive(Debug)]
 pub struct Node {
-    name: String,
+    spec: NodeSpec,
     keeper: Child,
     leader: u32,
     boot_id: String,
@@ -130,7 +136,7 @@ impl Node {
         };
         let boot_id = fs::read_to_string(format!("/proc/{leader}/root/proc/sys/kernel/random/boot_id"));
         let boot_id = boot_id.unwrap_or_default().trim().to_owned();
-        let mut node = Self { name: spec.name, keeper, leader, boot_id };
+        let mut node = Self { spec, keeper, leader, boot_id };
         node.wait_until_started()?;
         Ok(node)
     }
@@ -144,7 +150,7 @@ impl Node {
             let state = String::from_utf8_lossy(&state.stdout).trim().to_owned();
             matches!(state.as_str(), "running" | "degraded").then_some(true)
         });
-        if started == Some(true) { Ok(()) } else { Err(NodeError::NotReady { name: self.name.clone() }) }
+        if started == Some(true) { Ok(()) } else { Err(NodeError::NotReady { name: self.spec.name.clone() }) }
     }
 
     /// Runs a program inside the node as its root and waits for it.
@@ -176,6 +182,20 @@ impl Node {
     /// The node's files as the running node sees them.
     pub fn root(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root", self.leader))
+    }
+
+    /// Plays the firmware: waits until the node has shut itself down, then boots it again.
+    pub fn follow_reboot(&mut self) -> Result<(), NodeError> {
+        let down = wait_for(2 * BOOT_LIMIT, || (!self.root().exists()).then_some(()));
+        down.ok_or_else(|| NodeError::StillUp { name: self.spec.name.clone() })?;
+        self.power_cycle()
+    }
+
+    /// Cuts the node's power and boots it again.
+    pub fn power_cycle(&mut self) -> Result<(), NodeError> {
+        drop(self.keeper.stdin.take());
+        let _ = self.keeper.wait();
+        Self::boot(self.spec.clone()).map(|node| *self = node)
     }
 
     /// Shuts the node down as its own `poweroff` would, within 20 s, and removes what it stood on.

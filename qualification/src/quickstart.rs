@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use lucia_proto::pki::key::VerificationCode;
+
 use crate::demo::screen::{Screen, Who, now};
 use crate::network::Network;
 use crate::node::{Node, NodeSpec};
@@ -18,7 +20,8 @@ use crate::terminal::Terminal;
 /// The controller's URL in the README.
 pub const URL: &str = "https://controller.example.org:8443";
 const OWNER: &str = "alice";
-const PASSPHRASE: &str = "correct horse battery";
+/// The passphrase of the owner's key.
+pub const PASSPHRASE: &str = "correct horse battery";
 const ASKS_PASSPHRASE: &str = "Passphrase of ";
 const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
 const ASKS_REPLACE: &str = "Type replace to replace ";
@@ -181,6 +184,34 @@ impl Quickstart {
         }
         self.figures.total = start.elapsed();
         Ok(())
+    }
+
+    /// Runs a script on all servers, stops another, and restarts `web-1`. Returns the time from signature to results.
+    pub fn show_jobs(&mut self, screen: &Screen) -> io::Result<Duration> {
+        let sign = |fleet: &Self, line: &str| {
+            let mut terminal = fleet.as_owner(line)?;
+            terminal.until(ASKS_YES)?;
+            terminal.answer("yes").map(|()| terminal)
+        };
+        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.say(Who::Person, text));
+        let nodes: String = self.servers.keys().map(|name| format!(" --node {name}")).collect();
+        let long = show(sign(self, &format!("luciactl exec{nodes} --no-wait -c 'echo started; exec sleep 600'"))?)?;
+        let code = long.split_whitespace().find(|word| word.parse::<VerificationCode>().is_ok()).unwrap_or_default();
+        for server in self.servers.values() {
+            Terminal::open(server, "root", "until pgrep -fx 'sleep 600'; do sleep 0.1; done")?.finish()?;
+        }
+
+        let (terminal, signed) = (sign(self, &format!("luciactl exec{nodes} -c 'hostname; uptime'"))?, now());
+        show(terminal)?;
+        let took = signed.elapsed();
+        screen.say(Who::Demo, &format!("All results were there {took:.2?} after the signature."));
+
+        show(sign(self, &format!("luciactl stop {code}"))?)?;
+        show(self.as_owner(&format!("luciactl result {code} --wait; test $? = 1"))?)?;
+
+        let restart = sign(self, "luciactl restart --node web-1")?;
+        self.servers.get_mut("web-1").map(Node::follow_reboot).transpose().map_err(io::Error::other)?;
+        show(restart).map(|_| took)
     }
 
     /// Types a `luciactl` line on the owner's computer, and her passphrase.

@@ -3,67 +3,20 @@
 #![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
 
 use std::fs;
-use std::time::Duration;
 
-use common::{Scratch, TREE, built, difference};
+use common::{TREE, difference};
+use fleet::{after_the_readme, eventually, exits, ok, sh};
 use lucia_qualification::node::Node;
-use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL, approve};
-use lucia_qualification::skip;
 use lucia_qualification::terminal::Terminal;
-use lucia_qualification::wait::wait_every;
 
 mod common;
+#[path = "common/fleet.rs"]
+mod fleet;
 
 const INSTALL: &str = "sh /srv/lucia/add-repository && apt-get install -y lucia-node-agent";
 const SSH: &str = "ssh -i /tmp/id -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
-
-/// Like `unwrap`, but a terminal's screen stays readable.
-#[track_caller]
-fn ok<T>(result: std::io::Result<T>) -> T {
-    match result {
-        Ok(value) => value,
-        Err(error) => panic!("{error}"),
-    }
-}
-
-#[track_caller]
-fn exits(code: i32, node: &Node, line: &str) -> String {
-    let output = node.exec(&["sh", "-c", line]).unwrap();
-    let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{line}: {shown}");
-    shown
-}
-
-#[track_caller]
-fn sh(node: &Node, line: &str) -> String {
-    exits(0, node, line)
-}
-
-#[track_caller]
-fn eventually(node: &Node, line: &str) {
-    let succeeds = || node.exec(&["sh", "-c", line]).unwrap().status.success().then_some(());
-    wait_every(Duration::from_secs(1), Duration::from_secs(120), succeeds);
-    sh(node, line);
-}
-
-/// Types the README, then goes on with `story`.
-fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &Quickstart)) {
-    let helper = built("lucia-qualification");
-    let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::possible(programs) {
-        return skip::note(test, &missing.to_string()).unwrap();
-    }
-    let scratch = Scratch::new(test);
-    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
-    let fleet = ok(Quickstart::run(&lab, suite, servers, None));
-    assert!(fleet.figures.lines <= 12);
-    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
-    for node in fleet.servers.values().chain([&fleet.site]) {
-        sh(node, "systemctl is-system-running || ! systemctl --failed");
-    }
-    story(&lab, &fleet);
-}
 
 /// Joins while the owner approves, and returns the owner's screen.
 fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
@@ -122,6 +75,39 @@ fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
     });
 }
 
+/// A proxy that leads every tunnel to the controller.
+const PROXY: &str = r#"
+import asyncio
+async def copy(source, sink):
+    while data := await source.read(65536):
+        sink.write(data)
+    sink.close()
+async def tunnel(reader, writer):
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"CONNECT controller.example.org:8443 ")
+    from_site, to_site = await asyncio.open_connection("10.73.0.11", 8443)
+    writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+    await asyncio.gather(copy(reader, to_site), copy(from_site, writer))
+async def main():
+    await (await asyncio.start_server(tunnel, "0.0.0.0", 3128)).serve_forever()
+asyncio.run(main())
+"#;
+
+// spec: JN-615
+#[track_caller]
+fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
+    let server = ok(lab.boot("dmz", 22, Suite::Trixie));
+    // It can neither resolve the controller nor reach it.
+    sh(&server, &format!("{INSTALL} && sed -i /controller/d /etc/hosts && ip route add prohibit 10.73.0.11"));
+    let line =
+        format!("lucia-node-agent join {URL} --root-sha256 {} --proxy http://10.73.0.12:3128", fleet.root_sha256);
+    assert!(exits(1, &server, &line).contains("10.73.0.12:3128"));
+    sh(&fleet.laptop, &format!("systemd-run python3 -c '{PROXY}'"));
+    eventually(&fleet.laptop, "ss -ltn | grep :3128");
+    join(fleet, &server, "dmz", &line);
+    sh(&server, "lucia-node-agent leave --yes");
+    sh(&fleet.site, "luciactl nodes | grep 'dmz.*Left'");
+}
+
 // spec: JN-608, JN-620
 #[test]
 fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
@@ -150,6 +136,7 @@ fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
         sh(&server, &format!("sshd -T | grep -F /etc/keys/%u && {line} && lucia-node-agent leave --yes"));
         assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
 
+        a_server_joins_and_leaves_through_a_proxy(lab, fleet);
         install_runs_its_command_only_after_approval(lab, fleet);
     });
 }

@@ -10,6 +10,7 @@ mod world;
 mod damage;
 mod disks;
 mod flood;
+mod jobs;
 mod lapse;
 mod line;
 mod points;

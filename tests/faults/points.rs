@@ -58,7 +58,7 @@ const STAGED: [&str; 7] = [
 
 impl Does {
     /// The steps about the file itself.
-    fn steps(self) -> Vec<&'static str> {
+    pub(crate) fn steps(self) -> Vec<&'static str> {
         let staged = |but: usize, more: &[&'static str]| [&STAGED[..STAGED.len() - but], more].concat();
         match self {
             Self::Replace => staged(0, &["replace/dir-sync", "replace/done"]),
@@ -192,6 +192,9 @@ pub(crate) const FILES: &[(Program, &str, &[Does])] = {
         (Controller, "controller/orders", &[MakeDir]),
         (Controller, "controller/orders/barred.json", &[Replace]),
         (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
+        (Controller, "controller/orders/labels", &[MakeDir]),
+        (Controller, "controller/orders/results", &[MakeDir]),
+        (Controller, "controller/orders/scripts", &[MakeDir]),
         (Controller, "controller/passkeys", &[MakeDir]),
         (Controller, "controller/tokens", &[MakeDir]),
         (Controller, "controller/nodes/owner-requests", &[MakeDir]),
@@ -245,6 +248,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/join/leave.rs", 1),
     ("agent/src/join/trust.rs", 2),
     ("agent/src/keys/files.rs", 1),
+    // tests/faults/jobs.rs walks them.
+    ("agent/src/orders/job/files.rs", 4),
     // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them (AO-4, AO-16) until a
     // world here has owners.
     ("agent/src/orders/record.rs", 1),
@@ -260,7 +265,6 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/parts/orders/book.rs", 1),
     ("controller/src/parts/orders/carry.rs", 1),
     ("controller/src/parts/orders/drafts.rs", 1),
-    ("controller/src/parts/orders/room.rs", 1),
     ("controller/src/parts/people/requests.rs", 1),
     ("controller/src/parts/people/sign_in.rs", 1),
     ("controller/src/store/audit_log.rs", 3),
@@ -269,6 +273,9 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/store/json_file.rs", 3),
     ("controller/src/store/layout.rs", 4),
     ("controller/src/store/records.rs", 2),
+    // Results, labels and saved scripts: tests/faults/jobs.rs and controller/src/parts/tests/jobs walk them.
+    ("controller/src/store/results.rs", 1),
+    ("controller/src/store/table.rs", 1),
     ("controller/src/tls.rs", 3),
     ("worker/src/applications.rs", 1),
     ("worker/src/cli/node.rs", 2),

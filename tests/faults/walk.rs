@@ -110,7 +110,8 @@ pub(crate) fn point(step: &'static str, path: &Path) -> (Program, String) {
 fn kind_of(part: &str) -> String {
     let numbered = part.strip_prefix("machine-").is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit()));
     let part = if numbered { "machine" } else { part };
-    let is_id = |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // A Unix time, a node's id or an order's.
+    let is_id = |text: &str| matches!(text.len(), 10 | 32 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let words = part.split_inclusive(['.', '-']).map(|word| {
         let (text, end) = word.split_at(word.trim_end_matches(['.', '-']).len());
         if is_id(text) { format!("ID{end}") } else { word.to_owned() }

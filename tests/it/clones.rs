@@ -151,7 +151,7 @@ async fn a_restored_snapshot_is_frozen_and_keeps_its_heartbeats() {
 // spec: TS-44
 #[tokio::test(start_paused = true)]
 async fn a_thousand_honest_faults_freeze_nobody() {
-    let world = World::new(SEEDS[1]);
+    let world = World::new(SEEDS[1]).with_requests();
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
     machine.join().await;

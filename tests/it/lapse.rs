@@ -16,7 +16,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 #[tokio::test(start_paused = true)]
 async fn a_lapsed_node_renews_and_does_nothing_else_and_comes_back_by_itself() {
     for seed in SEEDS {
-        let world = World::new(seed);
+        let world = World::new(seed).with_requests();
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
         machine.join().await;

@@ -12,6 +12,7 @@ mod enroll;
 mod hostile;
 mod hostile_queue;
 mod inputs;
+mod jobs;
 mod join;
 mod lapse;
 mod lost;

@@ -23,23 +23,18 @@ use crate::world::{Machine, SEEDS, World};
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn alice() -> TestOwner {
+pub(crate) fn alice() -> TestOwner {
     TestOwner::new("alice", 41)
 }
 
-fn bob() -> TestOwner {
+pub(crate) fn bob() -> TestOwner {
     TestOwner::new("bob", 43)
 }
 
 /// A node in a fleet with two owners, which holds their roster and knows how late it is.
-async fn owned(seed: u64) -> (World, Machine) {
+pub(crate) async fn owned(seed: u64) -> (World, Machine) {
     let world = World::new(seed);
-    world.admit_by_journal();
-    let mut machine = Machine::known(&world, 1);
-    machine.join().await;
-    world.approve_owner(&alice(), Role::Owner);
-    world.approve_owner(&bob(), Role::Owner);
-    machine.run_until(10 * MINUTE, |machine| is_fresh(machine, 2)).await;
+    let machine = world.node_of(&[alice(), bob()]).await;
     (world, machine)
 }
 

@@ -35,6 +35,14 @@ pub fn unit_limit() -> Result<u64, Failure> {
     Ok(given.ok_or("the unit limits no memory")?.parse::<u64>()? << 20)
 }
 
+/// How many files the controller's unit lets it open.
+///
+/// # Errors
+/// When the unit does not say.
+pub fn unit_files() -> Result<u64, Failure> {
+    Ok(UNIT.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).ok_or("the unit limits no files")?.parse()?)
+}
+
 /// Starts the site's controller in `cgroup`, from its first page of memory on.
 ///
 /// # Errors

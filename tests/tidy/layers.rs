@@ -65,6 +65,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "client",
             "identity",
             "owners",
+            "asks",
             "inventory",
             "install",
             "managed",

@@ -109,7 +109,8 @@ impl Shared {
         let mut contact = self.contact.subscribe();
         loop {
             let both = contact.borrow_and_update().clone().zip(self.certificate.borrow().clone());
-            match both {
+            // A machine that was suspended may wake with an expired certificate.
+            match both.filter(|(_, certificate)| self.server.now(self.clock.as_ref()) <= Some(certificate.not_after)) {
                 Some(both) => return both,
                 None => drop(contact.changed().await),
             }

@@ -11,6 +11,7 @@ use nix::libc;
 
 use super::job::process::{JobProcess, Work};
 use crate::host::failed::{Failed, OrFailed as _};
+use crate::units::JobRunner as _;
 use crate::units::job::{JobLimits, Sandbox};
 use crate::units::pid1::Pid1;
 
@@ -18,6 +19,9 @@ const APT_LOCKS: [&str; 4] =
     ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/cache/apt/archives/lock", "/var/lib/apt/lists/lock"];
 /// Lets the daemon report that the job is running before the network goes down.
 const NOTICE: Duration = Duration::from_secs(1);
+/// How long a shutdown may take to reach this job.
+const SHUTDOWN: Duration = Duration::from_secs(120);
+const WAIT_OR_FORCE: &str = "restart once it has finished, or use --anyway";
 
 impl Work for Restart {
     fn limits(&self) -> JobLimits {
@@ -30,10 +34,15 @@ impl Work for Restart {
         if process.is_stopped_within(NOTICE).await {
             return Ok(Some(process.summary(JobEnd::Stopped)));
         }
+        if !self.anyway
+            && let Some(other) = Pid1.job_units().await?.live.keys().find(|unit| **unit != process.job.unit())
+        {
+            return Err(Failed::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
+        }
         process.record_reboot()?;
-        Pid1::reboot().await?;
-        process.is_stopped_within(self.limits().time).await;
-        Ok(None)
+        let asked = Pid1::reboot().await;
+        // The shutdown may take the bus away before PID 1's answer arrives.
+        if process.is_stopped_within(SHUTDOWN).await { Ok(None) } else { asked.map(|()| None) }
     }
 }
 
@@ -44,10 +53,7 @@ fn lock_apt() -> Result<Vec<File>, Failed> {
         match fcntl(&file, FcntlArg::F_SETLK(&lock)) {
             Err(Errno::EAGAIN | Errno::EACCES) => {
                 fcntl(&file, FcntlArg::F_GETLK(&mut lock))?;
-                return Err(Failed::new(format!(
-                    "apt or dpkg is running (process {}); restart once it has finished, or restart anyway (--anyway)",
-                    lock.l_pid
-                )));
+                return Err(Failed::new(format!("apt or dpkg is running (process {}); {WAIT_OR_FORCE}", lock.l_pid)));
             }
             locked => locked.or_failed("cannot check whether apt is running")?,
         };

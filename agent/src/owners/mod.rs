@@ -26,7 +26,7 @@ use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::freshness::{Freshness, FreshnessError, SignedFreshness};
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
-use lucia_proto::orders::{Actor, Checker, OrderHead, OrderId, OrderRefusal, SignedOrder};
+use lucia_proto::orders::{Actor, Checker, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root as FleetRoot;
 
@@ -82,6 +82,8 @@ pub struct Owners {
     keys: Arc<OrderedKeys>,
     farewells: u32,
     has_news: bool,
+    /// The last reply brought a stop, so the next one may bring another.
+    stops_arriving: bool,
     /// The last order that came again, so that repeating it once more is no news.
     repeated: Option<OrderId>,
 }
@@ -123,6 +125,7 @@ impl Owners {
             keys: Arc::new(OrderedKeys::unknown()),
             farewells: 0,
             has_news: false,
+            stops_arriving: false,
             repeated: None,
         };
         if let Some(bundle) = bundle {
@@ -213,6 +216,7 @@ impl Owners {
     /// [`StateError`] when nobody knows what the disk holds; whatever else fails is told in the notes.
     pub fn take(&mut self, state: &State, offer: Offer, me: Facts<'_>) -> Result<Vec<Note>, StateError> {
         let Offer { bundle, roster, freshness, order } = offer;
+        self.stops_arriving = false;
         let mut notes = Vec::new();
         let mut note = |call, done: Result<(), OfferError>| match done {
             Err(OfferError::State(error)) if error.is_doubtful() => Err(error),
@@ -270,6 +274,7 @@ impl Owners {
         }
         match self.judge(signed, me) {
             Ok(next) => {
+                self.stops_arriving = next.done().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
                 self.keep(state, next)?;
                 self.refused.retain(|(intent, _)| *intent != signed.id());
                 self.untold.retain(|outcome| outcome.intent != signed.id());
@@ -325,7 +330,9 @@ impl Owners {
     pub fn clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
         let policy = self.policy();
         let Ok((record, checker)) = self.checker(&policy, hostname, since_boot) else { return Clearance::Later };
-        let Some(signed) = record.job(order).filter(|_| record.ending().is_none()) else { return Clearance::Later };
+        let Some(signed) = record.job(order).filter(|_| record.ending().is_none() && !self.stops_arriving) else {
+            return Clearance::Later;
+        };
         match signed.check(&checker) {
             // The memory is checked last, and it has had this order since it was queued.
             Ok(_) | Err(OrderRefusal::AlreadyDone) => Clearance::Granted,

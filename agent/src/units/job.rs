@@ -11,6 +11,8 @@ use crate::host::root::{AGENT_BINARY, JOBS};
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// PID 1's timer runs this much longer than the job's own, so that the job can record a timeout.
 const BACKSTOP: Duration = Duration::from_secs(20);
+const CAP_SYS_MODULE: u64 = 1 << 16;
+const CAP_SYS_TIME: u64 = 1 << 25;
 
 /// Properties of a transient unit, as `StartTransientUnit` takes them.
 pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
@@ -48,6 +50,16 @@ impl Sandbox {
                 ("CPUWeight", 20_u64.into()),
                 ("IOWeight", 20_u64.into()),
                 ("UMask", 0o077_u32.into()),
+                ("MemorySwapMax", 0_u64.into()),
+                ("PrivateTmp", true.into()),
+                ("ProtectKernelLogs", true.into()),
+                ("RestrictRealtime", true.into()),
+                ("LockPersonality", true.into()),
+                ("KeyringMode", "private".into()),
+                ("SystemCallArchitectures", vec!["native"].into()),
+                ("InaccessiblePaths", vec!["-/var/lib/lucia/agent/node.key"].into()),
+                // Not ProtectKernelModules or RestrictSUIDSGID: under them `apt upgrade` leaves a kernel or sudo half installed.
+                ("CapabilityBoundingSet", (!(CAP_SYS_MODULE | CAP_SYS_TIME)).into()),
             ],
         }
     }

@@ -18,6 +18,9 @@ use crate::base::time::UnixTime;
 use crate::node::challenge::Nonce;
 use crate::orders::owner::OwnerId;
 
+/// Room that jobs leave, so that no number of scripts keeps out a stop or a removal.
+const RESERVED_NONCES: usize = 64;
+
 /// An order that was remembered: what who carries it out acts on. Only [`OrderMemory::remember`] makes one.
 #[derive(Debug)]
 #[must_use = "store the memory, then carry it out"]
@@ -134,11 +137,12 @@ impl OrderMemory {
         match &intent.terms {
             Terms::Once { nonce, .. } => {
                 let used = self.nonces.iter().find(|used| used.is_of(nonce, id));
+                let reserved = if intent.kind.is_job() { RESERVED_NONCES } else { 0 };
                 if intent.issued_at < self.begun_at {
                     Err(OrderRefusal::BeforeMemory(self.begun_at))
                 } else if let Some(used) = used {
                     Err(used.refused.map_or(OrderRefusal::AlreadyDone, OrderRefusal::RefusedBefore))
-                } else if self.nonces.iter().filter(|used| used.until >= now).count() >= ORDER_NONCES_MAX {
+                } else if self.nonces.iter().filter(|used| used.until >= now).count() + reserved >= ORDER_NONCES_MAX {
                     Err(OrderRefusal::MemoryFull)
                 } else {
                     Ok(())

@@ -8,7 +8,7 @@ use super::body::{Actor, Flow, OrderBody};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Restart {
-    /// Reboot even while apt or dpkg is running.
+    /// Reboot even while apt, dpkg or another job is running.
     pub anyway: bool,
 }
 
@@ -23,7 +23,8 @@ impl OrderBody for Restart {
     }
 
     fn about(&self, _: Option<&Self>) -> String {
-        if self.anyway { "even while apt is running" } else { "unless apt is running" }.to_owned()
+        if self.anyway { "even while apt or another job is running" } else { "unless apt or another job is running" }
+            .to_owned()
     }
 
     #[cfg(any(test, feature = "test-support"))]

@@ -41,17 +41,14 @@ pub(super) fn story(standing: &mut Standing, page: Option<&Page>, screen: &Scree
 
     let public = client.join("id_ed25519.pub").to_string_lossy().into_owned();
     unsigned(site, &public, screen)?;
+    refused(site, "alice", "a key that nobody has signed for")?;
+    screen.say(Who::Person, "ssh alice@demo-1\nPermission denied: the node does not have the key yet");
     if let Some(page) = page {
         page.give_key(site, &managed.node_id, Path::new(&public), screen)?;
     } else {
         site.owner(&["keys", "add", OWNER, &public, "--label", "demo", "--all", "--yes"])?;
         screen.say(Who::Person, &format!("luciactl keys add alice {CLIENT}/id_ed25519.pub --label demo --all, signed"));
     }
-    refused(site, "alice", "the key that no heartbeat's answer has brought yet")?;
-    screen.say(
-        Who::Person,
-        "ssh alice@demo-1\nPermission denied: the node does not have the key yet; the next heartbeat brings it, within 30 s",
-    );
     told(site, managed, "the key on the node", |there| there)?;
     screen.say(Who::Node, &format!("a heartbeat's answer brought the key: {KEYS}"));
     let id = login(site, "alice", "id")?;
@@ -70,13 +67,10 @@ pub(super) fn story(standing: &mut Standing, page: Option<&Page>, screen: &Scree
     let key = ran(Program::SshKeygen.command().args(["-l", "-f", &public]))?;
     let key = key.split_whitespace().nth(1).unwrap_or_default();
     site.owner(&["keys", "remove", OWNER, key, "--all", "--yes"])?;
-    screen.say(
-        Who::Person,
-        &format!("luciactl keys remove alice {key} --all, signed; the next heartbeat tells the node, within 30 s"),
-    );
+    screen.say(Who::Person, &format!("luciactl keys remove alice {key} --all, signed"));
     told(site, managed, "the key's removal on the node", |there| !there)?;
     refused(site, "alice", "the key that was removed")?;
-    screen.say(Who::Person, "ssh alice@demo-1\nPermission denied: the next heartbeat's answer took the key away");
+    screen.say(Who::Person, "ssh alice@demo-1\nPermission denied: the key is revoked");
     let state = on(&managed.node, &["systemctl", "is-system-running"])?;
     screen.say(Who::Node, &format!("systemctl is-system-running\n{state}"));
     while managed.heartbeats < HEARTBEATS {
@@ -237,7 +231,7 @@ pub(super) fn try_next(place: &Place) -> String {
     format!(
         "\x20 {dir}/alice keys add alice {dir}/{CLIENT}/id_ed25519.pub --label again --all\n\
          \x20 {dir}/alice drafts              what alice signed, and what became of it\n\
-         \x20 {dir}/ssh alice                lets you in from the next heartbeat on\n\
+         \x20 {dir}/ssh alice                lets you in once that is signed\n\
          \x20 {dir}/ssh {LOCAL}           needs no directory; kill $(cat {dir}/state/directory/slapd.pid) and see\n\
          \x20 {dir}/slapd                    starts the directory again, in the background\n"
     )

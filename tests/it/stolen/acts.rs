@@ -8,8 +8,9 @@ use lucia_proto::node::challenge::{Challenge, ChallengeId, Nonce};
 use lucia_proto::orders::owner::PageOrigin;
 use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerRequest};
 use lucia_proto::orders::{
-    Actor, Admit, Body, CloneDecision, Decision, Draft, LabelledKey, OrderCode, OrderHead, OrderKind, OrderSignature,
-    ReleaseLapse, RemoveIdentity, RenameNode, SignedOrder, SshKeys, Terms, passkey_challenge,
+    Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, Interpreter, LabelledKey, OrderCode, OrderHead,
+    OrderKind, OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeys,
+    Terms, passkey_challenge,
 };
 use lucia_proto::pki::key::NodeKey;
 use lucia_proto::test_support::{TestNode, TestOwner, assertion, key};
@@ -149,6 +150,13 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         }
         OrderKind::RemoveIdentity => Body::RemoveIdentity(RemoveIdentity { hostname }),
         OrderKind::Rename => Body::Rename(RenameNode { hostname, new_hostname: RENAMED.parse().unwrap() }),
+        OrderKind::Exec => {
+            let script = Script::new(b"echo ran >>/etc/ran").unwrap();
+            Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None })
+        }
+        OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService => {
+            Body::sample(kind, &OrderSample { hostname, fingerprint, now })
+        }
     }
 }
 
@@ -168,7 +176,9 @@ pub(super) fn control(kind: OrderKind) -> (u8, Seen) {
         OrderKind::ReleaseLapse => (LAPSED, Seen::Certificate),
         OrderKind::CloneDecision => (COPIED, Seen::Ledger(is_barred)),
         OrderKind::RemoveIdentity => (LEAVING, Seen::Ledger(is_barred)),
-        OrderKind::SshKey => (LEAVING, Seen::Elsewhere),
+        OrderKind::SshKey | OrderKind::Exec | OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService => {
+            (LEAVING, Seen::Elsewhere)
+        }
         OrderKind::Rename => (LAPSED, Seen::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
     }
 }

@@ -1,5 +1,7 @@
 //! The built agent on a machine of its own, before a thief who answers it in the controller's place.
 
+mod booted;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -187,14 +189,14 @@ impl Machine<'_> {
         };
         let order = order.clone();
         move |beat: &Heartbeat| {
-            let asked = beat.orders.as_ref().and_then(|orders| orders.freshness.clone()).expect("a question");
-            let freshness = match act {
+            let asked = beat.orders.as_ref().and_then(|orders| orders.freshness.clone());
+            let freshness = asked.and_then(|asked| match act {
                 Deceit::NoTime => None,
                 Deceit::TimeOfAnotherQuestion => disk.fresh(&node, &Nonce::from_bytes(&[3; 32])),
                 Deceit::TimeOfAnotherNode => disk.fresh(&TestNode::new(COPIED).node_id, &asked),
                 Deceit::TimeOfNoWorker => Some(time_of(&mallory(), &node, asked, fleet, now)),
                 _ => disk.fresh(&node, &asked),
-            };
+            });
             reply(roster.clone(), freshness, Some(order.clone()))
         }
     }
@@ -218,7 +220,8 @@ impl Agent<'_> {
 }
 
 fn reply(roster: Option<SignedRoster>, freshness: Option<SignedFreshness>, order: Option<SignedOrder>) -> Value {
-    json!({"orders": OrdersReply { bundle: None, roster, freshness, intent: order.map(Box::new) }})
+    let orders = OrdersReply { bundle: None, roster, freshness, intent: order.map(Box::new) };
+    json!({"orders": orders, "extensions": {"requests": ""}})
 }
 
 fn time_of(
@@ -372,12 +375,9 @@ impl Machine<'_> {
     fn is_removed(&self) {
         let remove = self.order(OrderKind::RemoveIdentity, 6);
         self.thief.play(self.carried(Some(&remove), None));
-        let agent = self.start();
-        agent.until(|status| seen(status, &remove).is_some_and(|seen| seen.refused.is_none()));
-        drop(agent);
-        assert!(self.state("node.key").exists(), "its last word is said first");
         let mut agent = self.start();
         assert_eq!(agent.ended(), Some(15), "{}", agent.running.said());
+        assert!(self.thief.beats() >= 2, "it reports the outcome first");
         let left = |name: &str| self.state(name).exists();
         assert!(!left("node.key") && !left("certificate.pem") && !left("orders.json"), "{}", agent.running.said());
         assert_eq!(self.keys(), None);

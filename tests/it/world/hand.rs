@@ -102,6 +102,7 @@ impl Hand {
     pub(crate) fn carry(&self, call: Endpoint, proof: Proof) -> Request {
         match (call.method(), call.caller()) {
             ("GET", _) => Request {
+                held: std::time::Duration::ZERO,
                 method: "GET",
                 path: call.path_for(&self.id),
                 proof: Some(HeaderProof { certificate_pem: None, proof }.to_header()),
@@ -118,7 +119,13 @@ impl Hand {
     }
 
     pub(crate) fn post_bytes(&self, call: Endpoint, body: Vec<u8>) -> Request {
-        Request { method: "POST", path: call.path_for(&self.id), proof: None, body: Some(body) }
+        Request {
+            method: "POST",
+            path: call.path_for(&self.id),
+            proof: None,
+            body: Some(body),
+            held: std::time::Duration::ZERO,
+        }
     }
 
     pub(crate) async fn send(&mut self, request: &Request) -> Reply {

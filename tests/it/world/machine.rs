@@ -41,6 +41,7 @@ use lucia_proto::pki::key::{Fingerprint, NodeKey};
 use lucia_proto::test_support::TestNode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::programs::StoryInit;
 use super::{Program, StoryClock, Wire, World};
 
 /// systemd's `RestartSec=` of the agent, and how often the installer's script tries a verb again.
@@ -64,6 +65,7 @@ pub(crate) struct Machine {
     /// Part of its address: where it was moved to.
     place: u8,
     daemon: Option<Running>,
+    pub(crate) init: StoryInit,
     /// What ended the agent, each time it ended.
     pub(crate) ends: Vec<String>,
 }
@@ -113,6 +115,7 @@ impl Machine {
             rekeyed: false,
             place: 0,
             daemon: None,
+            init: StoryInit::new(&Root::at(&installed)),
             ends: Vec::new(),
         };
         machine.boot(&installer);
@@ -322,8 +325,8 @@ impl Machine {
             key,
             identity,
             transport: move || Wire::new(&world, &id, from),
-            runner: super::programs::NoPrograms,
-            directory: super::programs::NoPrograms,
+            runner: self.init.clone(),
+            directory: self.init.clone(),
             root: root.clone(),
             root_file: trust.config.root_file,
             sampler: Sampler::new(root),
@@ -395,6 +398,7 @@ impl Machine {
     /// The machine is switched off without a word and on again, at another address where it was moved.
     pub(crate) fn reboot(&mut self, place: u8) {
         self.kill();
+        self.init.kill_jobs();
         self.place = place;
         let disk = self.installed.path().to_owned();
         self.boot(&disk);
@@ -421,6 +425,7 @@ impl Machine {
             rekeyed: self.rekeyed,
             place: 0,
             daemon: None,
+            init: StoryInit::new(&Root::at(&installed)),
             ends: Vec::new(),
         };
         machine.link_program();
@@ -464,6 +469,11 @@ impl Machine {
 
     pub(crate) fn certificate_pem(&self) -> String {
         String::from_utf8(self.file("certificate.pem").expect("a certificate")).unwrap()
+    }
+
+    /// The installed system.
+    pub(crate) const fn root(&self) -> &Root {
+        &self.installed
     }
 
     /// The directory of the installed agent.

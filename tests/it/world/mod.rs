@@ -82,6 +82,7 @@ struct Inner {
     ticked: Cell<Duration>,
     /// Whether there are owners: then the worker looks for their questions and orders as well.
     owned: Cell<bool>,
+    requests: Cell<bool>,
 }
 
 /// A directory in memory where there is one, so that a story does not wait for a disk; gone when dropped.
@@ -127,6 +128,7 @@ impl World {
             agent_dies,
             ticked: Cell::new(Duration::ZERO),
             owned: Cell::new(false),
+            requests: Cell::new(false),
             dir,
             ca,
         }));
@@ -168,6 +170,16 @@ impl World {
     /// A clock for one more machine.
     fn clock(&self) -> Arc<StoryClock> {
         Arc::new(StoryClock::new(self.0.begun))
+    }
+
+    /// Lets nodes wait at the controller even without owners. It doubles the cost of a story, so most go without.
+    pub(crate) fn with_requests(self) -> Self {
+        self.0.requests.set(true);
+        self
+    }
+
+    fn holds_requests(&self) -> bool {
+        self.0.requests.get() || self.0.owned.get()
     }
 
     /// Lets nobody but the story decide what becomes of a call.

@@ -10,8 +10,9 @@ use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::challenge::Nonce;
+use lucia_proto::node::results::JobResult;
 use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::{Body, Draft, LabelledKey, OrderHead, SshKeys, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, LabelledKey, OrderHead, Script, SshKeys, Terms};
 use lucia_proto::pki::key::NodeKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
@@ -82,6 +83,37 @@ impl World {
         let now = self.worker_clock().now();
         let terms = Terms::Once { not_after: now.plus(ORDER_LIFETIME_MAX), nonce: Nonce::from_bytes(&[number; 32]) };
         self.draft(owner, node, body, terms)
+    }
+
+    /// Has the owner order a script that runs for so many seconds on this machine.
+    pub(crate) fn exec(&self, owner: &TestOwner, machine: &Machine, seconds: u32, number: u8) -> Draft {
+        let script = Script::new(b"true").unwrap();
+        let body =
+            Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: seconds + 1, account: None });
+        let draft = self.once(owner, &machine.id(), &body, number);
+        self.order(owner, &draft);
+        draft
+    }
+
+    /// Runs the machine until the controller has the result of this order.
+    pub(crate) async fn result(&self, machine: &mut Machine, draft: &Draft) -> JobResult {
+        let (code, id) = (draft.read().unwrap().code(), machine.id());
+        let result = || self.controller().jobs.result(&code, &id);
+        machine.run_until(Duration::from_secs(900), |_| self.controller_is_up() && result().is_ok()).await;
+        result().unwrap().result
+    }
+
+    /// A node that holds a roster of these owners and knows the worker's time.
+    pub(crate) async fn node_of(&self, owners: &[TestOwner]) -> Machine {
+        self.admit_by_journal();
+        let mut machine = Machine::known(self, 1);
+        machine.join().await;
+        owners.iter().for_each(|owner| self.approve_owner(owner, Role::Owner));
+        let is_ready = |machine: &Machine| {
+            machine.status().owners.is_some_and(|held| held.owners.len() == owners.len() && held.answered_at.is_some())
+        };
+        machine.run_until(Duration::from_secs(600), is_ready).await;
+        machine
     }
 
     /// The keys of an account from this revision on, on this node.

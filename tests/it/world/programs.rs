@@ -1,12 +1,78 @@
-//! What machines of these stories have run and asked for them: nothing.
+//! PID 1 of these stories' machines: it runs no program, and plays the process of each job on the job's real file.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
 
 use lucia_agent::directory::ldap::{Directory, LdapError, Reader};
-use lucia_agent::units::{Ended, Program, Runner, ServiceAct, UnitError};
+use lucia_agent::host::boot::boot_id;
+use lucia_agent::host::failed::Failed;
+use lucia_agent::host::root::Root;
+use lucia_agent::orders::job::files::{JobFile, JobFiles, JobStart};
+use lucia_agent::units::job::Job;
+use lucia_agent::units::{Ended, JobRunner, JobUnits, Program, Runner, ServiceAct, UnitError};
+use lucia_proto::node::output::OutputBuffer;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::OrderId;
+use tokio::time::Instant;
 
-/// These machines have no directory, so nothing is ever run on them.
-pub(crate) struct NoPrograms;
+use super::START;
 
-impl Runner for NoPrograms {
+/// A job prints 32 KiB and succeeds one second before its time limit. Clones are the same PID 1.
+#[derive(Clone)]
+pub(crate) struct StoryInit {
+    root: Root,
+    units: Rc<RefCell<Vec<(Job, JobFile, Instant)>>>,
+    /// Every job that got as far as doing something, in order.
+    pub(crate) ran: Rc<RefCell<Vec<OrderId>>>,
+}
+
+impl StoryInit {
+    pub(crate) fn new(root: &Root) -> Self {
+        Self { root: root.clone(), units: Rc::default(), ran: Rc::default() }
+    }
+
+    pub(crate) fn kill_jobs(&self) {
+        self.units.borrow_mut().clear();
+    }
+
+    fn end(&self, end: JobEnd, which: impl Fn(&Job, Instant) -> bool) {
+        for (job, mut file, _) in self.units.borrow_mut().extract_if(.., |(job, _, until)| which(job, *until)) {
+            let mut printed = OutputBuffer::default();
+            printed.push(&[b'x'; 32 * 1024]);
+            file.output = printed.output();
+            let (exit_code, started_at) = ((end == JobEnd::Done).then_some(0), Some(START));
+            file.summary = Some(JobSummary { exit_code, started_at, ..JobSummary::new(end, START) });
+            // A process that dies here leaves no unit either.
+            let _ = JobFiles::open(&self.root).and_then(|files| files.write(job.order, &file));
+        }
+    }
+}
+
+impl JobRunner for StoryInit {
+    async fn job_units(&self) -> Result<JobUnits, Failed> {
+        self.end(JobEnd::Done, |_, until| until <= Instant::now());
+        let live = self.units.borrow().iter().map(|(job, ..)| (job.unit(), job.order.to_string())).collect();
+        Ok(JobUnits { live, shutting_down: false })
+    }
+
+    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+        let (invocation_id, boot_id) = (job.order.to_string(), boot_id(&self.root)?);
+        let start = JobStart { unit: job.unit(), invocation_id, boot_id, at: START, reboots: false };
+        if let Ok(file) = JobFiles::open(&self.root)?.claim(job.order, start) {
+            self.ran.borrow_mut().push(job.order);
+            self.units.borrow_mut().push((*job, file, Instant::now() + job.limits.time - Duration::from_secs(1)));
+        }
+        Ok(())
+    }
+
+    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+        self.end(JobEnd::Stopped, |job, _| job.unit() == unit);
+        Ok(())
+    }
+}
+
+impl Runner for StoryInit {
     async fn run(&self, program: &Program) -> Result<Ended, UnitError> {
         panic!("{program:?} was not to be run")
     }
@@ -16,7 +82,7 @@ impl Runner for NoPrograms {
     }
 }
 
-impl Directory for NoPrograms {
+impl Directory for StoryInit {
     async fn read(&self, reader: &Reader) -> Result<(), LdapError> {
         panic!("{} was not to be asked", reader.access.uri)
     }

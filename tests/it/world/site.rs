@@ -108,6 +108,10 @@ impl World {
             self.0.deaths.revive(Program::Controller);
             match self.open_controller(&config) {
                 Ok(serving) => return *self.0.controller.borrow_mut() = Some(serving),
+                // A child that another test is spawning shares the old lease's descriptor until its exec.
+                Err(why) if why.contains("is held by") => {
+                    std::thread::park_timeout(std::time::Duration::from_millis(10))
+                }
                 Err(why) => assert!(self.0.deaths.is_dead(Program::Controller), "{why}"),
             }
         }
@@ -132,7 +136,8 @@ impl World {
 
     /// A controller that a plan killed is started again.
     pub(crate) async fn mend_controller(&self) -> bool {
-        let dead = self.0.deaths.is_dead(Program::Controller);
+        // Several loops of an agent may find it dead; the first one restarts it.
+        let dead = self.0.deaths.is_dead(Program::Controller) && self.controller_is_up();
         if dead {
             self.restart_controller().await;
         }

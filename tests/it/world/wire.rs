@@ -188,7 +188,11 @@ impl Wire {
         if self.world.mend_controller().await {
             return Err(TransportError::Cut("the controller died".into()));
         }
-        match self.world.twist(call, &self.node, answer?) {
+        let mut answer = answer?;
+        if call == Endpoint::Heartbeat && !self.world.holds_requests() {
+            answer = answer.map(|body| String::from_utf8_lossy(&body).replace("\"requests\":", "\"unknown\":").into());
+        }
+        match self.world.twist(call, &self.node, answer) {
             Deed::Say(reply) => response(reply),
             Deed::Cut(..) => {
                 self.kept = None;

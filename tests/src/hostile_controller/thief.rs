@@ -17,6 +17,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::{Challenge, ChallengeId, Nonce};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::EnrollRequest;
+use lucia_proto::node::results::ResultsBody;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
@@ -40,6 +41,8 @@ struct Mind {
     disk: Stolen,
     plan: Mutex<Plan>,
     beats: AtomicUsize,
+    requests_reply: Mutex<Value>,
+    results: Mutex<Vec<ResultsBody>>,
 }
 
 impl Thief {
@@ -57,6 +60,8 @@ impl Thief {
             disk: disk.clone(),
             plan: Mutex::new(Box::new(|_| json!({}))),
             beats: AtomicUsize::new(0),
+            requests_reply: Mutex::default(),
+            results: Mutex::default(),
         });
         let shared = Arc::clone(&mind);
         runtime.spawn(async move {
@@ -78,6 +83,17 @@ impl Thief {
     pub fn play(&self, plan: impl FnMut(&Heartbeat) -> Value + Send + 'static) {
         *self.mind.plan.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(plan);
         self.mind.beats.store(0, Ordering::SeqCst);
+    }
+
+    /// From now on it answers `requests` with this, at once.
+    pub fn answer_requests(&self, reply: Value) {
+        *self.mind.requests_reply.lock().unwrap_or_else(PoisonError::into_inner) = reply;
+    }
+
+    /// The bodies of all `results` calls so far.
+    #[must_use]
+    pub fn results(&self) -> Vec<ResultsBody> {
+        self.mind.results.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Heartbeats since the last [`play`](Self::play).
@@ -127,6 +143,11 @@ impl Mind {
                 reply.as_object_mut()?.insert("accepted".to_owned(), true.into());
                 self.beats.fetch_add(1, Ordering::SeqCst);
                 Some((200, reply))
+            }
+            Endpoint::Requests => Some((200, self.requests_reply.lock().ok()?.clone())),
+            Endpoint::Results => {
+                self.results.lock().ok()?.push(serde_json::from_str(said.get("body")?.as_str()?).ok()?);
+                Some((200, json!({"accepted": true})))
             }
             // Whoever has the disk installs nothing, and asks nobody.
             _ => None,

@@ -50,3 +50,16 @@ fn a_service_is_named_by_the_grammar_of_units_and_is_not_the_agent() {
         assert!(!is_valid(name), "{name}");
     }
 }
+
+// spec: JB-5
+#[test]
+fn scripts_leave_room_in_the_memory_for_a_stop() {
+    let world = world();
+    let mut memory = json!(world.memory);
+    memory["nonces"] =
+        vec![json!({"nonce": crate::node::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 960].into();
+    let memory = serde_json::from_value(memory).unwrap();
+    let by = Checker { memory: &memory, ..world.checker(OrderKind::Exec) };
+    refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);
+    assert!(world.order(OrderKind::ExecStop).check(&by).is_ok());
+}

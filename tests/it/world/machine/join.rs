@@ -11,7 +11,6 @@ use lucia_agent::orders::remove_identity::is_under_way;
 
 use super::{Failed, Machine, Session, put};
 use crate::world::World;
-use crate::world::programs::NoPrograms;
 
 impl Machine {
     /// A server with the agent's package and nothing else of Lucia's.
@@ -51,6 +50,6 @@ impl Machine {
             leave::announce(&mut client, &state).await.map_err(|error| chain(&*error))?;
         }
         let state = State::hold(&self.installed, "leave").map_err(|error| chain(&error))?;
-        leave::wipe(&self.installed, &state, &NoPrograms).await.map_err(|error| chain(&*error))
+        leave::wipe(&self.installed, &state, &self.init).await.map_err(|error| chain(&*error))
     }
 }

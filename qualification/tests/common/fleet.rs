@@ -1,0 +1,58 @@
+//! What the tests share that begin with the README's first block.
+
+use std::time::Duration;
+
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::quickstart::{Lab, Quickstart};
+use lucia_qualification::skip;
+use lucia_qualification::wait::wait_every;
+
+use crate::common::{Scratch, built};
+
+/// Like `unwrap`, but a terminal's screen stays readable.
+#[track_caller]
+pub(crate) fn ok<T>(result: std::io::Result<T>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[track_caller]
+pub(crate) fn exits(code: i32, node: &Node, line: &str) -> String {
+    let output = node.exec(&["sh", "-c", line]).unwrap();
+    let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {shown}");
+    shown
+}
+
+#[track_caller]
+pub(crate) fn sh(node: &Node, line: &str) -> String {
+    exits(0, node, line)
+}
+
+#[track_caller]
+pub(crate) fn eventually(node: &Node, line: &str) {
+    let succeeds = || node.exec(&["sh", "-c", line]).unwrap().status.success().then_some(());
+    wait_every(Duration::from_millis(250), Duration::from_secs(120), succeeds);
+    sh(node, line);
+}
+
+/// Types the README, then goes on with `story`.
+pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
+    let helper = built("lucia-qualification");
+    let programs = helper.parent().unwrap();
+    if let Err(missing) = packages::possible(programs) {
+        return skip::note(test, &missing.to_string()).unwrap();
+    }
+    let scratch = Scratch::new(test);
+    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
+    let mut fleet = ok(Quickstart::run(&lab, suite, servers, None));
+    assert!(fleet.figures.lines <= 12);
+    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
+    for node in fleet.servers.values().chain([&fleet.site]) {
+        sh(node, "systemctl is-system-running || ! systemctl --failed");
+    }
+    story(&lab, &mut fleet);
+}

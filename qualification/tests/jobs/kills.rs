@@ -1,0 +1,83 @@
+//! `kill -9` of agents, jobs and the controller at random moments, while scripts are delivered, run and reported.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::Write as _;
+
+use lucia_qualification::node::Node;
+use lucia_qualification::quickstart::Quickstart;
+
+use crate::fleet::{eventually, sh};
+use crate::owner::{end, on_both_suites, order, results};
+
+const SERVERS: u8 = 8;
+const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
+const AGENT: &str = "lucia-node-agent managed-run$";
+const JOB: &str = "lucia-node-agent job [0-9a-f]*$";
+const CONTROLLER: &str = "^/usr/.*/lucia-controller";
+
+fn random(below: u64) -> u64 {
+    RandomState::new().hash_one(0) % below
+}
+
+/// Waits for up to so many milliseconds, then kills a process if there is one.
+fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'static str> {
+    let line = format!("sleep {}e-3; pkill -9 -n -f '{process}'", random(millis));
+    node.exec(&["sh", "-c", &line]).unwrap().status.success().then_some(process)
+}
+
+/// Six scripts for every server, so that some are queued. Returns what was killed.
+fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static str> {
+    let exec = format!("exec{}", fleet.servers.keys().map(|name| format!(" --node {name}")).collect::<String>());
+    // Every agent is ready, and holds still until all orders are signed.
+    results(fleet, &order(fleet, &exec, &["-c", "true"]));
+    fleet.servers.values().for_each(|server| drop(sh(server, &format!("pkill -STOP -f '{AGENT}'"))));
+    let codes = [(); 6].map(|()| order(fleet, &exec, &["-c", SCRIPT]));
+    let (by_server, controller): (Vec<Vec<_>>, Vec<_>) = std::thread::scope(|scope| {
+        let victims = |server| {
+            sh(server, &format!("pkill -CONT -f '{AGENT}'"));
+            (0..4).filter_map(|_| kill(server, 1500, if random(2) == 0 { AGENT } else { JOB })).collect()
+        };
+        let killers: Vec<_> = fleet.servers.values().map(|server| scope.spawn(move || victims(server))).collect();
+        let controller = (0..3).filter_map(|_| kill(&fleet.site, 4000, CONTROLLER)).collect();
+        (killers.into_iter().map(|killer| killer.join().unwrap()).collect(), controller)
+    });
+    eventually(&fleet.site, "luciactl status");
+    let results = codes.each_ref().map(|code| results(fleet, code));
+    for (place, (server, killed)) in fleet.servers.values().zip(&by_server).enumerate() {
+        let (ran, mut may_be_lost) = (sh(server, "cat /var/ran"), killed.iter().filter(|killed| **killed == JOB));
+        for (code, result) in codes.iter().zip(results.iter().map(|nodes| &nodes[place])) {
+            match (end(result).as_str(), ran.matches(code).count()) {
+                ("done 0", 1) => assert_eq!(result["output"], "finished\n"),
+                ("lost", 0 | 1) => assert!(may_be_lost.next().is_some(), "its job was not killed: {result}"),
+                (_, runs) => panic!("{runs} runs after {killed:?}: {result}"),
+            }
+            *ends.entry(end(result)).or_default() += 1;
+        }
+    }
+    [by_server.concat(), controller].concat()
+}
+
+fn hundred_kills(fleet: &mut Quickstart) {
+    let units = fleet.servers.values().map(|server| (server, "lucia-node-agent"));
+    for (node, unit) in units.chain([(&fleet.site, "lucia-controller")]) {
+        let dir = format!("/run/systemd/system/{unit}.service.d");
+        let text = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=50ms";
+        sh(node, &format!("mkdir -p {dir} && echo '{text}' >{dir}/fast.conf && systemctl daemon-reload"));
+    }
+    let (mut killed, mut ends) = (Vec::new(), BTreeMap::new());
+    for _ in 0..20 {
+        if killed.len() < 100 {
+            killed.extend(round(fleet, &mut ends));
+        }
+    }
+    let counts = [AGENT, JOB, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
+    writeln!(std::io::stderr(), "kills of agent, job, controller: {counts:?}; ends: {ends:?}").unwrap();
+    assert!(killed.len() >= 100 && !counts.contains(&0));
+}
+
+// spec: JB-44
+#[test]
+fn two_hundred_kills_lose_no_end_and_start_nothing_twice() {
+    on_both_suites("kills", SERVERS, hundred_kills);
+}

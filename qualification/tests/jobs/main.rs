@@ -1,0 +1,17 @@
+//! Jobs under a real systemd of both suites, ordered with the real `luciactl` (threats.md group E, F-19).
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "helpers of tests stop the test where it stands"
+)]
+
+#[path = "../common/mod.rs"]
+mod common;
+#[path = "../common/fleet.rs"]
+mod fleet;
+mod kills;
+mod owner;
+mod restarts;
+mod scripts;

@@ -1,0 +1,63 @@
+//! The owner of a fleet, who orders jobs and reads their results as JSON.
+
+use lucia_qualification::packages::Suite;
+use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
+use serde_json::Value;
+
+use crate::fleet::after_the_readme;
+
+/// Tells a story in a fleet of each suite, side by side, since stories mostly wait.
+pub(crate) fn on_both_suites(name: &str, servers: u8, story: fn(&mut Quickstart)) {
+    std::thread::scope(|scope| {
+        for suite in [Suite::Bookworm, Suite::Trixie] {
+            scope
+                .spawn(move || after_the_readme(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| story(fleet)));
+        }
+    });
+}
+
+/// Runs `luciactl` with the words of `line` and then `more`, whatever its exit status.
+pub(crate) fn luciactl(fleet: &Quickstart, line: &str, more: &[&str]) -> Result<Value, String> {
+    let shell = format!(
+        "umask 077; f=$(mktemp); echo {PASSPHRASE} >$f; exec timeout 240 luciactl --json --passphrase-file $f {line} \"$@\""
+    );
+    let output =
+        fleet.laptop.exec(&[&["runuser", "-u", "alice", "--", "sh", "-c", &shell, "sh"], more].concat()).unwrap();
+    serde_json::from_slice(&output.stdout).map_err(|_| format!("{line}: {output:?}"))
+}
+
+/// Signs an order and returns its code.
+pub(crate) fn order(fleet: &Quickstart, line: &str, more: &[&str]) -> String {
+    luciactl(fleet, &format!("{line} --yes --no-wait"), more).unwrap()["code"].as_str().unwrap().to_owned()
+}
+
+/// Orders a script on `web-1`.
+pub(crate) fn exec(fleet: &Quickstart, options: &str, script: &str) -> String {
+    order(fleet, &format!("exec --node web-1 {options}"), &["-c", script])
+}
+
+/// Waits for an order's result on every node.
+pub(crate) fn results(fleet: &Quickstart, code: &str) -> Vec<Value> {
+    luciactl(fleet, "result --wait", &[code]).unwrap()["nodes"].as_array().unwrap().clone()
+}
+
+/// The end of a result with its exit code or signal: `done 0`, `killed 9`, `lost`.
+pub(crate) fn end(result: &Value) -> String {
+    let summary = &result["summary"];
+    let number = summary["exitCode"].as_u64().or_else(|| summary["signal"].as_u64());
+    let end = summary["end"].as_str().unwrap_or_else(|| panic!("no end: {result}"));
+    number.map_or_else(|| end.to_owned(), |number| format!("{end} {number}"))
+}
+
+/// Checks how an order for one node ends, and a part of its output or reason.
+#[track_caller]
+pub(crate) fn ends(fleet: &Quickstart, code: &str, expected: &str, part: &str) -> Value {
+    let result = results(fleet, code).remove(0);
+    let text = [&result["output"], &result["summary"]["reason"]].map(|text| text.as_str().unwrap_or_default()).concat();
+    assert!(
+        end(&result) == expected && text.contains(part),
+        "not {expected} with {part:?}: {} {text:.600}",
+        result["summary"]
+    );
+    result
+}

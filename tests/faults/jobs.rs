@@ -1,0 +1,77 @@
+//! A job from its signature to its acknowledgement, with a death at each durable step of agent, job and controller in turn.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lucia_durable::crash_point::{Fate, ask_at};
+use lucia_proto::node::results::JobEnd;
+use lucia_proto::test_support::TestOwner;
+
+use crate::points::Does::{self, Append, Create, MakeDir, Remove, Replace};
+use crate::walk::point;
+use crate::world::World;
+
+/// What is written on that way.
+const FILES: &[(&str, &[Does])] = &[
+    ("agent machine/disk/var/lib/lucia/agent/orders.json", &[Replace]),
+    ("agent machine/disk/var/lib/lucia/agent/jobs", &[MakeDir]),
+    ("agent machine/disk/var/lib/lucia/agent/jobs/ID.json", &[Create, Replace, Remove]),
+    ("controller controller/orders/ID.json", &[Replace]),
+    ("controller controller/orders/results/ID.ID.ID.json", &[Replace]),
+    ("controller controller/audit/audit.jsonl", &[Append]),
+];
+/// What is written whether or not there is a job; `walk` dies there.
+const ELSEWHERE: [&str; 6] =
+    ["controller/record-", "status.json", "starts.json", "controller/nodes/", "worker", "/run/"];
+
+// spec: JB-30
+#[tokio::test(start_paused = true)]
+async fn a_death_at_any_step_loses_no_end_and_starts_nothing_twice() {
+    let (world, owners) = (World::new(1), [TestOwner::new("alice", 41)]);
+    world.calm();
+    let mut machine = world.node_of(&owners).await;
+    let (mut hit, mut survived) = (BTreeSet::new(), false);
+    for nth in 0..u8::MAX {
+        let draft = world.exec(&owners[0], &machine, 2, nth);
+        let died = Arc::new(Mutex::new(None));
+        let (deaths, noted, dir, mut steps) = (world.deaths(), Arc::clone(&died), world.path(""), 0..);
+        let plan = ask_at(&world.path(""), move |step, path| {
+            if deaths.is_aside() {
+                return Fate::Live;
+            }
+            let (program, point) = point(step, path.strip_prefix(&dir).unwrap());
+            if !ELSEWHERE.iter().any(|file| point.contains(file)) && steps.next() == Some(u32::from(nth)) {
+                deaths.kill(program);
+                *noted.lock().unwrap() = Some(point);
+            }
+            if deaths.is_dead(program) { Fate::Die } else { Fate::Live }
+        });
+        let result = world.result(&mut machine, &draft).await;
+        machine.run(Duration::from_secs(120)).await;
+        drop(plan);
+        let died = died.lock().unwrap().take();
+        let in_the_job = died.as_ref().is_some_and(|point| point.contains("/jobs/"));
+        match (result.summary.end, machine.init.ran.take().len()) {
+            (JobEnd::Done, 1) => assert_eq!(result.output.raw().len(), 32 * 1024),
+            (JobEnd::Lost, 0 | 1) if in_the_job => {}
+            other => panic!("{died:?}: {other:?}"),
+        }
+        let audit = std::fs::read_to_string(world.path("controller/audit/audit.jsonl")).unwrap();
+        assert_eq!(audit.matches("job-ended").count(), usize::from(nth) + 1, "{died:?}");
+        // It is empty again, and the next round walks its creation too.
+        std::fs::remove_dir(machine.root().jobs()).unwrap_or_else(|error| panic!("{died:?}: {error}"));
+        survived = died.is_none();
+        let Some(point) = died else { break };
+        hit.insert(point);
+    }
+    let points = |&(file, does): &(&'static str, &'static [Does])| {
+        does.iter().flat_map(|does| does.steps()).map(move |step| format!("{file} {step}"))
+    };
+    // The audit's directory is synced only when the controller starts.
+    let registered: BTreeSet<_> =
+        FILES.iter().flat_map(points).filter(|point| !point.ends_with("append/dir-sync")).collect();
+    writeln!(std::io::stderr(), "crash points of jobs: {} registered, {} hit", registered.len(), hit.len()).unwrap();
+    assert!(survived && hit == registered, "{:#?}", hit.symmetric_difference(&registered).collect::<Vec<_>>());
+}

@@ -1,0 +1,152 @@
+//! The same thief before a node with a real systemd, which would run whatever the agent let through.
+
+use std::fs::File;
+
+use lucia_proto::base::ids::RequestId;
+use lucia_proto::node::asks::{AskAnswer, AskKind, AskRefusal};
+use lucia_proto::orders::Exec;
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::quickstart::Lab;
+use nix::sched::{CloneFlags, setns};
+
+use super::*;
+
+/// Every file that the agent or a job could leave, except those that change by themselves.
+const FIND: &str = "find / /run /tmp -xdev \\( -path /var/log -o -path /run/log -o -path /run/systemd -o -path /srv/lucia \
+    -o -name 'systemd-private-*' -o -name '*status.json*' -o -name '*starts.json*' -o -name .lease \\) -prune \
+    -o -type d -print -o -printf '%p %s %T@\\n' | sort";
+/// Every unit of Lucia that PID 1 has logged.
+const UNITS: &str = "journalctl --sync; journalctl --field UNIT | grep 'lucia.*service' | sort";
+
+struct BootedMachine<'a> {
+    machine: Machine<'a>,
+    node: Node,
+}
+
+impl<'a> BootedMachine<'a> {
+    /// Moves a machine that has joined into a container, and its thief onto that one's loopback.
+    fn boot(mut machine: Machine<'a>, lab: &Lab, suite: Suite) -> Self {
+        let mut spec = lab.spec(machine.node.hostname.as_str(), 1, suite).unwrap();
+        fs::copy(machine.jail.path("etc/machine-id"), spec.upper.join("root/etc/machine-id")).unwrap();
+        spec.extra_bind.push((machine.jail.root().to_owned(), "/mnt".into()));
+        let (node, disk) = (Node::boot(spec).unwrap(), machine.story.disk.clone());
+        let network = File::open(format!("/proc/{}/ns/net", node.leader_pid())).unwrap();
+        let inside = move || setns(network, CloneFlags::CLONE_NEWNET).map(|()| Thief::start(&disk).unwrap());
+        let former = std::mem::replace(&mut machine.thief, std::thread::spawn(inside).join().unwrap().unwrap());
+        let booted = Self { machine, node };
+        booted.sh(&format!(
+            "sh /srv/lucia/add-repository && apt-get install -y lucia-node-agent && systemctl stop '*.timer' && cd /mnt \
+             && cp -a --parents etc/lucia var/lib/lucia/agent / && sed -i s/{}/{}/ /etc/lucia/agent.toml",
+            former.address, booted.machine.thief.address
+        ));
+        booted.machine.thief.answer_requests(json!({"wake": true, "asks": []}));
+        booted
+    }
+
+    fn sh(&self, line: &str) -> String {
+        let output = self.node.exec(&["sh", "-c", line]).unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Plays a plan until the node reports an outcome of this order, and returns its refusal.
+    fn outcome(
+        &self,
+        order: &SignedOrder,
+        mut plan: impl FnMut(&Heartbeat) -> Value + Send + 'static,
+    ) -> Option<OrderCode> {
+        let ((sender, outcomes), id, mut offered) = (std::sync::mpsc::channel(), order.id(), false);
+        self.machine.thief.play(move |beat| {
+            let outcome =
+                beat.orders.iter().flat_map(|orders| &orders.outcomes).find(|outcome| offered && outcome.intent == id);
+            let _ = outcome.map(|outcome| sender.send(outcome.refused));
+            offered = true;
+            plan(beat)
+        });
+        self.sh("systemctl start lucia-node-agent");
+        until(|| outcomes.try_recv().ok()).unwrap_or_else(|| panic!("{}", self.sh("journalctl -n 30")))
+    }
+
+    fn ask(&self, kind: &str, body: &Value) -> AskAnswer {
+        let thief = &self.machine.thief;
+        let id = RequestId::from_random((thief.results().len() as u128).to_be_bytes());
+        thief.answer_requests(json!({"wake": true, "asks": [{"id": id, "kind": kind, "body": body.to_string()}]}));
+        until(|| thief.results().iter().flat_map(|body| body.answers.iter()).find(|answer| answer.id == id).cloned())
+            .unwrap()
+    }
+
+    /// Every deceit with every kind that runs or stops something.
+    fn refuses_orders(&self, done: &SignedOrder, old: &SignedRoster) {
+        for (serial, kind) in
+            (30..).zip(kinds(Actor::Node).filter(|kind| kind.is_job() || *kind == OrderKind::ExecStop))
+        {
+            for (act, want) in Deceit::ALL.iter().filter_map(|act| Some((*act, act.want(Actor::Node, kind)?))) {
+                if act == Deceit::NoTime {
+                    self.sh("systemctl stop lucia-node-agent");
+                }
+                let order = self.machine.aim(kind, done, serial).order(act);
+                let refused = self.outcome(&order, self.machine.plan(act, &order, old));
+                assert_eq!(refused.map_or(Want::Nothing, Want::Refused), want, "{kind:?} {act:?}");
+            }
+        }
+    }
+
+    fn refuses_asks(&self, done: &SignedOrder) {
+        for (kind, body, refused) in [
+            ("exec-status", json!({"order": done.id()}), None),
+            ("exec-status", json!({"order": "../node.key"}), Some(AskRefusal::Malformed)),
+            ("exec-status", json!({"order": done.id(), "command": "id"}), Some(AskRefusal::Malformed)),
+            ("exec", json!({"interpreter": "sh", "script": "aWQ=", "timeoutSeconds": 1}), Some(AskRefusal::Unknown)),
+            ("restart", json!({"anyway": true}), Some(AskRefusal::Unknown)),
+        ] {
+            let answer = self.ask(kind, &body);
+            assert_eq!((answer.refused, answer.body.is_some()), (refused, refused.is_none()), "{kind} {body}");
+        }
+    }
+}
+
+fn story(suite: Suite) {
+    let name = format!("stolen-{suite:?}");
+    let Some(story) = Story::begin(&name) else { return };
+    if let Err(missing) = packages::possible(&story.bin) {
+        return skip(&name, &missing.to_string());
+    }
+    let machine = Machine::lay(&story, 7);
+    machine.join();
+    let old = story.disk.roster(WITH_CAROL).unwrap();
+    story.remove_carol();
+    let new = story.disk.roster(WITHOUT_CAROL).unwrap();
+    let lab =
+        Lab::new(&story.bin.join("lucia-qualification"), &story.at("lab"), &packages::repository(&story.bin).unwrap())
+            .unwrap();
+    let booted = BootedMachine::boot(machine, &lab, suite);
+    let machine = &booted.machine;
+
+    // The control: what alice signed does leave a file and a unit.
+    let Body::Exec(exec) = body(OrderKind::Exec, &machine.node, story.now, SSH_KEY) else { unreachable!() };
+    let done = machine.order_of(&Body::Exec(Exec { timeout_seconds: 30, ..exec }), 3);
+    assert_eq!(booted.outcome(&done, machine.carried(Some(&done), Some(&new))), None);
+    until(|| machine.thief.results().iter().any(|body| !body.results.is_empty()).then_some(())).unwrap();
+    until(|| booted.sh("ls /var/lib/lucia/agent/jobs; find /run -name 'lucia-exec*'").is_empty().then_some(()))
+        .unwrap();
+    booted.outcome(&done, machine.carried(Some(&done), None));
+    let files = booted.sh(FIND);
+    assert!(files.contains("/etc/ran 4 "));
+
+    booted.refuses_orders(&done, &old);
+    booted.refuses_asks(&done);
+    let after = booted.sh(FIND);
+    assert!(after == files, "{:?}", after.lines().zip(files.lines()).find(|(after, before)| after != before));
+    for kind in AskKind::ALL.iter().map(|kind| kind.as_str()) {
+        booted.sh(&format!("lucia-node-agent policy forbid {kind}"));
+        assert_eq!(booted.ask(kind, &json!({"order": done.id()})).refused, Some(AskRefusal::Forbidden));
+    }
+    assert_eq!(booted.sh(UNITS), format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().code()));
+}
+
+// spec: JB-31
+#[test]
+fn a_hostile_controller_leaves_no_file_and_no_unit() {
+    std::thread::scope(|scope| drop([Suite::Bookworm, Suite::Trixie].map(|suite| scope.spawn(move || story(suite)))));
+}
