@@ -51,7 +51,7 @@ pub use audit::{Audit, AuditedChange, By};
 pub use challenges::Challenges;
 pub use enrollment::{Enrolled, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, NodeCounts, ServerRow};
-pub(crate) use jobs::read_answer;
+pub(crate) use jobs::asks::read_answer;
 pub use jobs::{JobCounts, Jobs};
 pub use journal::Keeper;
 pub use labels::FleetLabels;

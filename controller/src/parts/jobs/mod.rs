@@ -3,7 +3,7 @@
 //! Nothing here checks a person's role: callers show results to owners and the operator only. Several controllers would have
 //! to share the files of results.
 
-mod asks;
+pub(super) mod asks;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,8 +30,6 @@ use super::orders::{JobNote, NotedEnd, Orders};
 use crate::refusal::{Refusal, chain};
 use crate::store::JsonFileError;
 use crate::store::results::{ResultFiles, ResultRow};
-
-pub(crate) use asks::read_answer;
 
 /// Held calls, asks and results.
 pub struct Jobs {
@@ -89,9 +87,9 @@ impl Jobs {
         let Some(carries) = self.fleet.current(&call.node, &call.start).filter(|_| !call.is_replaced()) else {
             return Some(RequestsReply::default());
         };
-        let (wake, asks) = (self.orders.take_wake(&call.node, carries), self.lobby.take_asks(&call.node));
+        let (wake, unsent) = (self.orders.take_wake(&call.node, carries), self.lobby.take_asks(&call.node));
         self.wakes.fetch_add(u64::from(wake), Ordering::Relaxed);
-        (wake || !asks.is_empty()).then(|| RequestsReply { wake, asks: asks.into_iter().collect() })
+        (wake || !unsent.is_empty()).then(|| RequestsReply { wake, asks: unsent.into_iter().collect() })
     }
 
     /// Records that these jobs have started. A failure loses nothing, because the node says it again.

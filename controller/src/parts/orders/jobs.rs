@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::jobs::{AuditedJob, NodeProgress, NodeStage, ProgressView, WaitReason};
 use lucia_proto::base::acts::Act;
-use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -21,27 +20,11 @@ use lucia_proto::pki::key::VerificationCode;
 use super::Orders;
 use super::book::OrderBook;
 use super::drafts::not_found;
+use super::job_note::{JobNote, NotedEnd};
 use super::progress::{Entry, is_done, is_final};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::NodeJob;
-
-/// A node's report that a job has started or ended.
-#[derive(Clone, Debug)]
-pub(crate) struct JobNote {
-    pub(crate) order: OrderId,
-    pub(crate) node: NodeId,
-    pub(crate) end: Option<NotedEnd>,
-}
-
-/// A stored result without its output.
-#[derive(Clone, Debug)]
-pub(crate) struct NotedEnd {
-    pub(crate) summary: JobSummary,
-    pub(crate) output_sha256: Digest,
-    /// Its audit line, if it has one yet, comes after this one.
-    pub(crate) audit_after: u64,
-}
 
 impl Entry {
     fn awaits_result(&self, order: OrderId, node: &NodeId) -> bool {

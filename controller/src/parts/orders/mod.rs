@@ -7,6 +7,7 @@ mod about;
 mod book;
 mod carry;
 mod drafts;
+mod job_note;
 mod jobs;
 mod leaving;
 mod progress;
@@ -40,7 +41,7 @@ use crate::store::results::ResultFiles;
 use book::OrderBook;
 use relay::Relay;
 
-pub(super) use jobs::{JobNote, NotedEnd};
+pub(super) use job_note::{JobNote, NotedEnd};
 
 /// Orders and who carries them.
 ///

@@ -1,0 +1,23 @@
+//! What a node has reported of a job, on its way to the disk.
+
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::OrderId;
+
+/// A node's report that a job has started or ended.
+#[derive(Clone, Debug)]
+pub(crate) struct JobNote {
+    pub(crate) order: OrderId,
+    pub(crate) node: NodeId,
+    pub(crate) end: Option<NotedEnd>,
+}
+
+/// A stored result without its output.
+#[derive(Clone, Debug)]
+pub(crate) struct NotedEnd {
+    pub(crate) summary: JobSummary,
+    pub(crate) output_sha256: Digest,
+    /// Its audit line, if it has one yet, comes after this one.
+    pub(crate) audit_after: u64,
+}
