@@ -51,6 +51,8 @@ pub struct Config {
     pub connections: Connections,
     /// How long results of jobs are kept.
     pub results: Retention,
+    /// Days of usage history to keep; 0 for none.
+    pub history_days: u64,
     /// Loopback address of metrics and health; `None` without.
     pub metrics: Option<SocketAddr>,
     /// How the log looks.
@@ -168,8 +170,15 @@ struct Raw {
     limits: Limits,
     connections: RawConnections,
     results: Retention,
+    history: RawHistory,
     metrics: RawMetrics,
     log: Log,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct RawHistory {
+    keep_days: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -244,6 +253,10 @@ impl Config {
         if !(1..=RESULTS_MIB_MAX).contains(&raw.results.max_mib) {
             return wrong("results.max-mib", "must be 1 to 4096");
         }
+        let history_days = raw.history.keep_days.unwrap_or(30);
+        if history_days > 60 {
+            return wrong("history.keep-days", "must be 0 to 60");
+        }
         let connections = raw.connections.for_fleet(devices);
         let Connections { max, per_source, reserved } = connections;
         if max == 0 || per_source == 0 || per_source > max || reserved >= max {
@@ -264,6 +277,7 @@ impl Config {
             limits: raw.limits,
             connections,
             results: raw.results,
+            history_days,
             metrics: metrics(&raw.metrics.listen)?,
             log: raw.log,
         })
@@ -359,6 +373,7 @@ impl Default for Raw {
             limits: Limits::default(),
             connections: RawConnections::default(),
             results: Retention::default(),
+            history: RawHistory::default(),
             metrics: RawMetrics::default(),
             log: Log::default(),
         }

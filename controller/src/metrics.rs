@@ -93,6 +93,21 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
     let states =
         [("ready", nodes.directory_ready), ("waiting", nodes.directory_waiting), ("failed", nodes.directory_failed)];
     page.by("nodes_directory", "state", "Nodes by how they stand to the directory, where there is one.", states);
+    page.one("nodes_updates_pending", "Nodes with package updates to install.", nodes.updates_pending);
+    page.one("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
+    page.one(
+        "nodes_updates_failed",
+        "Nodes whose last attempt to check or install updates failed.",
+        nodes.updates_failed,
+    );
+    page.one("nodes_updates_unchecked", "Nodes that have not reported an update check.", nodes.updates_unchecked);
+    page.one("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
+    page.one(
+        "nodes_disk_full",
+        "Nodes with a file system whose space or inodes are at least 90% used.",
+        nodes.disk_full,
+    );
+    page.one("history_failures_total", "Failed writes of usage history since the start.", readings.history_failures);
     page.one("records_unwritten", "Nodes with a heartbeat that is not on the disk yet.", nodes.unwritten);
     let phases = readings.phases.iter().map(|(phase, count)| (snake(&format!("{phase:?}")), count));
     page.by("devices", "phase", "Devices of the journal, nodes among them, by phase.", phases);

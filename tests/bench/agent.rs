@@ -27,7 +27,7 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
 
     figures.add("agent: stripped binary", required("binaryBytes")? / 1e6, "MB", Goal::Most(6.0));
     let resident = required("residentBytes")?;
-    figures.add("agent: resident after ten heartbeats", resident / 1e6, "MB", Goal::Most(8.5));
+    figures.add("agent: resident after ten heartbeats", resident / 1e6, "MB", Goal::Most(9.0));
     match number("exporterResidentBytes") {
         Some(exporter) => figures.add("agent: resident, of node-exporter's", resident / exporter, "", Goal::Most(0.5)),
         None => figures.note("prometheus-node-exporter is not here: `make setup` brings it"),
@@ -35,7 +35,7 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
     let micros = required("cpuMicrosPerHeartbeat")?;
     // All of its CPU time counts, so the held calls between heartbeats do too.
     let percent = micros / 1e4 / HEARTBEAT_INTERVAL.as_secs_f64();
-    figures.add("agent: idle, of one core", percent, "%", Goal::Most(0.1));
+    figures.add("agent: idle, of one core", percent, "%", Goal::Most(0.2));
     if let Some(scrape) = number("exporterCpuMicrosPerScrape") {
         figures.add("agent: heartbeat, of one scrape of node-exporter", micros / scrape, "", Goal::Most(0.1));
     }

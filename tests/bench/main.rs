@@ -9,6 +9,7 @@
 //! [`GROUPS`]; `--nodes N` lets another number of nodes than 5,000 wait.
 
 mod agent;
+mod care;
 mod controller;
 mod cost;
 mod figures;
@@ -30,7 +31,7 @@ use std::process::ExitCode;
 use figures::Figures;
 use lucia_tests::sim::Failure;
 
-const GROUPS: [&str; 8] = ["controller", "page", "scale", "flood", "strangers", "waiting", "started", "agent"];
+const GROUPS: [&str; 9] = ["controller", "page", "care", "scale", "flood", "strangers", "waiting", "started", "agent"];
 
 fn main() -> ExitCode {
     match run() {
@@ -63,6 +64,9 @@ fn run() -> Result<Figures, Failure> {
     }
     if wanted("page") {
         page::measure(&bin, &mut figures)?;
+    }
+    if wanted("care") {
+        care::measure(&bin, &mut figures)?;
     }
     if wanted("scale") {
         scale::measure(&bin, quick, &mut figures)?;

@@ -54,6 +54,8 @@ struct Seen {
     loaded: f64,
     /// How often the list was put right meanwhile.
     changes: f64,
+    /// What [`LOG`] measured.
+    log: (f64, f64),
 }
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
@@ -84,6 +86,8 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
         seen.trace.busy * 100.0,
         seen.trace.longest_of_load,
     ));
+    figures.add("5,000 lines of a log, longest block of the main thread", seen.log.0, "ms", Goal::Most(BLOCKED));
+    figures.add("from the click until they are drawn, without node and network", seen.log.1, "ms", Goal::Most(500.0));
 
     let (share, bytes) = driver.drive(move |runtime, fleet| runtime.block_on(ten_pages(fleet, &cookies)))?;
     figures.add("ten open pages, of one core of the controller", share * 100.0, "%", Goal::Most(5.0));
@@ -91,7 +95,13 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
     Ok(())
 }
 
-fn page(fleet: &Fleet) -> Result<Page, Failure> {
+/// The controller's key, as Chromium is told to trust it.
+pub(crate) fn pin(fleet: &Fleet) -> Result<String, Failure> {
+    let key = std::fs::read_to_string(fleet.site.file("controller/tls/endpoint.key"))?;
+    Ok(base64(Digest::of(NodeKey::from_pem(&key)?.public().der()).as_bytes()))
+}
+
+pub(crate) fn page(fleet: &Fleet) -> Result<Page, Failure> {
     let address = fleet.site.address;
     let origin = format!("https://localhost:{}", address.port()).parse()?;
     Ok(Page { origin, target: Target::new(address, "localhost", &fleet.site.root_pem()?)? })
@@ -138,8 +148,7 @@ async fn live(
 /// One page in Chromium.
 async fn look(fleet: &mut Fleet, person: Person) -> Result<Seen, Failure> {
     let page = page(fleet)?;
-    let key = std::fs::read_to_string(fleet.site.file("controller/tls/endpoint.key"))?;
-    let pin = base64(Digest::of(NodeKey::from_pem(&key)?.public().der()).as_bytes());
+    let pin = pin(fleet)?;
     while_living(fleet, async {
         sleep(WARM).await;
         // Beside the runtime: the nodes go on while the browser is waited for.
@@ -188,7 +197,9 @@ fn watch(page: &Page, pin: &str, person: &Person) -> Result<Seen, Failure> {
         }
         std::thread::park_timeout(Duration::from_secs(1));
     }
-    Ok(Seen { loaded, observed, changes, trace: Trace::read(&std::fs::read(&file)?)? })
+    browser.go("/logs")?;
+    let log = serde_json::from_value(browser.run_async(LOG)?)?;
+    Ok(Seen { log, loaded, observed, changes, trace: Trace::read(&std::fs::read(&file)?)? })
 }
 
 /// Has the page tell of tasks over 50 ms, and of each row that changes; and leaves a mark in the trace.
@@ -200,6 +211,22 @@ const OBSERVE: &str = "window.longest = 0; window.changes = 0;
       .closest?.('tr[data-node]')).filter(Boolean)).size; })
       .observe(document.querySelector('main'), { subtree: true, childList: true, characterData: true, attributes: true });
     performance.mark('lucia-watched');";
+
+/// Shows 5,000 lines from a stand-in for the controller. Returns, in milliseconds, the longest wait of a timer and the time
+/// until the lines were drawn.
+const LOG: &str = "const done = arguments[arguments.length - 1];
+    const by = (id) => document.getElementById(id);
+    const lines = Array.from({ length: 5000 }, (_, n) => ({ at: '2026-12-25T10:00:00Z', text: `GET /item/${n} 200` }));
+    const answer = JSON.stringify({ logs: { lines, position: 'a' } });
+    window.fetch = async () => new Response(answer);
+    [by('source').value, by('search').value, by('follow').checked] = ['nginx', '', false];
+    const start = performance.now();
+    let [last, longest, drawn] = [start, 0, null];
+    setInterval(() => { longest = Math.max(longest, performance.now() - last); last = performance.now(); }, 1);
+    new MutationObserver(() => requestAnimationFrame(() => setTimeout(() => { drawn ??= performance.now() - start; })))
+      .observe(by('log'), { childList: true });
+    by('logs-form').requestSubmit();
+    setTimeout(() => done([longest, drawn]), 1000);";
 
 /// The share of a core that ten readers cost, and the bytes a second that each was sent.
 async fn ten_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), Failure> {

@@ -13,7 +13,7 @@ use lucia_tests::sim::Failure;
 use serde_json::Value;
 
 use crate::cost;
-use crate::figures::{Figures, percentiles};
+use crate::figures::{Figures, Goal, percentiles};
 
 /// `delivery` is what the group `waiting` measured, if it ran.
 pub(crate) fn measure(
@@ -39,7 +39,16 @@ pub(crate) fn measure(
         // Wake and heartbeat count twice in this sum.
         figures.delay("signature to start, the sum of both", [delivery_median + median, delivery_p99 + p99]);
     }
+    let [median, _] = percentiles((0..9).map(|_| read_log(&fleet)).collect::<Result<_, _>>()?);
+    figures.add("200 lines of a log in luciactl, real agent, median", median, "ms", Goal::Most(500.0));
     cost::pin(0)
+}
+
+/// Asks as the operator, who has no passphrase to stretch.
+fn read_log(fleet: &Quickstart) -> Result<Duration, Failure> {
+    let timed = r#"sleep 0.5; start=$(date +%s%6N); luciactl logs web-1 lucia-node-agent >/dev/null &&
+        echo \"$(($(date +%s%6N) - start))\""#;
+    micros(&fleet.site, &["sh", "-c", timed], "").map(Duration::from_micros)
 }
 
 fn delay(fleet: &Quickstart) -> Result<Duration, Failure> {

@@ -198,7 +198,7 @@ async fn live(
         events.send(NodeEvent::Beat(begun.elapsed()))?;
         if let Some(order) = std::mem::replace(&mut accepted, delivered) {
             let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, UnixTime::EPOCH) };
-            node.result(JobResult { order, summary, output: Default::default() }).await?;
+            node.result(JobResult { order, summary, output: Default::default(), updates: None }).await?;
             events.send(NodeEvent::Acknowledged)?;
         }
         pause = jitter.around(HEARTBEAT_INTERVAL);

@@ -23,8 +23,8 @@ const FILES: &[(&str, &[Does])] = &[
     ("controller controller/audit/audit.jsonl", &[Append]),
 ];
 /// What is written whether or not there is a job; `walk` dies there.
-const ELSEWHERE: [&str; 6] =
-    ["controller/record-", "status.json", "starts.json", "controller/nodes/", "worker", "/run/"];
+const ELSEWHERE: [&str; 7] =
+    ["controller/record-", "/history/", "status.json", "starts.json", "controller/nodes/", "worker", "/run/"];
 
 // spec: JB-30
 #[tokio::test(start_paused = true)]

@@ -189,6 +189,7 @@ pub(crate) const FILES: &[(Program, &str, &[Does])] = {
         // and files.
         (Controller, "controller/audit", &[MakeDir]),
         (Controller, "controller/audit/audit.jsonl", &[Opened]),
+        (Controller, "controller/history", &[MakeDir]),
         (Controller, "controller/orders", &[MakeDir]),
         (Controller, "controller/orders/barred.json", &[Replace]),
         (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
@@ -269,6 +270,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/parts/people/sign_in.rs", 1),
     ("controller/src/store/audit_log.rs", 3),
     ("controller/src/store/doctor.rs", 5),
+    // controller/src/parts/tests/jobs/care.rs walks them (WV-21).
+    ("controller/src/store/history.rs", 5),
     ("controller/src/store/journal_file.rs", 5),
     ("controller/src/store/json_file.rs", 3),
     ("controller/src/store/layout.rs", 4),

@@ -68,6 +68,10 @@ fn ask(deaths: &Deaths, walked: &mut BTreeSet<String>, at: &Where, step: &'stati
     if deaths.is_dead(program) {
         return Fate::Die;
     }
+    // Which of these steps a story reaches depends on the clock, so the controller's own tests walk them (WV-21).
+    if point.contains("controller/history/") {
+        return Fate::Live;
+    }
     let kills = match at {
         Where::Everywhere => true,
         Where::At(one) => *one == point,

@@ -18,6 +18,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent::features;
 use lucia_proto::node::answer::SignedAnswer;
+use lucia_proto::node::asks::AskAnswer;
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::node::first_contact::{Discovered, Installation};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
@@ -338,7 +339,20 @@ impl SimNode {
     /// # Errors
     /// When it is refused.
     pub async fn result(&mut self, result: JobResult) -> Result<(), Failure> {
-        let ((running, answers), results) = (Default::default(), [result].into_iter().collect());
+        self.results(Some(result), None).await
+    }
+
+    /// Answers an ask.
+    ///
+    /// # Errors
+    /// When it is refused.
+    pub async fn answer(&mut self, answer: AskAnswer) -> Result<(), Failure> {
+        self.results(None, Some(answer)).await
+    }
+
+    async fn results(&mut self, result: Option<JobResult>, answer: Option<AskAnswer>) -> Result<(), Failure> {
+        let (running, results, answers) =
+            (Default::default(), result.into_iter().collect(), answer.into_iter().collect());
         let body = serde_json::to_string(&ResultsBody { start_id: self.start_id.clone(), running, results, answers })?;
         let report = BodyProof {
             node_id: self.id.clone(),
@@ -396,6 +410,7 @@ impl SimNode {
             memory_available_bytes: 5 << 30,
             storage_total_bytes: Some(64 << 30),
             storage_available_bytes: Some(40 << 30),
+            usage: None,
             runtime: None,
             updates: None,
             agent_release: None,

@@ -99,7 +99,8 @@ fn admitted(device: &DeviceView, admission: Option<&DraftLine>) -> Option<String
         | DraftState::Failed
         | DraftState::Replaced
         | DraftState::NobodyLeft
-        | DraftState::Expired => None,
+        | DraftState::Expired
+        | DraftState::Stopped => None,
     }
 }
 

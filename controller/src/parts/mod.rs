@@ -1,5 +1,5 @@
 //! What the controller decides, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `lobby`, `orders`, `jobs`, `labels`, `scripts`. Each owns its locks and its files and calls only parts before it, so
+//! `lobby`, `orders`, `jobs`, `labels`, `scripts`, `history`. Each owns its locks and its files and calls only parts before it, so
 //! whoever holds a lock of one takes at most those of parts before it.
 //!
 //! Methods that move the journal or ask the enrollment queue wait for the disk, so they are called where blocking is
@@ -9,6 +9,7 @@ mod audit;
 mod challenges;
 mod enrollment;
 mod fleet;
+mod history;
 mod jobs;
 mod journal;
 mod labels;
@@ -38,6 +39,7 @@ use crate::bridge::queue::Queue;
 use crate::config::Config;
 use crate::store::audit_log::AuditLog;
 use crate::store::drafts::DraftFiles;
+use crate::store::history::HistoryFiles;
 use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
 use crate::store::records::Records;
@@ -51,6 +53,7 @@ pub use audit::{Audit, AuditedChange, By};
 pub use challenges::Challenges;
 pub use enrollment::{Enrolled, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, NodeCounts, ServerRow};
+pub use history::UsageHistory;
 pub(crate) use jobs::asks::read_answer;
 pub use jobs::{JobCounts, Jobs};
 pub use journal::Keeper;
@@ -76,6 +79,7 @@ pub struct Parts {
     pub jobs: Jobs,
     pub labels: FleetLabels,
     pub scripts: SavedScripts,
+    pub history: UsageHistory,
 }
 
 impl Parts {
@@ -97,8 +101,8 @@ impl Parts {
         let tokens = layout.tokens.guarded(file.guard());
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.guard()));
-        let [results, labels, scripts] =
-            [layout.results, layout.labels, layout.scripts].map(|dir| dir.guarded(file.guard()));
+        let [results, labels, scripts, history] =
+            [layout.results, layout.labels, layout.scripts, layout.history].map(|dir| dir.guarded(file.guard()));
         let journal = Arc::new(Keeper::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&secret, config.source_binding, Arc::clone(&clock)));
@@ -151,6 +155,8 @@ impl Parts {
             Arc::clone(&audit),
             FileTable::open(scripts).map_err(OpenError::Jobs)?,
         );
+        let below = (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&fleet));
+        let history = UsageHistory::open(below, HistoryFiles::new(history), config.history_days);
         // Before the first call: an owner is not to be refused for a second after each start.
         people.follow();
         orders.follow_trust();
@@ -167,6 +173,7 @@ impl Parts {
             jobs,
             labels,
             scripts,
+            history,
         })
     }
 
@@ -196,12 +203,14 @@ impl Parts {
         self.labels.tick();
         self.audit.tick();
         self.fleet.write_some();
+        self.history.tick();
     }
 
     /// Writes what ticks have left to write: for the end of the program, when no call comes any more.
     pub fn flush(&self) {
         self.fleet.flush();
         self.audit.note_the_last();
+        self.history.flush();
     }
 }
 

@@ -42,6 +42,8 @@ pub struct Readings {
     pub counters: CountersView,
     /// Held calls, asks and results.
     pub jobs: JobCounts,
+    /// Failed writes of usage history since the start.
+    pub history_failures: u64,
 }
 
 impl Parts {
@@ -65,6 +67,7 @@ impl Parts {
             worker_checked_at: worker.checked_at,
             counters: self.counters(),
             jobs: self.jobs.counts(),
+            history_failures: self.history.failures(),
         }
     }
 

@@ -6,6 +6,7 @@ use lucia_durable::{DirRules, FileName, Lease, Marker, PrivateDir, ReadError, Ru
 use lucia_proto::files::journal::Journal;
 
 use super::drafts::DraftFiles;
+use super::history::HistoryFiles;
 use super::journal_file::{ENTRIES_MAX, JournalFileError, MARKER, Names, read};
 use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
@@ -21,7 +22,7 @@ pub struct Report {
     pub healthy: bool,
     /// What was looked at, in reading order.
     pub findings: Vec<Finding>,
-    /// What to do, a sentence each; empty when healthy.
+    /// What to do, a sentence each. Unreadable history is listed although it does not stop the start.
     pub cures: Vec<String>,
 }
 
@@ -154,6 +155,9 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
     let findings = [state].into_iter().chain(former).chain([lease]).collect();
     let faults = order_faults(config);
     cures.extend(faults.iter().map(|fault| chain(fault)));
+    if let Ok(dir) = PrivateDir::open(&config.state_dir.join("history"), DirRules::private()) {
+        cures.extend(HistoryFiles::new(dir).faults().iter().map(|fault| chain(fault)));
+    }
     Ok(Report { healthy: healthy && faults.is_empty(), findings, cures })
 }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lucia_durable::PrivateDir;
-use lucia_proto::base::bounded::{Label, OutOfBounds};
+use lucia_people::waves::WaveRules;
+use lucia_proto::base::bounded::{Counted, Label, OutOfBounds};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::time::UnixTime;
@@ -64,6 +65,42 @@ pub(crate) struct DraftRow {
     /// The nodes on which its job has started or ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) jobs: BTreeMap<NodeId, NodeJob>,
+    /// Its rollout, if it is a wave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wave: Option<WaveRow>,
+}
+
+/// Nodes that the reason of a waiting or stopped wave names; the others are counted.
+pub(crate) const NODES_NAMED: usize = 4;
+
+/// One wave of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct WaveRow {
+    /// Every wave in order, including this one.
+    pub(crate) orders: Vec<OrderId>,
+    pub(crate) rules: WaveRules,
+    /// When the wave before it ended, by the controller's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) former_ended_at: Option<UnixTime>,
+    pub(crate) phase: WavePhase,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, tag = "is", content = "why", rename_all = "kebab-case")]
+pub(crate) enum WavePhase {
+    Held,
+    Started,
+    Stopped(WaveStop),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, tag = "is", content = "by", rename_all = "kebab-case")]
+pub(crate) enum WaveStop {
+    Failed(Counted<NodeId, NODES_NAMED>),
+    Canceled(String),
+    /// A crash interrupted the drafting, or an order's file was moved away.
+    Incomplete,
 }
 
 /// A job on one node.
@@ -96,6 +133,7 @@ impl DraftRow {
             controller: None,
             sequence: None,
             jobs: BTreeMap::new(),
+            wave: None,
         }
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! state-dir/                       2750, root's, group lucia-enrollment: the worker passes through
 //!   audit/                         0700: nobody else's
+//!   history/                       0700: nobody else's
 //!   orders/                        0700: nobody else's
 //!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700: nobody else's
@@ -46,6 +47,7 @@ pub(crate) struct Layout {
     pub(crate) identities: PrivateDir,
     pub(crate) responses: Responses,
     pub(crate) audit: PrivateDir,
+    pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
     pub(crate) labels: PrivateDir,
     pub(crate) results: PrivateDir,
@@ -90,6 +92,7 @@ impl Layout {
             identities: sub(&nodes, "identities", DirRules::private())?,
             responses,
             audit: sub(&state, "audit", DirRules::private())?,
+            history: sub(&state, "history", DirRules::private())?,
             labels: sub(&orders, "labels", DirRules::private())?,
             results: sub(&orders, "results", DirRules::private())?,
             scripts: sub(&orders, "scripts", DirRules::private())?,

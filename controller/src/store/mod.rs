@@ -5,9 +5,11 @@
 pub(crate) mod audit_log;
 pub(crate) mod barred;
 pub(crate) mod drafts;
+pub(crate) mod history;
 pub(crate) mod journal_file;
 pub(crate) mod json_file;
 pub(crate) mod layout;
+pub(crate) mod means;
 pub(crate) mod passkeys;
 pub(crate) mod records;
 pub(crate) mod results;

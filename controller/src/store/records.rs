@@ -6,6 +6,7 @@ use lucia_durable::{FileName, PrivateDir, crash_point};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DEVICES_MAX;
 use lucia_proto::node::enrollment::IdentityRecord;
+use lucia_proto::node::heartbeat::{HeartbeatFields, Updates};
 
 use super::json_file::{ENCODED, JsonFile, JsonFileError, MODE};
 use super::layout::{file_of, name};
@@ -77,7 +78,7 @@ impl Records {
     }
 
     fn draft(&self, record: &IdentityRecord) -> Result<(FileName, Vec<u8>), JsonFileError> {
-        let bytes = record.to_bytes().map_err(RECORD.cannot_be(ENCODED))?;
+        let bytes = without_details(record).as_ref().unwrap_or(record).to_bytes().map_err(RECORD.cannot_be(ENCODED))?;
         crash_point!("controller/record-drafted", self.dir.path()).map_err(RECORD.cannot_be("written"))?;
         Ok((name(&file_of(&record.node_id))?, bytes))
     }
@@ -86,4 +87,15 @@ impl Records {
     pub(crate) fn remove(&self, id: &NodeId) -> Result<(), JsonFileError> {
         RECORD.remove(&self.dir, &file_of(id))
     }
+}
+
+/// The record without the members that controller 0.2 refuses, if it has any. The next heartbeat brings them back.
+fn without_details(record: &IdentityRecord) -> Option<IdentityRecord> {
+    let beat: &HeartbeatFields = record.last_heartbeat.as_ref()?;
+    if beat.usage.is_none() && beat.updates.as_ref().is_none_or(|updates| updates.detail.is_none()) {
+        return None;
+    }
+    let updates = beat.updates.clone().map(|updates| Updates { detail: None, ..updates });
+    let last_heartbeat = HeartbeatFields { usage: None, updates, ..beat.clone() }.try_into().ok();
+    Some(IdentityRecord { last_heartbeat, ..record.clone() })
 }

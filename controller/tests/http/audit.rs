@@ -15,6 +15,8 @@ fn form(endpoint: PeopleCall) -> &'static str {
         PeopleCall::Approve => r#"{"hostname":"n3","diskId":"disk0","confirmation":"ERASE"}"#,
         PeopleCall::Rename => r#"{"hostname":"n4"}"#,
         PeopleCall::KeepClone => r#"{"startId":"01010101010101010101010101010101"}"#,
+        PeopleCall::Ask => r#"{"kind":"containers","body":"{}"}"#,
+        PeopleCall::SetLabels => r#"{"set":{"role":"db"},"remove":[]}"#,
         _ => "",
     }
 }
@@ -62,7 +64,7 @@ fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
         last += 2;
         count += 1;
     }
-    assert_eq!(count, 10);
+    assert_eq!(count, 12);
     let view = read(0);
     let lines: String = view.entries.iter().map(|entry| entry.to_line().unwrap()).collect();
     let chain = verify(lines.as_bytes(), None).unwrap();

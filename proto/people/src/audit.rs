@@ -16,6 +16,7 @@ use crate::token::TokenName;
 pub use error::AuditError;
 use lucia_proto::base::acts::{Act, in_audit};
 use lucia_proto::base::bounded::OutOfBounds;
+use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -159,6 +160,8 @@ pub struct AuditEntry {
     pub script: Option<AuditedScript>,
     /// What a node was asked.
     pub ask: Option<AskKind>,
+    /// Which log was asked for.
+    pub log: Option<Text<1, 255>>,
     /// How many calls this line stands for, where it stands for several; code and address are the last one's.
     pub more: Option<u64>,
     /// SHA-256 of the line before, its end included; zeros in the first.
@@ -184,6 +187,7 @@ impl AuditEntry {
             job: None,
             script: None,
             ask: None,
+            log: None,
             more: None,
             prev: Digest::ZERO,
         }

@@ -17,7 +17,7 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
 use crate::token::TokenScope;
-use crate::{agents, audit, host_api, jobs, labels, owner_api, scripts, sign_in, token};
+use crate::{agents, audit, history, host_api, jobs, labels, owner_api, scripts, sign_in, token, updates, waves};
 
 /// Who may make a call of people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +173,19 @@ calls! {
     /// The result of an order on one node, with its output.
     JobResult: "GET" "/api/host/orders/{code}/results/{id}", Who::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
     /// Reads something of a node without an order, and waits up to 10 seconds for its answer.
-    Ask: "POST" "/api/host/nodes/{id}/asks", Who::changes(Act::NodeAsked, Session), HOST_BODY_MAX, jobs::AskForm => jobs::AskView as Answer::Held(jobs::ASK_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::TooManyRequests, Code::PersistenceFailed];
+    Ask: "POST" "/api/host/nodes/{id}/asks", Who::changes(Act::NodeAsked, Session), HOST_BODY_MAX, jobs::AskForm => jobs::AskView as Answer::Held(jobs::ASK_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
+    /// The package updates of every node, worst first.
+    Updates: "GET" "/api/host/updates", Who::reads(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
+    /// A node's usage since the Unix time `after` (by default, the last 24 hours), averaged into at most `limit` points.
+    History: "GET" "/api/host/nodes/{id}/history" ? [Query::AfterNumber, Query::Limit(history::POINTS_MAX, 288)], Who::reads(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    /// Submits drafts as the waves of a rollout. The first wave starts once all are signed.
+    AddRollout: "POST" "/api/host/rollouts", Who::changes(Act::DraftAdded, Session), BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    /// Splits nodes into waves and drafts an order of the caller's for each.
+    MakeRollout: "POST" "/api/host/rollout-drafts", Who::changes(Act::DraftAdded, Session), BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    /// A rollout, by the code of any of its waves.
+    Rollout: "GET" "/api/host/rollouts/{code}", Who::reads(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
+    /// Cancels the waves that have not started.
+    CancelRollout: "DELETE" "/api/host/rollouts/{code}", Who::changes(Act::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::IntentRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// The labels of all nodes.
     Labels: "GET" "/api/host/labels", Who::reads(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Sets and removes labels of a node.

@@ -17,10 +17,11 @@ use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
 use lucia_proto::base::names::{AccountName, DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{FrozenRow, Holder, KeptRow, NewName};
-use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu};
+use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::{DevicePhase, TaskPhase};
 use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::usage::UsageDetail;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 pub use rename::{Rename, RenameForm, RenameStep};
 
@@ -349,6 +350,13 @@ pub struct NodeView {
     pub renames: Vec<Rename>,
     /// How it stands to orders; absent while its heartbeats say nothing of them.
     pub orders: Option<OrdersHeld>,
+    /// Its package updates, at the last heartbeat.
+    pub updates: Option<Updates>,
+    /// Its disks and network interfaces, at the last heartbeat.
+    pub usage: Option<UsageDetail>,
+    /// Whether a Docker engine runs on it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_engine: bool,
 }
 
 /// Whether a node could take an order, as far as the controller sees: what it said with its last heartbeat, and got.

@@ -41,6 +41,7 @@ impl NodeProgress {
             (NodeStage::Done, _) => ("done", Succeeded),
             (NodeStage::Refused, _) => ("refused", NotDone),
             (NodeStage::Expired, _) => ("expired", NotDone),
+            (NodeStage::Skipped, _) => ("skipped", NotDone),
             (NodeStage::Gone, _) => ("removed", NotDone),
             (NodeStage::Ended, None) => ("ended", NotDone),
             (NodeStage::Ended, Some(summary)) => match summary.end {
@@ -113,6 +114,7 @@ impl AuditEntry {
             self.job.map(|job| job.exit_code.map_or_else(|| job.end.to_string(), |code| format!("exit code {code}")));
         let script =
             self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
-        job.or(script).or_else(|| self.ask.map(|ask| ask.as_str().to_owned()))
+        let log = self.log.as_ref().map(|log| format!("logs of {log}"));
+        job.or(script).or(log).or_else(|| self.ask.map(|ask| ask.as_str().to_owned()))
     }
 }

@@ -7,11 +7,15 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::asks::{AskKind, ExecProgress};
+use lucia_proto::node::logs::{LogLine, LogPosition};
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
+use lucia_proto::node::services::{ContainerList, UnitList};
+use lucia_proto::node::updates::UpdateCheck;
 use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use serde::{Deserialize, Serialize};
 
 use crate::owner_api::DraftState;
+use crate::wave_view::WaveView;
 
 /// The longest `wait` of the call `Progress`.
 pub const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(25);
@@ -19,6 +23,7 @@ pub const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(25);
 pub const ASK_WAIT: Duration = Duration::from_secs(10);
 
 /// Answer to the call `Progress`. It holds neither script nor output.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
@@ -35,6 +40,8 @@ pub struct ProgressView {
     pub state: DraftState,
     /// The nodes that carry it out, by name.
     pub nodes: Vec<NodeProgress>,
+    /// Its place in a rollout, if it is a wave.
+    pub wave: Option<WaveView>,
 }
 
 /// An order on one node.
@@ -80,6 +87,8 @@ pub enum NodeStage {
     Expired,
     /// The node was removed first.
     Gone,
+    /// Its rollout stopped before this wave.
+    Skipped,
 }
 
 impl NodeStage {
@@ -88,7 +97,7 @@ impl NodeStage {
     pub const fn is_over(self) -> bool {
         match self {
             Self::Waiting | Self::Queued | Self::Running => false,
-            Self::Ended | Self::Done | Self::Refused | Self::Expired | Self::Gone => true,
+            Self::Ended | Self::Done | Self::Refused | Self::Expired | Self::Gone | Self::Skipped => true,
         }
     }
 }
@@ -108,6 +117,8 @@ pub enum WaitReason {
     Frozen,
     /// An owner has stopped the script and the node did not take the stop, so the script is not sent.
     Stopped,
+    /// Its wave has not started.
+    Wave,
 }
 
 impl WaitReason {
@@ -116,6 +127,7 @@ impl WaitReason {
     pub const fn words(self) -> &'static str {
         match self {
             Self::Unsigned => "the order needs a signature",
+            Self::Wave => "its wave has not started",
             Self::Offline => "the node is offline",
             Self::OldAgent => "the agent is too old for this order; update lucia-node-agent on the node",
             Self::Stopped => "the script is withheld because the node did not accept its stop",
@@ -174,12 +186,35 @@ impl AskForm {
 
 /// Answer to the call `Ask`: one member, named after the kind.
 #[serde_with::skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AskView {
     /// Answer to `exec-status`.
     pub exec_status: Option<ExecProgress>,
+    /// Answer to `check-updates`.
+    pub check_updates: Option<UpdateCheck>,
+    /// Answer to `services`.
+    pub services: Option<UnitList>,
+    /// Answer to `containers`.
+    pub containers: Option<ContainerList>,
+    /// Answer to `logs`.
+    pub logs: Option<LogView>,
+}
+
+/// Lines of a log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct LogView {
+    /// Oldest first, with control characters escaped.
+    pub lines: Vec<LogLine>,
+    /// To follow the log, ask again with this position.
+    pub position: LogPosition,
+    /// With a position: more lines wait, so ask again at once. Without: not all lines that were asked for had room.
+    pub more: bool,
+    /// The container was recreated or the log was rotated, so lines may be missing.
+    pub restarted: bool,
 }
 
 /// Whether only owners and the operator may read the body of such an order, because it may hold secrets.

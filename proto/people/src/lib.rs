@@ -8,6 +8,7 @@
 pub mod agents;
 pub mod audit;
 pub mod calls;
+pub mod history;
 pub mod host_api;
 pub mod job_words;
 pub mod jobs;
@@ -18,5 +19,10 @@ mod schemas;
 pub mod scripts;
 pub mod sign_in;
 pub mod token;
+pub mod update_words;
+pub mod updates;
+pub mod usage_words;
+mod wave_view;
+pub mod waves;
 pub mod why;
 pub mod words;

@@ -108,6 +108,8 @@ acts! {
     JobEnded = "job-ended", "Reported the end of a job";
     /// An owner read something of a node without an order.
     NodeAsked = "node-asked", "Asked a node";
+    /// An owner or the controller stopped the remaining waves of a rollout.
+    RolloutStopped = "rollout-stopped", "Stopped a rollout";
     /// A node's labels were changed.
     LabelsChanged = "labels-changed", "Changed labels";
     /// A script was saved under a name.

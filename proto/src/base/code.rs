@@ -157,8 +157,10 @@ codes! {
     OwnersSign = "owners_sign", 409, AwaitPerson, "an owner signs this";
     /// The fleet has no roster yet, or the controller does not have it.
     NoRoster = "no_roster", 409, AwaitPerson, "there is no roster yet";
-    /// The node cannot be asked, refused, or did not answer; the message says which.
-    AskFailed = "ask_failed", 409, AwaitPerson, "the node did not answer";
+    /// The node refused the ask or could not do the read; the message says why.
+    AskFailed = "ask_failed", 409, AwaitPerson, "the ask failed";
+    /// The node is offline or did not answer an ask in time. Asking again may work.
+    NodeUnreachable = "node_unreachable", 409, AwaitPerson, "the node did not answer";
     /// The body is longer than this call takes.
     BodyTooLarge = "body_too_large", 413, Report, "too long";
     /// The body has a content coding or type that this call does not take.

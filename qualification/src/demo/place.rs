@@ -93,6 +93,7 @@ impl Place {
             ("state/controller/audit", 0o700, CONTROLLER, GROUP),
             ("state/controller/orders", 0o700, CONTROLLER, GROUP),
             ("state/controller/passkeys", 0o700, CONTROLLER, GROUP),
+            ("state/controller/history", 0o700, CONTROLLER, GROUP),
             ("state/controller/tokens", 0o700, CONTROLLER, GROUP),
             ("state/controller/onboarding", 0o2750, CONTROLLER, GROUP),
             ("state/controller/nodes", 0o2750, 0, GROUP),

@@ -2,10 +2,12 @@
 
 use lucia_people::agents::AgentsView;
 use lucia_people::calls::on;
+use lucia_people::history::HistoryView;
 use lucia_people::host_api::{CountersView, NodeView, NodesView, OnboardingView, StatusView};
 use lucia_people::labels::{LabelsView, NodeLabels};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
 
 use super::asked::{Asked, Asking, changing};
@@ -95,6 +97,12 @@ pub(super) async fn node(edge: &Edge, asked: &Asked<'_>) -> Result<NodeView, Ref
         Asking::Token if error.code == Code::UnknownNode => Refusal::unknown_node(id),
         Asking::Token | Asking::Person(_) | Asking::Stranger(_) => error,
     })
+}
+
+pub(super) async fn history(edge: &Edge, asked: &Asked<'_>) -> Result<HistoryView, Refusal> {
+    let (id, wanted) = (asked.id()?.clone(), asked.wanted()?);
+    let (after, limit) = (wanted.after()?.map(UnixTime::from_secs), wanted.limit);
+    blocking(edge, move |parts| parts.history.view(&id, after, limit)).await
 }
 
 pub(super) async fn labels(edge: &Edge) -> Result<LabelsView, Refusal> {

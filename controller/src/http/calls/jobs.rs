@@ -93,7 +93,7 @@ pub(super) async fn ask(edge: &Edge, asked: &Asked<'_>) -> Result<Answered, Refu
         match wait(&edge, Instant::now() + ASK_WAIT, &mut ticket.answer).await {
             Some(Ok(answer)) => read_answer(kind, answer),
             None if *edge.shared.stop.borrow() => Err(Refusal::new(Code::Busy, "the controller is stopping")),
-            Some(Err(_)) | None => Err(Refusal::new(Code::AskFailed, late)),
+            Some(Err(_)) | None => Err(Refusal::new(Code::NodeUnreachable, late)),
         }
     }))
 }

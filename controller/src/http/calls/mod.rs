@@ -13,6 +13,7 @@ mod query;
 mod scripts;
 mod sign_in;
 mod tokens;
+mod updates;
 
 use http::StatusCode;
 use lucia_people::calls::{PeopleCall, on};
@@ -111,6 +112,12 @@ async fn people(edge: &Edge, call: PeopleCall, asked: &Asked<'_>) -> Result<Http
         PeopleCall::MakeToken => whole::<on::MakeToken>(tokens::make(edge, asked).await),
         PeopleCall::RemoveToken => whole::<on::RemoveToken>(tokens::remove(edge, asked).await),
         PeopleCall::JobResult => whole::<on::JobResult>(jobs::result(edge, asked).await),
+        PeopleCall::History => whole::<on::History>(fleet::history(edge, asked).await),
+        PeopleCall::Updates => whole::<on::Updates>(updates::table(edge).await),
+        PeopleCall::AddRollout => whole::<on::AddRollout>(updates::add_rollout(edge, asked).await),
+        PeopleCall::MakeRollout => whole::<on::MakeRollout>(updates::make_rollout(edge, asked).await),
+        PeopleCall::Rollout => whole::<on::Rollout>(updates::rollout(edge, asked).await),
+        PeopleCall::CancelRollout => whole::<on::CancelRollout>(updates::cancel_rollout(edge, asked).await),
         PeopleCall::Labels => whole::<on::Labels>(fleet::labels(edge).await),
         PeopleCall::SetLabels => whole::<on::SetLabels>(fleet::set_labels(edge, asked).await),
         PeopleCall::Scripts => whole::<on::Scripts>(scripts::all(edge).await),

@@ -6,8 +6,9 @@ use lucia_proto::base::limits::{
     DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, HOST_BODY_MAX, INTERFACES_MAX,
     MEMORY_BYTES_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX, ORDER_SIGNATURES_MAX,
     ORDERS_TOLD_MAX, OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PUBLIC_KEY_PEM_MAX, SAMPLES_MAX, SESSIONS_PER_OWNER_MAX,
-    SIGNATURE_DER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX,
+    SIGNATURE_DER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX, UPDATE_PACKAGES_MAX,
 };
+use lucia_proto::node::logs::{LOG_BYTES_MAX, LOG_LINES_MAX};
 use lucia_proto::test_support::schemas::{SIGNATURE, base64};
 use serde_json::{Value, json};
 
@@ -56,6 +57,16 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("SessionsView", "sessions") => items(OWNERS_MAX * SESSIONS_PER_OWNER_MAX),
         ("TokensView", "tokens") => items(OWNERS_MAX * TOKENS_PER_OWNER_MAX),
         ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
+        ("UpdatesView" | "RolloutForm", "nodes") => items(DEVICES_MAX),
+        ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
+        ("UpdatesLine", "otherUpgraders") => items(4),
+        ("HistoryView", "points") => items(lucia_people::history::POINTS_MAX),
+        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::waves::WAVES_MAX),
+        ("RolloutForm", "first" | "then") => chars(32),
+        ("WaveView", "why") => chars(4096),
+        ("LogView", "lines") => items(LOG_LINES_MAX),
+        // An escaped byte takes up to eight characters.
+        ("LogLine", "text") => chars(8 * LOG_BYTES_MAX),
         ("AskForm", "body") => chars(ASK_BODY_MAX),
         ("LabelsView", "nodes") => items(DEVICES_MAX),
         // Only the body's size bounds it, and a key takes at least four bytes there.

@@ -56,6 +56,10 @@ pub(super) fn query(call: PeopleCall) -> Vec<Value> {
         Query::Wait(most) if call == PeopleCall::Progress => {
             number("wait", "Seconds to wait for another version.", 0, most, 0)
         }
+        Query::AfterNumber if call == PeopleCall::History => json!({
+            "name": "after", "in": "query", "required": false, "description": "A Unix time; by default, 24 hours ago.",
+            "schema": {"type": "integer", "minimum": 0, "maximum": 1_u64 << 53},
+        }),
         Query::AfterNumber => number("after", "Only what has a higher number.", 0, 1 << 53, 0),
         Query::AfterName => named("Only those of a later name.", "Hostname"),
         Query::AfterCode => named("Only those older than the one of this code.", "VerificationCode"),

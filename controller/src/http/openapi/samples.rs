@@ -2,6 +2,7 @@
 
 use lucia_people::agents::AgentsView;
 use lucia_people::audit::AuditView;
+use lucia_people::history::HistoryView;
 use lucia_people::host_api::{
     ApproveForm, EventsView, KeepForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
@@ -11,6 +12,8 @@ use lucia_people::owner_api::{Applied, DraftForm, DraftView, DraftsView, InForce
 use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::sign_in::{PasskeyAsked, PasskeyForm, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
 use lucia_people::token::{TokenForm, TokenMade, TokensView};
+use lucia_people::updates::UpdatesView;
+use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::code::ErrorBody;
 use lucia_proto::node::challenge::Challenge;
 use lucia_proto::orders::application::Application;
@@ -48,6 +51,7 @@ pub(super) fn all() -> Vec<Sample> {
     let mut all = forms();
     all.extend(looks());
     all.extend(people());
+    all.extend(care());
     all.extend(jobs());
     all
 }
@@ -105,7 +109,7 @@ fn holder() -> Value {
 fn line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "keysSkipped": ["root"],
+        "keysSkipped": ["alice"],
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
         "directory": "Ready",
     })
@@ -166,6 +170,7 @@ fn looks() -> Vec<Sample> {
                 "gpus": [{
                     "vendor": "nvidia", "model": "m", "memoryBytes": 1, "computeCapability": "9.0", "uuid": "GPU-1",
                 }],
+                "updates": updates(), "usage": usage(), "hasEngine": true,
                 "samples": [sample], "holder": holder(), "frozen": {"at": AT, "holders": [holder()]},
                 "kept": {"at": AT, "holder": holder(), "refused": [ID]}, "lastRefused": holder(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
@@ -215,7 +220,7 @@ fn people() -> Vec<Sample> {
             "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
             "intent": HASH, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
             "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
-            "script": {"name": "uptime", "sha256": HASH}, "ask": "exec-status", "prev": HASH,
+            "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
         })
     };
     vec![
@@ -234,7 +239,7 @@ fn people() -> Vec<Sample> {
             json!({"serverTime": AT, "drafts": [{
                 "code": CODE, "intent": HASH, "kind": "ssh-key", "about": "alice: +laptop", "owner": ID, "signers": [ID], "state": "signed", "at": AT,
                 "draftedBy": "owner:alice", "handedOut": true, "outcomes": [{"nodeId": ID, "at": AT, "refused": "expired"}],
-                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}],
+                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "wave": wave(),
             }]}),
         ),
         Sample::new::<InForceView>("InForceView", json!({"orders": [{"code": CODE, "state": "done", "order": order}]})),
@@ -276,17 +281,30 @@ fn jobs() -> Vec<Sample> {
         "summary": summary, "hasResult": true,
     });
     let output = json!({"head": "AAAA", "omittedBytes": 1, "tail": "AAAA"});
-    let result = json!({"order": HASH, "summary": summary, "output": output});
+    let progress = json!({
+        "serverTime": AT, "version": 1, "order": HASH, "kind": "exec", "state": "failed", "nodes": [node], "wave": wave(),
+    });
+    let unit = json!({"name": "a.service", "active": "active", "sub": "running", "since": AT, "restarts": 1, "memoryBytes": 1});
+    let container =
+        json!({"name": "a", "image": "a", "state": "running", "health": "healthy", "restarts": 1, "project": "a"});
+    let answers = json!({
+        "execStatus": {"state": "running", "output": output}, "checkUpdates": {"started": true, "checkedAt": AT},
+        "services": {"units": one(unit)}, "containers": {"containers": one(container)},
+        "logs": {"lines": [{"at": AT, "text": "a"}], "position": "a", "more": true, "restarted": true},
+    });
+    let changed = one(json!({"name": "a", "from": "1", "to": "2"}));
+    let result = json!({"order": HASH, "summary": summary, "output": output, "updates": {
+        "upgraded": changed, "added": changed, "keptBack": one(json!({"name": "a", "why": "held"})),
+        "configFiles": one("/etc/a.dpkg-dist"), "servicesToRestart": one("a"), "restartRequired": true,
+    }});
     let line =
         json!({"name": "id", "interpreter": "sh", "sha256": HASH, "bytes": 3, "savedAt": AT, "savedBy": "owner:alice"});
     vec![
-        Sample::new::<ProgressView>(
-            "ProgressView",
-            json!({"serverTime": AT, "version": 1, "order": HASH, "kind": "exec", "state": "failed", "nodes": [node]}),
-        ),
+        Sample::new::<RolloutView>("RolloutView", json!({"code": CODE, "rules": rules(), "waves": [progress]})),
+        Sample::new::<ProgressView>("ProgressView", progress),
         Sample::new::<ResultView>("ResultView", json!({"nodeId": ID, "receivedAt": AT, "result": result})),
         Sample::new::<AskForm>("AskForm", json!({"kind": "exec-status", "body": "{}"})),
-        Sample::new::<AskView>("AskView", json!({"execStatus": {"state": "running", "output": output}})),
+        Sample::new::<AskView>("AskView", answers),
         Sample::new::<LabelsForm>("LabelsForm", json!({"set": {"role": "db"}, "remove": ["rack"]})),
         Sample::new::<LabelsView>(
             "LabelsView",
@@ -295,5 +313,61 @@ fn jobs() -> Vec<Sample> {
         Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
         Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
+    ]
+}
+
+fn one(item: impl Serialize) -> Value {
+    json!({"count": 1, "first": [item]})
+}
+
+fn wave() -> Value {
+    json!({"rollout": CODE, "number": 2, "of": 2, "state": "waiting", "why": "Waiting for wave 1."})
+}
+
+fn rules() -> Value {
+    json!({"pauseSeconds": 900, "stopAfter": 1})
+}
+
+fn usage() -> Value {
+    json!({
+        "disks": [{"mount": "/", "totalBytes": 2, "availableBytes": 1, "inodesPercent": 1}],
+        "network": [{"name": "eth0", "receivedPerSecond": 1, "sentPerSecond": 1}],
+    })
+}
+
+fn updates() -> Value {
+    json!({
+        "state": "Idle", "checkedAt": AT, "count": 1, "securityCount": 1, "restartRequired": true, "message": "a",
+        "packages": [{"name": "a", "current": "1", "candidate": "2", "security": true}],
+        "detail": {
+            "listsFrom": AT, "keptBack": one(json!({"name": "a", "why": "held"})), "servicesToRestart": one("a"),
+            "newerKernel": "6.12", "otherUpgraders": ["unattended-upgrades"],
+        },
+    })
+}
+
+fn care() -> Vec<Sample> {
+    let line = json!({
+        "nodeId": ID, "hostname": "web-1", "state": "Online", "activity": "Idle", "checkedAt": AT, "count": 1,
+        "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a",
+    });
+    let point = json!({
+        "at": AT, "cpuPercent": 0.5, "memoryPercent": 0.5, "loadAverage": 0.5, "storagePercent": 0.5, "inodesPercent": 0.5,
+        "fullestDiskPercent": 0.5, "receivedPerSecond": 0.5, "sentPerSecond": 0.5, "cpuTemperatureCelsius": 0.5,
+    });
+    vec![
+        Sample::new::<UpdatesView>("UpdatesView", json!({"serverTime": AT, "nodes": [line]})),
+        Sample::new::<HistoryView>(
+            "HistoryView",
+            json!({"serverTime": AT, "from": AT, "stepSeconds": 300, "keepDays": 30, "points": [point]}),
+        ),
+        Sample::new::<RolloutDrafts>(
+            "RolloutDrafts",
+            json!({"drafts": [{"intentJson": "{}", "body": "{}"}], "rules": rules()}),
+        ),
+        Sample::new::<RolloutForm>(
+            "RolloutForm",
+            json!({"nodes": [ID], "scope": "all", "heldToo": false, "first": "1", "then": "25%", "rules": rules()}),
+        ),
     ]
 }

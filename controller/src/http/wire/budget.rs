@@ -14,7 +14,8 @@ use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::source::Source;
 
-/// A body or an answer up to this size is part of what its connection takes anyway: heartbeats ask for nothing here.
+/// A body or an answer up to this size is part of what its connection takes anyway. Only a heartbeat with a long list of
+/// updates is larger.
 pub(crate) const SMALL: usize = 8 * 1024;
 /// Everything larger, in all.
 pub(crate) const BODIES_MAX: usize = 32 * 1024 * 1024;

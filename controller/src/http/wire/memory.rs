@@ -4,7 +4,7 @@
 
 use lucia_people::scripts::SCRIPTS_MAX;
 use lucia_proto::base::limits::{
-    DEVICE_ROW_MAX, DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, JOURNAL_MAX, SCRIPT_MAX, TASK_ROW_MAX,
+    DEVICE_ROW_MAX, DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, JOURNAL_MAX, REPORT_MAX, SCRIPT_MAX, TASK_ROW_MAX,
 };
 
 use super::budget::{BODIES_MAX, SMALL};
@@ -41,8 +41,8 @@ const SOCKET: usize = 2 * (SOCKET_IN as usize + SOCKET_OUT as usize);
 const CONNECTION: usize = STATE + TLS_IN + TLS_OUT + HTTP_IN + 2 * SMALL + SOCKET;
 /// The program, its threads, and what their calls take while they run.
 const PROGRAM: usize = 48 * KIB * KIB;
-/// A node's samples, labels and used challenges.
-const NODE: usize = 32 * KIB;
+/// A node's samples, unwritten means, labels and used challenges; and its last heartbeat, which is larger parsed than sent.
+const NODE: usize = 32 * KIB + 2 * REPORT_MAX;
 /// Each byte of the journal: as it is read, as it is changed, and as it is written.
 const JOURNAL: usize = 4;
 /// Each byte of a body: as it came, and as it was read.

@@ -14,7 +14,7 @@ use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
 use lucia_people::scripts::AuditedScript;
 use lucia_people::token::TokenName;
 use lucia_proto::base::acts::Act;
-use lucia_proto::base::bounded::Version;
+use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
@@ -35,7 +35,8 @@ use refused_calls::RefusedCalls;
 pub use by::By;
 
 /// Acts that controller 0.2 cannot read.
-const NEWER_ACTS: [Act; 5] = [Act::JobEnded, Act::NodeAsked, Act::LabelsChanged, Act::ScriptSaved, Act::ScriptRemoved];
+const NEWER_ACTS: [Act; 6] =
+    [Act::RolloutStopped, Act::JobEnded, Act::NodeAsked, Act::LabelsChanged, Act::ScriptSaved, Act::ScriptRemoved];
 
 /// The audit: nothing is said of a change before it can be noted.
 ///
@@ -68,13 +69,15 @@ pub struct AuditedChange {
     pub script: Option<AuditedScript>,
     /// Which kind of ask.
     pub ask: Option<AskKind>,
+    /// Which log.
+    pub log: Option<Text<1, 255>>,
 }
 
 impl AuditedChange {
     /// Something about a node, or about none.
     #[must_use]
     pub const fn new(action: Act, node: Option<NodeId>) -> Self {
-        Self { action, node, intent: None, token: None, script: None, ask: None }
+        Self { action, node, intent: None, token: None, script: None, ask: None, log: None }
     }
 }
 
@@ -116,8 +119,8 @@ impl Audit {
         };
         let refused = done.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, act.action);
-        let AuditedChange { node, intent, token, script, ask, .. } = act.clone();
-        let note = AuditEntry { from, via, node, intent, token, script, ask, refused, ..note };
+        let AuditedChange { node, intent, token, script, ask, log, .. } = act.clone();
+        let note = AuditEntry { from, via, node, intent, token, script, ask, log, refused, ..note };
         self.note(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).refused(&by.actor().to_string(), note, self.clock.since_boot()),

@@ -2,8 +2,9 @@
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::DeviceRow;
-use lucia_proto::node::heartbeat::DirectoryState;
+use lucia_proto::node::heartbeat::{DirectoryState, UpdateState, Updates};
 use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::usage::DiskUsage;
 
 use super::nodes::NodeState;
 
@@ -32,6 +33,18 @@ pub struct NodeCounts {
     pub directory_waiting: u64,
     /// Of those, who could not.
     pub directory_failed: u64,
+    /// Nodes with package updates to install.
+    pub updates_pending: u64,
+    /// Nodes with security updates to install.
+    pub updates_security: u64,
+    /// Nodes whose last attempt to check or install updates failed.
+    pub updates_failed: u64,
+    /// Nodes that have not reported an update check.
+    pub updates_unchecked: u64,
+    /// Nodes that need a reboot.
+    pub reboot_required: u64,
+    /// Nodes with a file system whose space or inodes are at least 90% used.
+    pub disk_full: u64,
 }
 
 impl NodeCounts {
@@ -51,6 +64,16 @@ impl NodeCounts {
         self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
         self.lapsed += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
+        let has = |test: fn(&Updates) -> bool| state.updates().is_some_and(test);
+        let usage = state.heartbeat().and_then(|heartbeat| heartbeat.usage.as_ref());
+        let is_full =
+            |disk: &DiskUsage| disk.available_bytes <= disk.total_bytes / 10 || disk.inodes_percent >= Some(90);
+        self.updates_pending += u64::from(has(|updates| updates.count > 0));
+        self.updates_security += u64::from(has(|updates| updates.security_count > 0));
+        self.updates_failed += u64::from(has(|updates| updates.state == UpdateState::Failed));
+        self.updates_unchecked += u64::from(!has(|updates| updates.checked_at.is_some()));
+        self.reboot_required += u64::from(has(|updates| updates.restart_required));
+        self.disk_full += u64::from(usage.is_some_and(|usage| usage.disks.iter().any(is_full)));
         match state.heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
             Some(DirectoryState::Ready) => self.directory_ready += 1,
             Some(DirectoryState::Waiting) => self.directory_waiting += 1,

@@ -13,6 +13,7 @@ use lucia_proto::node::agent::{Carries, EXTENSIONS};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
+use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
 
 use super::Fleet;
@@ -82,6 +83,9 @@ impl Fleet {
         if caller == CallerKind::Free && [EXTENSIONS, REQUESTS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(REQUESTS, "1");
         }
+        if caller == CallerKind::Free && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
+            extensions = extensions.with(DETAILS, "1");
+        }
         let reply = HeartbeatReply {
             accepted: true,
             chain: heard.chain,
@@ -107,6 +111,7 @@ impl Fleet {
         }
         record.last_seen_at = Some(now);
         state.samples.push(&heartbeat, now);
+        state.means.push(&heartbeat, now);
         record.last_heartbeat = Some(heartbeat);
         state.managed = true;
         Ok(accepted)

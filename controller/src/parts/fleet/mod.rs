@@ -34,6 +34,7 @@ use super::open_error::OpenError;
 use super::verifier::Verifier;
 use crate::failure::failed;
 use crate::lock::{lock, read, write};
+use crate::store::means::UnwrittenMeans;
 use crate::store::records::Records;
 use nodes::Nodes;
 
@@ -117,6 +118,16 @@ impl Fleet {
     /// When this node was heard last.
     pub(super) fn last_seen(&self, id: &NodeId) -> Option<UnixTime> {
         self.nodes.get(id).and_then(|known| lock(&known.state).record.as_ref()?.last_seen_at)
+    }
+
+    /// Reads or takes the means of this node that are not on disk yet.
+    pub(super) fn with_means<T>(&self, id: &NodeId, f: impl FnOnce(&mut UnwrittenMeans) -> T) -> Option<T> {
+        self.nodes.get(id).map(|known| f(&mut lock(&known.state).means))
+    }
+
+    /// The next nodes after `last`: enough to go round the fleet in `turns`.
+    pub(super) fn share_after(&self, last: Option<&NodeId>, turns: usize) -> Vec<NodeId> {
+        self.nodes.after(last, self.nodes.len().div_ceil(turns)).into_iter().map(|(id, _)| id).collect()
     }
 
     /// Adds a device that has no certificate yet, unless it is there.

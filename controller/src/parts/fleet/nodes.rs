@@ -14,7 +14,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::DeviceRow;
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
-use lucia_proto::node::heartbeat::Heartbeat;
+use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::report::{Proof, ProofError, Purpose, Report, Verified};
 use lucia_proto::node::state::SnapshotState;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
@@ -25,6 +25,7 @@ use super::clones::Thread;
 use crate::lock::{lock, read, write};
 use crate::parts::verifier::Verifier;
 use crate::refusal::{self, Refusal};
+use crate::store::means::UnwrittenMeans;
 use crate::store::samples::Samples;
 
 /// How long after announcing that it leaves a node may still send heartbeats while it shuts down.
@@ -54,6 +55,7 @@ pub(super) struct NodeState {
     /// Whether the journal says Managed: then a heartbeat needs no disk.
     pub(super) managed: bool,
     pub(super) samples: Samples,
+    pub(super) means: UnwrittenMeans,
     /// What its present start said and was given.
     pub(super) thread: Thread,
     /// Its name before and after, from a rename until it is heard under the one it was given.
@@ -81,6 +83,10 @@ pub(super) enum Under {
 impl NodeState {
     pub(super) fn heartbeat(&self) -> Option<&Heartbeat> {
         self.record.as_ref()?.last_heartbeat.as_ref()
+    }
+
+    pub(super) fn updates(&self) -> Option<&Updates> {
+        self.heartbeat()?.updates.as_ref()
     }
 
     pub(super) fn last_seen(&self) -> Option<UnixTime> {

@@ -2,6 +2,7 @@
 
 use lucia_people::agents::{AgentLine, AgentsView, keys_skipped};
 use lucia_people::host_api::{NodeLine, NodeView, OrdersHeld, Rename, Sample};
+use lucia_people::updates::{UpdatesLine, UpdatesView};
 use lucia_people::why::RefusedOrder;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
@@ -88,6 +89,9 @@ impl Fleet {
                 last_refused: state.lineage().and_then(|lineage| lineage.last_refused.clone()),
                 renames: renames(&journal, id),
                 orders: None,
+                updates: state.updates().cloned(),
+                usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
+                has_engine: heartbeat.is_some_and(|heartbeat| heartbeat.runtime.is_some()),
             };
             Some((view, heartbeat.and_then(|heartbeat| heartbeat.orders.clone())))
         });
@@ -108,6 +112,21 @@ impl Fleet {
             })
         };
         by_name(&self.journal.read()).into_iter().filter_map(server).collect()
+    }
+
+    /// The updates of every node, worst first.
+    pub fn updates(&self) -> UpdatesView {
+        let now = self.clock.now();
+        let line = |device: &DeviceRow| {
+            let (id, hostname) = (device.device_id.clone(), device.hostname.clone()?);
+            let barred = self.refuses(&id);
+            self.with_state(device, |state| {
+                Some(UpdatesLine::new(id, hostname, state.snapshot(device, barred, now), state.updates()))
+            })
+        };
+        let mut nodes: Vec<_> = by_name(&self.journal.read()).into_iter().filter_map(line).collect();
+        nodes.sort_by_key(UpdatesLine::rank);
+        UpdatesView { server_time: now, nodes }
     }
 
     /// What the last heartbeat of this node tells of its agent.

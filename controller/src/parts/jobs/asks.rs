@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
-use lucia_people::jobs::{AskForm, AskView, WaitReason};
+use lucia_people::jobs::{AskForm, AskView, LogView, WaitReason};
 use lucia_proto::base::acts::Act;
+use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
+use lucia_proto::base::text::shown;
 use lucia_proto::node::asks::{Ask, AskAnswer, AskBody, AskKind, AskRefusal};
+use lucia_proto::node::logs::LogPage;
 use lucia_proto::node::requests::REQUESTS;
+use serde::de::DeserializeOwned;
 
 use super::Jobs;
 use crate::lock::lock;
@@ -19,7 +23,7 @@ use crate::parts::lobby::AskTicket;
 use crate::random;
 use crate::refusal::Refusal;
 
-/// Following a script repeats one ask every few seconds. It gets one audit line in this time.
+/// Following a script or a log repeats one ask every few seconds. It gets one audit line in this time.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(600);
 /// Asks remembered for that; any others get a line each time.
 const AUDITED_MAX: usize = 4096;
@@ -27,8 +31,16 @@ const AUDITED_MAX: usize = 4096;
 impl Jobs {
     /// Sends an ask to a node, once it is in the audit.
     pub(crate) fn ask(&self, node: &NodeId, form: AskForm, by: &By) -> Result<AskTicket, Refusal> {
-        let act = AuditedChange { ask: Some(form.kind), ..AuditedChange::new(Act::NodeAsked, Some(node.clone())) };
-        let (key, now) = (Digest::of(format!("{by:?} {node} {form:?}").as_bytes()), self.clock.since_boot());
+        let log = if let Ok(AskBody::Logs(logs)) = AskBody::parse(form.kind, &form.body) {
+            Text::fitted(&logs.source.to_string())
+        } else {
+            None
+        };
+        // The position changes with every poll, so a log is known by its source alone.
+        let what = log.as_ref().map_or(form.body.as_str(), Text::as_str);
+        let (key, now) =
+            (Digest::of(format!("{by:?} {node} {:?} {what}", form.kind).as_bytes()), self.clock.since_boot());
+        let act = AuditedChange { ask: Some(form.kind), log, ..AuditedChange::new(Act::NodeAsked, Some(node.clone())) };
         let is_recent = |at: &Duration| now.saturating_sub(*at) < AUDIT_INTERVAL;
         if lock(&self.audited_asks).get(&key).is_some_and(is_recent) {
             return self.lobby.ask(node, self.checked(node, form)?);
@@ -52,8 +64,11 @@ impl Jobs {
             None => {}
             Some(WaitReason::OldAgent) => return Err(refused(kind, AskRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(refused(kind, AskRefusal::Frozen)),
-            Some(WaitReason::Offline | WaitReason::Unsigned | WaitReason::Stopped) => {
-                return Err(Refusal::new(Code::AskFailed, format!("The node is offline. See luciactl why {node}")));
+            Some(WaitReason::Offline | WaitReason::Unsigned | WaitReason::Stopped | WaitReason::Wave) => {
+                return Err(Refusal::new(
+                    Code::NodeUnreachable,
+                    format!("The node is offline. See luciactl why {node}"),
+                ));
             }
         }
         let word = kind.as_str().parse().map_err(|_| refused(kind, AskRefusal::Unknown))?;
@@ -63,24 +78,47 @@ impl Jobs {
 
 /// Checks a node's answer against the type of its kind.
 pub(crate) fn read_answer(kind: AskKind, answer: AskAnswer) -> Result<AskView, Refusal> {
-    if let Some(why) = answer.refused {
-        return Err(refused(kind, why));
-    }
-    let body = answer.body.unwrap_or_default();
-    let view = match kind {
-        AskKind::ExecStatus => {
-            json::from_str(&body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map(|status| AskView { exec_status: Some(status) })
+    match (answer.refused, answer.message) {
+        (Some(AskRefusal::Failed), Some(message)) => {
+            let message = format!("The node reports: {}", shown(message.as_str()));
+            return Err(Refusal::logged(Code::AskFailed, message, "an ask failed on its node"));
         }
-    };
-    view.map_err(|_| refused(kind, AskRefusal::Malformed))
+        (Some(why), _) => return Err(refused(kind, why)),
+        (None, _) => {}
+    }
+    let (body, mut view) = (answer.body.unwrap_or_default(), AskView::default());
+    match kind {
+        AskKind::ExecStatus => view.exec_status = Some(parse(kind, &body)?),
+        AskKind::CheckUpdates => view.check_updates = Some(parse(kind, &body)?),
+        AskKind::Services => view.services = Some(parse(kind, &body)?),
+        AskKind::Containers => view.containers = Some(parse(kind, &body)?),
+        AskKind::Logs => {
+            let page: LogPage = parse(kind, &body)?;
+            view.logs = Some(LogView {
+                lines: page.lines(),
+                position: page.position,
+                more: page.more,
+                restarted: page.restarted,
+            });
+        }
+    }
+    Ok(view)
+}
+
+fn parse<T: DeserializeOwned>(kind: AskKind, body: &str) -> Result<T, Refusal> {
+    json::from_str(body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map_err(|_| refused(kind, AskRefusal::Malformed))
 }
 
 fn refused(kind: AskKind, why: AskRefusal) -> Refusal {
-    let kind = kind.as_str();
+    let (is_log, kind) = (kind == AskKind::Logs, kind.as_str());
     let message = match why {
         AskRefusal::Unknown => format!(
             "The node's agent does not know {kind}. Update it, then run on the node: lucia-node-agent policy allow {kind}"
         ),
+        AskRefusal::Failed => format!("The node could not answer {kind}. Run on the node: journalctl -u lucia-node-agent"),
+        AskRefusal::Forbidden if is_log => "The node's policy does not allow this log. List it under [asks] in the node's \
+            /etc/lucia/agent-policy.toml, as in logs = ['nginx.service', 'container:web']. To allow all logs, run on the node: \
+            lucia-node-agent policy allow logs".to_owned(),
         AskRefusal::Forbidden => {
             format!(
                 "The node's policy forbids {kind}. To allow it, run on the node: lucia-node-agent policy allow {kind}"

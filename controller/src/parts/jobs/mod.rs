@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_people::jobs::{NodeStage, ProgressView, ResultView};
+use lucia_people::waves::RolloutView;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -142,9 +143,21 @@ impl Jobs {
         }
         view.nodes.sort_by(|one, other| one.hostname.cmp(&other.hostname));
         // 48 bits, which JavaScript reads exactly. Unlike a counter it survives a restart and follows the clock.
-        let checksum = Digest::of(&serde_json::to_vec(&(view.state, &view.nodes)).unwrap_or_default());
+        let checksum = Digest::of(&serde_json::to_vec(&(view.state, &view.nodes, &view.wave)).unwrap_or_default());
         view.version = checksum.as_bytes().iter().take(6).fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
         Ok(view)
+    }
+
+    /// A rollout, by the code of any of its waves.
+    ///
+    /// # Errors
+    /// `draft_not_found`, also for an order that is not a wave.
+    pub fn rollout(&self, code: &VerificationCode) -> Result<RolloutView, Refusal> {
+        let (rules, orders) = self.orders.rollout(code)?;
+        let waves = orders.iter().map(|id| self.progress(&id.code()));
+        let kept = waves.filter(|wave| !wave.as_ref().is_err_and(|refusal| refusal.code == Code::DraftNotFound));
+        let code = orders.first().map_or_else(|| code.clone(), |id| id.code());
+        Ok(RolloutView { code, rules, waves: kept.collect::<Result<_, _>>()? })
     }
 
     /// The result of an order on one node, with its output.

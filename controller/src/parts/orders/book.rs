@@ -54,6 +54,16 @@ impl OrderBook {
         self.entries.get(self.codes.get(code.as_str())?)
     }
 
+    /// Every wave of this order's rollout.
+    pub(super) fn waves<'a>(&'a self, of: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+        of.row.wave.iter().flat_map(|wave| &wave.orders).filter_map(|id| self.get(id))
+    }
+
+    /// Whether a wave of this order's rollout may still start. That depends on all of its orders, so they must stay.
+    pub(super) fn is_rolling(&self, entry: &Entry, now: UnixTime) -> bool {
+        self.waves(entry).any(|wave| wave.waiting_wave(now).is_some())
+    }
+
     /// The order of this code, from the book or else from the archive.
     pub(super) fn find(&self, code: &VerificationCode) -> Result<Option<Cow<'_, Entry>>, Refusal> {
         match self.of_code(code) {

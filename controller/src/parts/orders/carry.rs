@@ -438,8 +438,10 @@ pub(super) struct Index {
 
 /// Which orders wait for which nodes.
 pub(super) fn index(orders: &OrderBook, now: UnixTime) -> Index {
-    let mut entries: Vec<&Entry> =
-        orders.all().filter(|entry| entry.row.signed_at.is_some() && entry.has(Actor::Node)).collect();
+    let mut entries: Vec<&Entry> = orders
+        .all()
+        .filter(|entry| entry.row.signed_at.is_some() && entry.has(Actor::Node) && !entry.is_held())
+        .collect();
     entries.sort_by_key(|entry| {
         (entry.kind() != OrderKind::ExecStop, entry.row.signed_at, entry.row.sequence, entry.row.at)
     });

@@ -160,7 +160,7 @@ impl Orders {
     /// Whether somebody may have it who did not say yet what became of it. The worker finds an order as soon as it is
     /// signed; a node is handed it with any heartbeat after that, and which one it was nothing here remembers.
     fn is_handed_out(&self, entry: &Entry, now: UnixTime) -> bool {
-        let Some(signed_at) = entry.row.signed_at else { return false };
+        let Some(signed_at) = entry.row.signed_at.filter(|_| !entry.is_held()) else { return false };
         let has_heard = |node: &NodeId| self.fleet.last_seen(node).is_some_and(|last| last >= signed_at);
         !entry.is_ended(now, |node| self.fleet.is_there(node))
             && (entry.has(Actor::Worker) || entry.intent.nodes.iter().any(has_heard))
@@ -174,7 +174,7 @@ impl Orders {
         end.map(|entry| (entry.id.code(), entry.leaves(node)))
     }
 
-    fn roster_or_none(&self) -> Result<std::sync::Arc<VerifiedRoster>, Refusal> {
+    pub(super) fn roster_or_none(&self) -> Result<std::sync::Arc<VerifiedRoster>, Refusal> {
         let message = "There is no roster yet: an owner is approved on the worker's host \
                        (lucia-enrollment-worker owner pending).";
         self.people.verified_roster().ok_or_else(|| Refusal::new(Code::NoRoster, message))
@@ -188,37 +188,46 @@ impl Orders {
         let intent = Some(OrderId::of(&draft.intent_json));
         let act = AuditedChange { intent, ..AuditedChange::new(Act::DraftAdded, None) };
         self.audit.audited(by, &act, || {
-            let (now, roster) = (self.clock.now(), self.roster_or_none()?);
-            check_draft(&draft, &roster, now)?;
-            let by = Label::fitted(&by.actor().to_string());
-            let by = by.ok_or_else(|| Refusal::invalid("This call names nobody."))?;
-            let new = entry(DraftRow::new(draft, by, now));
-            let new = new.ok_or_else(|| refused(OrderCode::Malformed, "a draft that was read cannot be read"))?;
-            if new.has(Actor::Node)
-                && let Some(node) = new.intent.nodes.iter().find(|node| !self.fleet.is_there(node))
-            {
-                return Err(Refusal::unknown_node(node));
-            }
-            if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.node()) {
-                // What the machine calls itself has to agree before anybody signs.
-                self.enrollment.may_rename(node, name)?;
-            }
-            let mut orders = lock(&self.book);
-            if let Some(there) = orders.find(&new.id.code())? {
-                if there.id == new.id {
-                    return Ok(view(&there));
-                }
-                let message = "Another draft has this code; draft it anew, which makes another code.";
-                return Err(Refusal::new(Code::VerificationCodeCollision, message));
-            }
-            let bytes = new.row.draft.intent_json.len() + new.row.draft.body.len();
-            let is_there = |node: &NodeId| self.fleet.is_there(node);
-            let (by, owner) = (&new.row.drafted_by, &new.intent.owner);
-            orders.make_room(by, (owner, new.kind()), bytes, now, is_there)?;
-            let answer = view(&new);
-            orders.write(new)?;
-            Ok(answer)
+            let now = self.clock.now();
+            let new = self.new_entry(draft, by, now)?;
+            self.insert(&mut lock(&self.book), new, now)
         })
+    }
+
+    pub(super) fn new_entry(&self, draft: Draft, by: &By, now: UnixTime) -> Result<Entry, Refusal> {
+        check_draft(&draft, &*self.roster_or_none()?, now)?;
+        let by = Label::fitted(&by.actor().to_string());
+        let by = by.ok_or_else(|| Refusal::invalid("This call names nobody."))?;
+        let new = entry(DraftRow::new(draft, by, now));
+        let new = new.ok_or_else(|| refused(OrderCode::Malformed, "a draft that was read cannot be read"))?;
+        if new.has(Actor::Node)
+            && let Some(node) = new.intent.nodes.iter().find(|node| !self.fleet.is_there(node))
+        {
+            return Err(Refusal::unknown_node(node));
+        }
+        if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.node()) {
+            // What the machine calls itself has to agree before anybody signs.
+            self.enrollment.may_rename(node, name)?;
+        }
+        Ok(new)
+    }
+
+    pub(super) fn insert(&self, orders: &mut OrderBook, new: Entry, now: UnixTime) -> Result<DraftView, Refusal> {
+        if let Some(there) = orders.find(&new.id.code())? {
+            let plan = |entry: &Entry| entry.row.wave.clone().map(|wave| (wave.orders, wave.rules));
+            if there.id == new.id && plan(&there) == plan(&new) {
+                return Ok(view(&there));
+            }
+            let message = "Another draft has this code; draft it anew, which makes another code.";
+            return Err(Refusal::new(Code::VerificationCodeCollision, message));
+        }
+        let bytes = new.row.draft.intent_json.len() + new.row.draft.body.len();
+        let is_there = |node: &NodeId| self.fleet.is_there(node);
+        let (by, owner) = (&new.row.drafted_by, &new.intent.owner);
+        orders.make_room(by, (owner, new.kind()), bytes, now, is_there)?;
+        let answer = view(&new);
+        orders.write(new)?;
+        Ok(answer)
     }
 
     /// Makes a draft of what somebody means, and takes it.
@@ -304,6 +313,7 @@ impl Orders {
             at: entry.row.at,
             drafted_by: entry.row.drafted_by.clone(),
             outcomes: entry.outcomes(),
+            wave: self.wave_view(orders, entry, now),
         };
         entries.map(line).collect()
     }
@@ -374,6 +384,7 @@ impl Orders {
                 DraftState::Drafted if there.is_for_nobody(|node| self.fleet.is_there(node)) => return Err(for_nobody()),
                 DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
                 DraftState::Expired => return Err(refused(OrderCode::Expired, "the draft's time is over")),
+                DraftState::Stopped => return Err(Refusal::new(Code::IntentRefused, "The rollout has stopped. Start a new one.")),
                 DraftState::Done => return Err(refused(OrderCode::AlreadyDone, "the order was carried out")),
                 DraftState::NobodyLeft => return Err(for_nobody()),
                 // A second owner's signature may be what was lacking.
@@ -398,6 +409,7 @@ impl Orders {
             }
             // The order stands on the disk: whatever becomes of its entry, it goes to those who carry it out.
             self.carry_one(&mut orders, &next.id, now);
+            self.advance_waves(&mut orders, now);
             if is_new && let Some(actor) = signer {
                 // By whose hand it arrived is an entry of its own; this one says whose order it is from now on.
                 let note = AuditEntry::new(now, actor, Act::OrderGiven);
@@ -408,7 +420,7 @@ impl Orders {
     }
 
     /// What is done about the draft of this code.
-    fn act_on(&self, action: Act, code: &VerificationCode) -> AuditedChange {
+    pub(super) fn act_on(&self, action: Act, code: &VerificationCode) -> AuditedChange {
         let intent = lock(&self.book).of_code(code).map(|entry| entry.id);
         AuditedChange { intent, ..AuditedChange::new(action, None) }
     }
@@ -424,6 +436,14 @@ impl Orders {
             let mut orders = lock(&self.book);
             let there = orders.of_code(code).ok_or_else(|| not_found(code))?;
             let now = self.clock.now();
+            if orders.is_rolling(there, now) {
+                if !orders.waves(there).all(Entry::is_held) {
+                    let message = format!("The rollout has started. To cancel its remaining waves: luciactl updates cancel {code}");
+                    return Err(Refusal::new(Code::IntentRefused, message));
+                }
+                let waves: Vec<OrderId> = orders.waves(there).map(|wave| wave.id).collect();
+                return waves.iter().try_for_each(|id| orders.remove(id));
+            }
             if there.kind().is_job() && (there.is_begun() || self.is_handed_out(there, now)) {
                 let can_stop = there.kind() == OrderKind::Exec && !there.is_ended(now, |node| self.fleet.is_there(node));
                 let cure = if can_stop { "To stop the script: luciactl stop" } else { "To see its result: luciactl result" };

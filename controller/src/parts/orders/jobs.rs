@@ -31,6 +31,7 @@ impl Entry {
         self.id == order
             && self.kind().is_job()
             && self.row.signed_at.is_some()
+            && !self.is_held()
             && self.names(node)
             && self.summary(node).is_none()
     }
@@ -106,12 +107,14 @@ impl Orders {
 
     /// An order's progress by node id, still without names, results and version.
     pub(crate) fn progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
-        let entry = lock(&self.book).find(code)?.ok_or_else(|| not_found(code))?.into_owned();
-        let now = self.clock.now();
+        let (book, now) = (lock(&self.book), self.clock.now());
+        let entry = book.find(code)?.ok_or_else(|| not_found(code))?.into_owned();
+        let wave = self.wave_view(&book, &entry, now);
+        drop(book);
         let nodes = entry.intent.nodes.iter().filter(|_| entry.has(Actor::Node));
         let nodes = nodes.map(|node| self.node_progress(&entry, node, now)).collect();
         let state = entry.state(now, |node| self.fleet.is_there(node));
-        Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes })
+        Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
     }
 
     fn node_progress(&self, entry: &Entry, node: &NodeId, now: UnixTime) -> NodeProgress {
@@ -121,6 +124,7 @@ impl Orders {
             NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
                 waiting = self.fleet.obstacle(node, |features| Carries::of(features).has(entry.kind()));
                 waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
+                waiting = waiting.or_else(|| entry.is_held().then_some(WaitReason::Wave));
                 if stage == NodeStage::Waiting && lock(&self.relay).is_withheld_for_good(node, entry.id, now) {
                     waiting = Some(WaitReason::Stopped);
                 }
@@ -137,7 +141,7 @@ impl Orders {
                     ..JobSummary::new(JobEnd::Lost, entry.lost_at())
                 }));
             }
-            NodeStage::Done | NodeStage::Expired | NodeStage::Gone => {}
+            NodeStage::Done | NodeStage::Expired | NodeStage::Gone | NodeStage::Skipped => {}
         }
         let refused = refused.and_then(|outcome| outcome.refused);
         NodeProgress { node_id: node.clone(), hostname: None, stage, waiting, refused, summary, has_result: false }

@@ -7,6 +7,7 @@ mod about;
 mod book;
 mod carry;
 mod drafts;
+mod gate;
 mod job_note;
 mod jobs;
 mod leaving;
@@ -16,6 +17,7 @@ mod removed;
 mod room;
 #[cfg(test)]
 mod tests;
+mod waves;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -105,6 +107,7 @@ impl Orders {
     pub(super) fn tick(&self) {
         self.follow_trust();
         self.follow_orders();
+        self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 
     /// What nodes are to have of bundle and roster.

@@ -19,7 +19,7 @@ use lucia_proto::orders::owner::{KeyUse, OwnerId, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
 
-use crate::store::drafts::DraftRow;
+use crate::store::drafts::{DraftRow, WavePhase, WaveRow, WaveStop};
 
 /// How long after an order has expired the result of an accepted job is still expected.
 const RESULT_AWAITED: Duration = Duration::from_secs(30 * 86_400);
@@ -113,7 +113,21 @@ impl Entry {
     pub(super) fn is_stopped(&self) -> bool {
         let refused =
             |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(|outcome| is_final(outcome) && !is_done(outcome));
-        refused(&self.row.worker) || refused(&self.row.controller)
+        refused(&self.row.worker) || refused(&self.row.controller) || self.wave_stop().is_some()
+    }
+
+    /// Whether it is a wave that has not started, which no node may get.
+    pub(super) fn is_held(&self) -> bool {
+        self.row.wave.as_ref().is_some_and(|wave| wave.phase != WavePhase::Started)
+    }
+
+    /// Its wave, if that may still start.
+    pub(super) fn waiting_wave(&self, now: UnixTime) -> Option<&WaveRow> {
+        self.row.wave.as_ref().filter(|_| self.is_held() && !self.is_stopped() && !self.is_over(now))
+    }
+
+    pub(super) fn wave_stop(&self) -> Option<&WaveStop> {
+        if let WavePhase::Stopped(why) = &self.row.wave.as_ref()?.phase { Some(why) } else { None }
     }
 
     /// Whether it is to lie in the worker's queue.
@@ -125,7 +139,7 @@ impl Entry {
             && !self.is_over(now)
     }
 
-    /// Whether it is to be handed to this node.
+    /// Whether it is to be handed to this node, now or when its wave starts.
     pub(super) fn waits_for_node(&self, node: &NodeId, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
             && self.has(Actor::Node)
@@ -174,6 +188,7 @@ impl Entry {
             Some(true) if now > self.lost_at() => NodeStage::Ended,
             Some(true) if self.row.jobs.contains_key(node) => NodeStage::Running,
             Some(true) => NodeStage::Queued,
+            None if self.wave_stop().is_some() => NodeStage::Skipped,
             None if self.is_stopped() => NodeStage::Refused,
             None if self.is_over(now) => NodeStage::Expired,
             None => NodeStage::Waiting,
@@ -191,6 +206,7 @@ impl Entry {
             NodeStage::Refused => Refused,
             NodeStage::Expired => Expired,
             NodeStage::Gone => NobodyLeft,
+            NodeStage::Skipped => DraftState::Stopped,
         };
         let states: Vec<DraftState> = self.intent.nodes.iter().map(of_node).collect();
         [Running, Signed, Failed, Refused, Expired, Done]
@@ -269,6 +285,9 @@ impl Entry {
 
     /// Where it stands.
     pub(super) fn state(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
+        if self.wave_stop().is_some() {
+            return DraftState::Stopped;
+        }
         let nobody_left = self.is_for_nobody(is_there);
         if self.row.signed_at.is_none() {
             return match (self.is_over(now), nobody_left) {

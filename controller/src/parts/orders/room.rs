@@ -93,6 +93,9 @@ impl OrderBook {
     /// about subjects leave when nothing else is left, of the owner who has most of them, so that nobody's push out another's.
     fn leaves(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> Option<OrderId> {
         let may_leave = |entry: &&Entry| {
+            if self.is_rolling(entry, now) {
+                return false;
+            }
             if entry.kind().is_job() && entry.row.signed_at.is_some() {
                 return !entry.is_undelivered(now, is_there);
             }

@@ -1,8 +1,10 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
+mod care;
 mod results;
 mod saved;
 mod waiting;
+mod waves;
 
 use lucia_people::audit::AuditEntry;
 use lucia_people::jobs::{NodeProgress, NodeStage, WaitReason};
@@ -119,7 +121,7 @@ impl Story {
         output.push(printed.as_bytes());
         let summary = JobSummary { exit_code: Some(exit_code), ..JobSummary::new(JobEnd::Done, self.world.now()) };
         ResultsBody {
-            results: [JobResult { order, summary, output: output.output() }].into_iter().collect(),
+            results: [JobResult { order, summary, output: output.output(), updates: None }].into_iter().collect(),
             ..empty()
         }
     }

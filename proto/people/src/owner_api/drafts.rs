@@ -12,6 +12,8 @@ use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature, Subject};
 use lucia_proto::pki::key::VerificationCode;
 
+use crate::wave_view::WaveView;
+
 /// Nodes that one sentence names at most; the others are counted.
 const GONE_NAMED: usize = 4;
 
@@ -57,6 +59,8 @@ pub enum DraftState {
     NobodyLeft,
     /// Its time was over first.
     Expired,
+    /// It is a wave, and its rollout stopped before it.
+    Stopped,
 }
 
 impl DraftState {
@@ -71,7 +75,7 @@ impl DraftState {
             | Self::Refused
             | Self::Replaced
             | Self::NobodyLeft => true,
-            Self::Drafted | Self::Expired => false,
+            Self::Drafted | Self::Expired | Self::Stopped => false,
         }
     }
 
@@ -88,6 +92,7 @@ impl DraftState {
             Self::Replaced => "replaced by a later order",
             Self::NobodyLeft => "nobody is left to carry it out",
             Self::Expired => "ran out",
+            Self::Stopped => "stopped",
         }
     }
 
@@ -96,7 +101,13 @@ impl DraftState {
     pub const fn is_over(self) -> bool {
         match self {
             Self::Drafted | Self::Signed | Self::Running => false,
-            Self::Done | Self::Failed | Self::Refused | Self::Replaced | Self::NobodyLeft | Self::Expired => true,
+            Self::Done
+            | Self::Failed
+            | Self::Refused
+            | Self::Replaced
+            | Self::NobodyLeft
+            | Self::Expired
+            | Self::Stopped => true,
         }
     }
 }
@@ -136,6 +147,8 @@ pub struct DraftLine {
     /// The nodes it names that were removed before they carried it out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<GoneNode>,
+    /// Its place in a rollout, if it is a wave.
+    pub wave: Option<WaveView>,
 }
 
 /// A node that an order names and that is no more.
@@ -236,7 +249,7 @@ impl DraftLine {
     /// Who comes next and how long that takes, once it is signed; nothing before and after.
     #[must_use]
     pub fn awaited(&self) -> Option<&'static str> {
-        if self.state != DraftState::Signed {
+        if self.state != DraftState::Signed || self.wave.as_ref().is_some_and(|wave| wave.why.is_some()) {
             return None;
         }
         let actors = self.kind.actors();

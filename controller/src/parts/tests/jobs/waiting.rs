@@ -200,7 +200,7 @@ fn asks_are_few_checked_both_ways_and_answered_only_by_their_node() {
         (Some(AskRefusal::Forbidden), Some(good), false),
     ];
     for ((ticket, sent), (refused, body, is_read)) in tickets.iter_mut().zip(sent.asks.iter()).zip(cases) {
-        let answer = AskAnswer { id: sent.id.clone(), refused, body: body.map(str::to_owned) };
+        let answer = AskAnswer { id: sent.id.clone(), refused, message: None, body: body.map(str::to_owned) };
         let call = ResultsBody { answers: [answer].into_iter().collect(), ..empty() };
         story.report(&other, &call).unwrap();
         assert!(ticket.answer.try_recv().is_err());

@@ -1,0 +1,134 @@
+//! The nodes' usage over days. A heartbeat only adds to sums in memory; the ticks write them, one node after another.
+//!
+//! Several controllers would have to share the files.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lucia_people::history::HistoryView;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::{Clock, UnixTime};
+
+use super::fleet::Fleet;
+use super::journal::Keeper;
+use crate::failure::Failure;
+use crate::lock::lock;
+use crate::refusal::{Refusal, chain};
+use crate::store::history::HistoryFiles;
+use crate::store::means::{STEP, downsample};
+use crate::store::results::DELETED_AT_ONCE;
+
+const DAY: u64 = 86_400;
+/// A tick writes one node, or as many as it takes to reach every node within this many ticks.
+const ROUND_TICKS: usize = 3000;
+/// The most that a stop spends on history, because systemd is waiting.
+const FLUSH_MAX: Duration = Duration::from_secs(5);
+
+/// The history of all nodes.
+pub struct UsageHistory {
+    clock: Arc<dyn Clock>,
+    journal: Arc<Keeper>,
+    fleet: Arc<Fleet>,
+    keep_days: u64,
+    /// Held while means move from memory to a file, so that a reader finds them in one of the two.
+    files: Mutex<HistoryFiles>,
+    /// The node whose turn was last. Taken before `files`.
+    last: Mutex<Option<NodeId>>,
+    /// The generation of the journal whose removed nodes have no history left.
+    swept: AtomicU64,
+    failures: AtomicU64,
+}
+
+impl UsageHistory {
+    pub(super) fn open(
+        (clock, journal, fleet): (Arc<dyn Clock>, Arc<Keeper>, Arc<Fleet>),
+        files: HistoryFiles,
+        keep_days: u64,
+    ) -> Self {
+        let (cleaned, (last, swept, failures)) = (files.clean(), Default::default());
+        let history = Self { clock, journal, fleet, keep_days, files: Mutex::new(files), last, swept, failures };
+        history.report(cleaned);
+        history
+    }
+
+    /// A node's usage since `after`, by default for the last 24 hours, in at most `limit` points.
+    ///
+    /// # Errors
+    /// `unknown_node`; `persistence_failed` if its file cannot be read.
+    pub fn view(&self, node: &NodeId, after: Option<UnixTime>, limit: usize) -> Result<HistoryView, Refusal> {
+        let files = lock(&self.files);
+        let mut means = self.fleet.with_means(node, |means| means.all()).ok_or_else(|| Refusal::unknown_node(node))?;
+        means.extend(files.read(node).map_err(Refusal::unreadable)?);
+        drop(files);
+        let (server_time, keep_days) = (self.clock.now(), self.keep_days);
+        let now = server_time.secs();
+        let after = after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.oldest()).min(now);
+        let from = (after / STEP + 1) * STEP;
+        let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
+        let points = downsample(&means, (from, now), step_seconds);
+        Ok(HistoryView { server_time, from: UnixTime::from_secs(from), step_seconds, keep_days, points })
+    }
+
+    fn oldest(&self) -> u64 {
+        self.clock.now().secs().saturating_sub(self.keep_days * DAY)
+    }
+
+    /// Writes the means of the nodes whose turn it is, and deletes the history of removed nodes.
+    pub fn tick(&self) {
+        self.report(self.sweep());
+        let mut last = lock(&self.last);
+        for node in self.fleet.share_after(last.as_ref(), ROUND_TICKS) {
+            self.write(&node, Some(self.clock.now()));
+            *last = Some(node);
+        }
+    }
+
+    /// Writes everything before the program ends, starting with the nodes that have waited longest.
+    pub(super) fn flush(&self) {
+        let until = self.clock.since_boot().saturating_add(FLUSH_MAX);
+        if self.journal.is_ours() {
+            let nodes = self.fleet.share_after(lock(&self.last).as_ref(), 1);
+            nodes.iter().take_while(|_| self.clock.since_boot() < until).for_each(|node| self.write(node, None));
+        }
+    }
+
+    fn write(&self, node: &NodeId, now: Option<UnixTime>) {
+        let files = lock(&self.files);
+        let means = self.fleet.with_means(node, |means| means.take(now)).unwrap_or_default();
+        if self.keep_days > 0 && !means.is_empty() {
+            self.report(files.append(node, &means, self.oldest()));
+        }
+    }
+
+    fn sweep(&self) -> Result<(), Failure> {
+        let journal = self.journal.read();
+        if self.swept.load(Ordering::Relaxed) == journal.generation {
+            return Ok(());
+        }
+        let there: BTreeSet<&NodeId> = journal.devices.iter().map(|device| &device.device_id).collect();
+        let files = lock(&self.files);
+        let mut gone = files.nodes()?;
+        gone.retain(|node| self.keep_days == 0 || !there.contains(node));
+        gone.iter().take(DELETED_AT_ONCE).try_for_each(|node| files.remove(node))?;
+        if gone.len() <= DELETED_AT_ONCE {
+            self.swept.store(journal.generation, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// A full disk fails every tick, so failures are logged less and less often.
+    fn report(&self, done: Result<(), Failure>) {
+        let Err(error) = done else { return };
+        let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
+        if failures.is_power_of_two() {
+            tracing::warn!(failures, "{}", chain(&error));
+        }
+    }
+
+    /// Failed writes since the start.
+    pub(super) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,258 @@
+//! Rollouts: their waves are drafted together, and each is held back until its file says that it has started.
+//!
+//! A wave's file has the hold from its first write on, so no crash can leave it as an ordinary order.
+
+use std::collections::BTreeSet;
+
+use lucia_people::audit::{AuditActor, AuditEntry};
+use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split};
+use lucia_proto::base::acts::Act;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent::Carries;
+use lucia_proto::node::challenge::Nonce;
+use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, Terms};
+use lucia_proto::pki::key::VerificationCode;
+
+use super::Orders;
+use super::book::OrderBook;
+use super::gate::{WaveGate, decide, needs_signature};
+use super::progress::Entry;
+use crate::lock::lock;
+use crate::parts::audit::{AuditedChange, By};
+use crate::random;
+use crate::refusal::{Refusal, chain};
+use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
+
+fn bad_plan(why: BadPlan) -> Refusal {
+    Refusal::invalid(format!("Cannot plan the rollout: {why}."))
+}
+
+fn check_waves(waves: &[Entry], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
+    let first = waves.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
+    let is_alike = |wave: &Entry| wave.body == first.body && wave.intent.owner == first.intent.owner;
+    if first.kind() != OrderKind::InstallUpdates || !waves.iter().all(is_alike) {
+        return Err(Refusal::invalid("All waves must be install-updates orders with the same owner and body."));
+    }
+    let mut seen = BTreeSet::new();
+    if let Some(node) = waves.iter().flat_map(|wave| &wave.intent.nodes).find(|node| !seen.insert(*node)) {
+        return Err(Refusal::invalid(format!("Node {node} is in more than one wave.")));
+    }
+    let valid_for = waves.iter().filter_map(Entry::not_after).min().unwrap_or(now).since(now);
+    rules.check(waves.len(), valid_for).map_err(bad_plan)
+}
+
+impl OrderBook {
+    fn wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
+        let wave = self.find(code)?.and_then(|entry| entry.row.wave.clone());
+        wave.ok_or_else(|| {
+            Refusal::new(Code::DraftNotFound, format!("There is no rollout {code}. See luciactl drafts"))
+        })
+    }
+
+    fn write_wave(&mut self, id: &OrderId, wave: WaveRow) -> Result<(), Refusal> {
+        let Some(mut entry) = self.get(id).cloned() else { return Ok(()) };
+        entry.row.wave = Some(wave);
+        self.write(entry)
+    }
+}
+
+impl Orders {
+    /// Takes the drafts of a rollout, and returns its code. Repeating the call changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::add_draft`]; `invalid_onboarding_request` for a plan that cannot work.
+    pub fn add_rollout(&self, form: RolloutDrafts, by: &By) -> Result<VerificationCode, Refusal> {
+        let RolloutDrafts { drafts, rules } = form;
+        let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::of(&draft.intent_json)).collect();
+        let first = *orders.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
+        let act = AuditedChange { intent: Some(first), ..AuditedChange::new(Act::DraftAdded, None) };
+        self.audit.audited(by, &act, || {
+            let now = self.clock.now();
+            let waves =
+                drafts.into_iter().map(|draft| self.new_entry(draft, by, now)).collect::<Result<Vec<_>, _>>()?;
+            check_waves(&waves, rules, now)?;
+            let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::Held };
+            let mut book = lock(&self.book);
+            let new: Vec<&OrderId> = wave.orders.iter().filter(|id| book.get(id).is_none()).collect();
+            for mut entry in waves {
+                entry.row.wave = Some(wave.clone());
+                if let Err(refusal) = self.insert(&mut book, entry, now) {
+                    new.into_iter().try_for_each(|id| if book.get(id).is_some() { book.remove(id) } else { Ok(()) })?;
+                    return Err(refusal);
+                }
+            }
+            Ok(first.code())
+        })
+    }
+
+    /// Splits nodes into waves and drafts an order for each.
+    ///
+    /// # Errors
+    /// As [`Self::add_rollout`].
+    pub fn make_rollout(&self, form: &RolloutForm, by: &By) -> Result<VerificationCode, Refusal> {
+        let owner = by.owner().ok_or_else(|| Refusal::invalid("Only an owner can draft a rollout. Sign in as one."))?;
+        let (first, then) = (form.first.parse().map_err(bad_plan)?, form.then.parse().map_err(bad_plan)?);
+        let (issued_at, fleet) = (self.clock.now(), self.roster_or_none()?.roster().fleet);
+        let body = Body::InstallUpdates(InstallUpdates { scope: form.scope, held_too: form.held_too });
+        let draft = |nodes: &[NodeId]| {
+            let nonce = Nonce::from_bytes(&random::bytes::<32>()?);
+            let terms = Terms::Once { not_after: issued_at.plus(ORDER_LIFETIME_MAX), nonce };
+            let (kind, owner, mut nodes) = (body.kind(), owner.clone(), nodes.to_vec());
+            nodes.sort();
+            Draft::new(OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at, terms }, &body)
+                .map_err(|error| Refusal::invalid(format!("Cannot draft a wave: {}.", chain(&error))))
+        };
+        let drafts = split(&form.nodes, first, then).map_err(bad_plan)?.into_iter().map(draft);
+        self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, by)
+    }
+
+    /// The rules and orders of the rollout that this wave belongs to.
+    pub(crate) fn rollout(&self, code: &VerificationCode) -> Result<(WaveRules, Vec<OrderId>), Refusal> {
+        lock(&self.book).wave(code).map(|wave| (wave.rules, wave.orders))
+    }
+
+    /// Stops the waves that have not started.
+    ///
+    /// # Errors
+    /// `draft_not_found`; `intent_refused` if no wave is left.
+    pub fn cancel_rollout(&self, code: &VerificationCode, by: &By) -> Result<(), Refusal> {
+        self.audit.audited(by, &self.act_on(Act::RolloutStopped, code), || {
+            let mut book = lock(&self.book);
+            let orders = book.wave(code)?.orders;
+            if self.stop_waves(&mut book, &orders, &WaveStop::Canceled(by.actor().to_string()))? == 0 {
+                let message = "Nothing is left to cancel: every wave has already started or stopped.";
+                return Err(Refusal::new(Code::IntentRefused, message));
+            }
+            Ok(())
+        })
+    }
+
+    /// Writes the earliest wave first: after a crash the later ones follow it. Returns how many were stopped.
+    fn stop_waves(&self, book: &mut OrderBook, orders: &[OrderId], why: &WaveStop) -> Result<usize, Refusal> {
+        let (now, mut stopped) = (self.clock.now(), 0);
+        for id in orders {
+            if let Some(wave) = book.get(id).and_then(|entry| entry.waiting_wave(now)).cloned() {
+                book.write_wave(id, WaveRow { phase: WavePhase::Stopped(why.clone()), ..wave })?;
+                stopped += 1;
+            }
+        }
+        Ok(stopped)
+    }
+
+    fn gate(&self, book: &OrderBook, wave: (OrderId, &WaveRow), now: UnixTime) -> WaveGate {
+        decide(wave, |id| book.get(id), |node| self.fleet.is_there(node), |node| self.fleet.last_seen(node), now)
+    }
+
+    /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.
+    pub(super) fn advance_waves(&self, book: &mut OrderBook, now: UnixTime) {
+        let waiting: Vec<OrderId> = book.all().filter_map(|entry| entry.waiting_wave(now).map(|_| entry.id)).collect();
+        if let Err(refusal) = waiting.into_iter().try_for_each(|id| self.advance_wave(book, id, now)) {
+            tracing::warn!("cannot advance a rollout: {refusal}");
+        }
+    }
+
+    fn advance_wave(&self, book: &mut OrderBook, id: OrderId, now: UnixTime) -> Result<(), Refusal> {
+        let Some(wave) = book.get(&id).and_then(|entry| entry.waiting_wave(now)).cloned() else { return Ok(()) };
+        match self.gate(book, (id, &wave), now) {
+            WaveGate::Unsigned
+            | WaveGate::Behind
+            | WaveGate::Running(_)
+            | WaveGate::Paused(_)
+            | WaveGate::Unheard(_) => {}
+            WaveGate::FormerEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
+            WaveGate::Start => {
+                book.write_wave(&id, WaveRow { phase: WavePhase::Started, ..wave })?;
+                self.index_orders(book);
+                tracing::info!(intent = %id, "a wave has started");
+            }
+            WaveGate::Stop(why) => {
+                self.stop_waves(book, &wave.orders, &why)?;
+                tracing::warn!(intent = %id, "{}", self.stop_words(&why));
+                let line = AuditEntry::new(now, AuditActor::Controller, Act::RolloutStopped);
+                self.audit.note(vec![AuditEntry { intent: Some(id), ..line }])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An order's place in its rollout, and why it has not started.
+    pub(super) fn wave_view(&self, book: &OrderBook, entry: &Entry, now: UnixTime) -> Option<WaveView> {
+        let wave = entry.row.wave.as_ref()?;
+        let (rollout, before) = (wave.orders.first()?.code(), wave.orders.iter().position(|id| *id == entry.id)?);
+        let former = before.checked_sub(1).and_then(|at| book.get(wave.orders.get(at)?));
+        let names = |nodes: &[NodeId]| self.names(nodes, nodes.len(), former);
+        let stopped = |why: &str| (WaveState::Stopped, Some(why.to_owned()));
+        let (state, why) = match &wave.phase {
+            WavePhase::Started => (WaveState::Started, None),
+            WavePhase::Stopped(why) => stopped(&self.stop_words(why)),
+            WavePhase::Held if entry.is_stopped() => {
+                stopped("The rollout stopped because its signature is no longer accepted.")
+            }
+            WavePhase::Held if entry.is_over(now) => {
+                stopped("The order expired before this wave could start. Start a new rollout for the remaining nodes.")
+            }
+            WavePhase::Held => {
+                let why = match self.gate(book, (entry.id, wave), now) {
+                    WaveGate::Unsigned => {
+                        format!("The rollout starts once every wave is signed: luciactl sign {rollout}")
+                    }
+                    WaveGate::Behind | WaveGate::FormerEnded => format!("Waiting for wave {before}."),
+                    WaveGate::Running(nodes) => format!("Waiting for wave {before} to finish on {}.", names(&nodes)),
+                    WaveGate::Paused(until) if entry.is_over(until) => {
+                        format!("Paused until {until}, but the order expires before then.")
+                    }
+                    WaveGate::Paused(until) => format!("Paused until {until}."),
+                    WaveGate::Unheard(nodes) => format!("Waiting for a heartbeat from {}.", names(&nodes)),
+                    WaveGate::Start => "Starting.".to_owned(),
+                    WaveGate::Stop(why) => self.stop_words(&why),
+                };
+                (WaveState::Waiting, Some(why))
+            }
+        };
+        Some(WaveView {
+            rollout,
+            number: (before + 1).try_into().ok()?,
+            of: wave.orders.len().try_into().ok()?,
+            state,
+            why,
+        })
+    }
+
+    fn stop_words(&self, why: &WaveStop) -> String {
+        match why {
+            WaveStop::Failed(nodes) => {
+                format!(
+                    "The rollout stopped because the update failed on {}.",
+                    self.names(&nodes.first, nodes.count as usize, None)
+                )
+            }
+            WaveStop::Canceled(by) => format!("The rollout was canceled by {by}."),
+            WaveStop::Incomplete => {
+                "The rollout stopped because one of its orders is missing. Start a new one.".to_owned()
+            }
+        }
+    }
+
+    /// Names the first few of `count` nodes, each with what keeps it from carrying out `order`.
+    fn names(&self, nodes: &[NodeId], count: usize, order: Option<&Entry>) -> String {
+        let name = |node: &NodeId| {
+            let name =
+                self.fleet.certified_name(node).map_or_else(|| format!("{node} (removed)"), |name| name.to_string());
+            let obstacle = order.and_then(|order| {
+                needs_signature(order, node)
+                    .or_else(|| self.fleet.obstacle(node, |features| Carries::of(features).has(order.kind())))
+            });
+            name + &obstacle.map(|why| format!(" ({})", why.words())).unwrap_or_default()
+        };
+        let mut named: Vec<String> = nodes.iter().take(NODES_NAMED).map(name).collect();
+        named.sort();
+        match count.saturating_sub(named.len()) {
+            0 => named.join(", "),
+            more => format!("{} and {more} more", named.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Rollouts.
+
+use lucia_durable::crash_point::crash_at;
+use lucia_people::audit::AuditVia;
+use lucia_people::waves::{RolloutDrafts, RolloutForm, WaveRules, WaveState};
+use lucia_proto::orders::UpdateScope;
+
+use super::*;
+
+const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1 };
+
+impl Story {
+    fn nodes(&self, count: u8) -> Vec<Machine> {
+        let nodes: Vec<_> = (10..10 + count).map(|number| self.world.node(number)).collect();
+        self.offered(&nodes);
+        self.world.parts.flush();
+        nodes
+    }
+
+    /// Ticks, and returns which of these nodes then get an order with a heartbeat.
+    fn offered(&self, nodes: &[Machine]) -> Vec<usize> {
+        self.world.parts.tick();
+        self.world.advance(1);
+        let gets =
+            |node| self.beat_as(node, 1, &holding(&self.fleet)).orders.is_some_and(|reply| reply.intent.is_some());
+        (0..nodes.len()).filter(|at| gets(&nodes[*at])).collect()
+    }
+
+    /// The same after a round of heartbeats.
+    fn next_wave(&self, nodes: &[Machine]) -> Vec<usize> {
+        self.offered(nodes);
+        self.offered(nodes)
+    }
+
+    /// Drafts waves of one node, then a quarter each.
+    fn plan(&self, nodes: &[Machine], rules: WaveRules) -> Result<Vec<OrderId>, Refusal> {
+        let by = By::Owner {
+            id: self.fleet.alice.id.clone(),
+            name: "alice".parse().unwrap(),
+            from: self.node.from,
+            via: AuditVia::Session,
+        };
+        let nodes = nodes.iter().map(|node| node.id().clone()).collect();
+        let form = RolloutForm {
+            nodes,
+            scope: UpdateScope::All,
+            held_too: false,
+            first: "1".into(),
+            then: "25%".into(),
+            rules,
+        };
+        let code = self.world.parts.orders.make_rollout(&form, &by)?;
+        Ok(self.world.parts.jobs.rollout(&code)?.waves.iter().map(|wave| wave.order).collect())
+    }
+
+    fn sign(&self, order: &OrderId) -> Result<(), Refusal> {
+        let (orders, code) = (&self.world.parts.orders, order.code());
+        orders.sign(&code, self.fleet.alice.sign(&orders.draft(&code)?.draft), ROOT).map(drop)
+    }
+
+    fn roll(&self, nodes: &[Machine], rules: WaveRules) -> Vec<OrderId> {
+        let waves = self.plan(nodes, rules).unwrap();
+        waves.iter().try_for_each(|wave| self.sign(wave)).unwrap();
+        waves
+    }
+
+    fn finish(&self, nodes: &[Machine], order: OrderId, exit_code: u8) {
+        nodes.iter().for_each(|node| self.report(node, &self.ended(order, exit_code, "")).unwrap());
+    }
+
+    #[track_caller]
+    fn assert_wave(&self, order: OrderId, state: WaveState, mentions: &str) {
+        let wave = self.world.parts.jobs.progress(&order.code()).unwrap().wave.unwrap();
+        assert!(wave.state == state && wave.why.as_ref().unwrap().contains(mentions), "{wave:?}");
+        assert_eq!(self.world.parts.orders.line(&order.code()).unwrap().wave, Some(wave));
+    }
+}
+
+// spec: WV-2, WV-3
+#[test]
+fn ten_nodes_are_updated_wave_by_wave_until_one_breaks() {
+    let story = Story::new();
+    let nodes = story.nodes(10);
+    let waves = story.plan(&nodes, WaveRules { pause_seconds: 900, ..AT_ONCE }).unwrap();
+    waves[..3].iter().try_for_each(|wave| story.sign(wave)).unwrap();
+    assert!(story.offered(&nodes).is_empty());
+    story.assert_wave(waves[0], WaveState::Waiting, "luciactl sign");
+    story.sign(&waves[3]).unwrap();
+    // A result from a wave that has not started counts for nothing.
+    story.finish(&nodes[1..2], waves[1], 0);
+    assert_eq!(story.next_wave(&nodes), [0]);
+    story.finish(&nodes[..1], waves[0], 0);
+    assert!(story.next_wave(&nodes).is_empty());
+    story.world.parts.flush();
+    let story = story.restart();
+    story.assert_wave(waves[1], WaveState::Waiting, "Paused");
+    story.world.advance(900);
+    assert!(story.next_wave(&nodes[1..]).is_empty(), "the first node went offline during the pause");
+    story.assert_wave(waves[1], WaveState::Waiting, "offline");
+    assert_eq!(story.next_wave(&nodes), [1, 2, 3]);
+
+    story.finish(&nodes[1..3], waves[1], 0);
+    story.finish(&nodes[3..4], waves[1], 100);
+    story.offered(&nodes);
+    story.world.advance(900);
+    let story = story.restart();
+    assert!(story.next_wave(&nodes).is_empty());
+    story.assert_wave(waves[3], WaveState::Stopped, nodes[3].node.hostname.as_str());
+    let view = story.world.parts.jobs.rollout(&waves[2].code()).unwrap();
+    let tallies: Vec<_> = view.waves.iter().map(|wave| wave.tally()).collect();
+    assert_eq!(tallies, ["1 done", "2 done, 1 failed", "3 skipped", "3 skipped"]);
+    assert_eq!((view.code, story.lines(Act::RolloutStopped).len()), (waves[0].code(), 1));
+}
+
+// spec: WV-2, WV-3
+#[test]
+fn failures_add_up_over_waves_and_a_success_needs_a_heartbeat_after_it() {
+    let story = Story::new();
+    let nodes = story.nodes(4);
+    let waves = story.roll(&nodes, WaveRules { stop_after: 2, ..AT_ONCE });
+    story.finish(&nodes[..1], waves[0], 0);
+    assert!(story.next_wave(&nodes[1..]).is_empty());
+    assert_eq!(story.next_wave(&nodes), [1]);
+    let refuse = |at: usize, why| {
+        let outcomes = vec![NodeOutcome { intent: waves[at], refused: Some(why) }];
+        story.beat_as(&nodes[at], 1, &OrdersReport { outcomes, ..holding(&story.fleet) });
+    };
+    refuse(1, OrderCode::KindForbidden);
+    assert_eq!(story.next_wave(&nodes), [2]);
+    refuse(2, OrderCode::SecondOwnerNeeded);
+    assert!(story.next_wave(&nodes).is_empty());
+    story.assert_wave(waves[3], WaveState::Waiting, "signature");
+    story.world.parts.enrollment.remove(nodes[2].id(), OPERATOR).unwrap();
+    assert!(story.next_wave(&nodes[3..]).is_empty());
+    story.assert_wave(waves[3], WaveState::Stopped, "removed");
+}
+
+// spec: WV-4
+#[test]
+fn a_rollout_can_be_dropped_or_canceled_and_expires_behind_an_offline_node() {
+    let story = Story::new();
+    let (nodes, orders) = (story.nodes(3), &story.world.parts.orders);
+    orders.drop_draft(&story.plan(&nodes, AT_ONCE).unwrap()[1].code(), ROOT).unwrap();
+    assert!(orders.drafts(None).unwrap().drafts.is_empty());
+
+    let waves = story.roll(&nodes, AT_ONCE);
+    assert_eq!(code(orders.drop_draft(&waves[1].code(), ROOT)), Some(Code::IntentRefused));
+    let cancel = || code(orders.cancel_rollout(&waves[0].code(), ROOT));
+    assert_eq!([cancel(), cancel()], [None, Some(Code::IntentRefused)]);
+    assert_eq!(story.offered(&nodes), [0]);
+    story.finish(&nodes[..1], waves[0], 0);
+    assert!(story.next_wave(&nodes).is_empty());
+    story.assert_wave(waves[2], WaveState::Stopped, "canceled");
+
+    let waves = story.roll(&nodes, AT_ONCE);
+    for (seconds, state, why) in [(DAY - 60, WaveState::Waiting, "offline"), (60, WaveState::Stopped, "expired")] {
+        story.world.advance(seconds);
+        assert!(story.next_wave(&nodes[1..]).is_empty());
+        story.assert_wave(waves[1], state, why);
+    }
+}
+
+// spec: WV-1
+#[test]
+fn a_plan_that_cannot_work_is_refused_whole() {
+    let story = Story::new();
+    let (orders, other) = (&story.world.parts.orders, story.other());
+    let draft = |nodes: &[&Machine]| story.draft(OrderKind::InstallUpdates, nodes);
+    let (one, two, invalid) = (draft(&[&story.node]), draft(&[&other]), Code::InvalidOnboardingRequest);
+    let add = |second: &Draft, rules| {
+        code(orders.add_rollout(RolloutDrafts { drafts: vec![one.clone(), second.clone()], rules }, ROOT))
+    };
+    orders.add_draft(two.clone(), ROOT).unwrap();
+    for (second, rules, expected) in [
+        (&two, WaveRules { pause_seconds: 86_400, ..AT_ONCE }, invalid),
+        (&two, WaveRules { stop_after: 0, ..AT_ONCE }, invalid),
+        (&draft(&[&story.node, &other]), AT_ONCE, invalid),
+        (&story.draft(OrderKind::Exec, &[&other]), AT_ONCE, invalid),
+        (&draft(&[&Machine::new(9)]), AT_ONCE, Code::UnknownNode),
+        // It exists as an ordinary draft, which nothing would hold back.
+        (&two, AT_ONCE, Code::VerificationCodeCollision),
+    ] {
+        assert_eq!((add(second, rules), orders.drafts(None).unwrap().drafts.len()), (Some(expected), 1));
+    }
+    let fresh = draft(&[&other]);
+    assert_eq!([add(&fresh, AT_ONCE), add(&fresh, AT_ONCE)], [None; 2]);
+}
+
+// spec: WV-5
+#[test]
+fn no_crash_hands_out_a_wave_early_or_loses_one() {
+    let mut story = Story::new();
+    let nodes = story.nodes(2);
+    for nth in 0.. {
+        let armed = crash_at(&story.world.file("orders"), nth);
+        let _ = story.plan(&nodes, AT_ONCE).and_then(|waves| waves.iter().try_for_each(|wave| story.sign(wave)));
+        if armed.crashed().is_none() {
+            return assert!(nth > 40, "only {nth} steps");
+        }
+        drop(armed);
+        story = story.restart();
+        let mut open = story.world.parts.orders.drafts(None).unwrap().drafts;
+        open.retain(|line| !line.state.is_over());
+        open.sort_by_key(|line| line.wave.as_ref().unwrap().number);
+        open.iter().for_each(|line| story.sign(&line.intent).unwrap());
+        for (at, line) in open.iter().enumerate().filter(|_| open.len() == 2) {
+            assert_eq!(story.next_wave(&nodes), [at], "step {nth}");
+            story.finish(&nodes[at..=at], line.intent, 0);
+        }
+        assert!(story.offered(&nodes).is_empty(), "step {nth}");
+    }
+}

@@ -1,0 +1,94 @@
+//! `history/<node>.v1.csv`: one line for each five-minute mean, oldest first. The format's number is in the name.
+//!
+//! Nothing depends on a chart, so a damaged line is skipped and no file here can stop the start.
+
+use lucia_durable::{AppendFile, FileName, FileRules, PrivateDir};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::DEVICES_MAX;
+
+use super::json_file::MODE;
+use super::layout::name;
+use super::means::Mean;
+use crate::failure::{Failure, failed};
+
+const FILE_MAX: u64 = 2_000_000;
+/// What a file that reaches the limit is cut down to.
+const TRIMMED_MAX: usize = 1_800_000;
+/// Expired lines stay this long, so that a file is rewritten only every three days.
+const SLACK_SECONDS: u64 = 3 * 86_400;
+const LINE_MAX: usize = 256;
+const ENTRIES_MAX: usize = 4 * DEVICES_MAX;
+const SUFFIX: &str = ".v1.csv";
+const UNREADABLE: &str = "cannot read a node's history; deleting its file loses only its charts";
+const UNWRITABLE: &str = "cannot write a node's history";
+
+#[derive(Debug)]
+pub(crate) struct HistoryFiles {
+    dir: PrivateDir,
+}
+
+fn file(node: &NodeId) -> Result<FileName, Failure> {
+    name(&format!("{node}{SUFFIX}"))
+}
+
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split_inclusive(|byte| *byte == b'\n')
+}
+
+impl HistoryFiles {
+    pub(crate) const fn new(dir: PrivateDir) -> Self {
+        Self { dir }
+    }
+
+    fn bytes(&self, node: &NodeId) -> Result<Vec<u8>, Failure> {
+        let loaded = self.dir.read(&file(node)?, FILE_MAX, FileRules::private()).map_err(failed(UNREADABLE))?;
+        Ok(loaded.found().unwrap_or_default())
+    }
+
+    pub(crate) fn read(&self, node: &NodeId) -> Result<Vec<Mean>, Failure> {
+        Ok(lines(&self.bytes(node)?).filter_map(Mean::parse).collect())
+    }
+
+    /// Adds means, and now and then drops those from before the Unix time `oldest`.
+    pub(crate) fn append(&self, node: &NodeId, means: &[Mean], oldest: u64) -> Result<(), Failure> {
+        let (name, new) = (file(node)?, means.iter().map(Mean::to_string).collect::<String>());
+        let mut log = AppendFile::open(&self.dir, &name, MODE).map_err(failed(UNWRITABLE))?;
+        log.truncate_torn_tail().map_err(failed(UNWRITABLE))?;
+        let first = log.read_from(0, LINE_MAX).ok().and_then(|head| Mean::parse(lines(&head).next()?));
+        let is_fresh = log.is_empty() || first.is_some_and(|mean| mean.at >= oldest.saturating_sub(SLACK_SECONDS));
+        if is_fresh && log.len() + new.len() as u64 <= FILE_MAX {
+            // Not synced: a power cut loses more from memory than from the page cache.
+            return log.append(new.as_bytes()).map_err(failed(UNWRITABLE));
+        }
+        let mut bytes = self.bytes(node)?;
+        bytes.extend(new.as_bytes());
+        let mut start = 0;
+        for line in lines(&bytes) {
+            if bytes.len() - start <= TRIMMED_MAX && Mean::parse(line).is_some_and(|mean| mean.at >= oldest) {
+                break;
+            }
+            start += line.len();
+        }
+        self.dir.replace(&name, bytes.get(start..).unwrap_or_default(), MODE).map_err(failed(UNWRITABLE))
+    }
+
+    /// The nodes that have a file.
+    pub(crate) fn nodes(&self) -> Result<Vec<NodeId>, Failure> {
+        let names = self.dir.list(ENTRIES_MAX).map_err(failed("cannot list the nodes' history"))?.names;
+        Ok(names.iter().filter_map(|name| name.as_str().strip_suffix(SUFFIX)?.parse().ok()).collect())
+    }
+
+    /// Removes what a crash left of a rewrite.
+    pub(crate) fn clean(&self) -> Result<(), Failure> {
+        self.dir.remove_leftovers(ENTRIES_MAX).map(drop).map_err(failed(UNWRITABLE))
+    }
+
+    pub(crate) fn remove(&self, node: &NodeId) -> Result<(), Failure> {
+        self.dir.remove(&file(node)?).map(drop).map_err(failed("cannot delete a node's history"))
+    }
+
+    /// Every file that cannot be read. Changes nothing.
+    pub(super) fn faults(&self) -> Vec<Failure> {
+        self.nodes().unwrap_or_default().iter().filter_map(|node| self.bytes(node).err()).collect()
+    }
+}

@@ -1,0 +1,153 @@
+//! Five-minute means of a node's usage: summed in memory as heartbeats arrive, and averaged again for charts.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use lucia_people::history::HistoryPoint;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::HeartbeatFields;
+use lucia_proto::node::usage::InterfaceUsage;
+
+/// Seconds that one mean covers.
+pub(crate) const STEP: u64 = 300;
+/// The members of a [`HistoryPoint`] after its time, in that order.
+const SERIES: usize = 9;
+/// Means that wait for the disk: two hours. Beyond that the oldest is dropped.
+const UNWRITTEN_MAX: usize = 24;
+/// Bounds a line's length whatever a node reports.
+const VALUE_MAX: f32 = 1e12;
+
+/// The means of one step. NaN stands for what was not measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mean {
+    pub(crate) at: u64,
+    values: [f32; SERIES],
+}
+
+impl Mean {
+    #[expect(clippy::cast_possible_truncation, reason = "a chart needs no more precision")]
+    fn of(beat: &HeartbeatFields, at: u64) -> Self {
+        let used = |total: u64, available: u64| 100.0 * total.saturating_sub(available) as f64 / total as f64;
+        let disks = || beat.usage.iter().flat_map(|usage| usage.disks.iter());
+        let traffic = |rate: fn(&InterfaceUsage) -> u64| {
+            beat.usage.as_ref()?.network.iter().map(rate).reduce(u64::saturating_add).map(|sum| sum as f64)
+        };
+        let values = [
+            beat.cpu_percent,
+            Some(used(beat.memory_total_bytes, beat.memory_available_bytes)),
+            beat.load_average,
+            beat.storage_total_bytes.zip(beat.storage_available_bytes).map(|(total, available)| used(total, available)),
+            disks().map(|disk| used(disk.total_bytes, disk.available_bytes)).reduce(f64::max),
+            disks().filter_map(|disk| disk.inodes_percent).max().map(f64::from),
+            traffic(|interface| interface.received_per_second),
+            traffic(|interface| interface.sent_per_second),
+            beat.cpu_temperature_celsius,
+        ];
+        Self { at, values: values.map(|value| value.map_or(f32::NAN, |value| (value as f32).min(VALUE_MAX))) }
+    }
+
+    /// Reads a line as [`fmt::Display`] writes it.
+    pub(super) fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = str::from_utf8(line).ok()?.strip_suffix('\n')?.split(',');
+        let mut mean = Self { at: fields.next()?.parse().ok()?, values: [f32::NAN; SERIES] };
+        for value in &mut mean.values {
+            match fields.next()? {
+                "" => {}
+                text => *value = text.parse().ok().filter(|value: &f32| value.abs() <= 2.0 * VALUE_MAX)?,
+            }
+        }
+        fields.next().is_none().then_some(mean)
+    }
+
+    /// To two decimals. Adding 0.0 turns a negative zero, which strict JSON refuses, into zero.
+    fn rounded(&self) -> [Option<f64>; SERIES] {
+        self.values.map(|value| value.is_finite().then(|| (f64::from(value) * 100.0).round() / 100.0 + 0.0))
+    }
+
+    fn point(&self) -> HistoryPoint {
+        let [cpu, memory, load, storage, disk, inodes, received, sent, celsius] = self.rounded();
+        HistoryPoint {
+            at: UnixTime::from_secs(self.at),
+            cpu_percent: cpu,
+            memory_percent: memory,
+            load_average: load,
+            storage_percent: storage,
+            fullest_disk_percent: disk,
+            inodes_percent: inodes,
+            received_per_second: received,
+            sent_per_second: sent,
+            cpu_temperature_celsius: celsius,
+        }
+    }
+}
+
+impl fmt::Display for Mean {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.at)?;
+        for value in self.rounded() {
+            f.write_str(",")?;
+            value.map_or(Ok(()), |value| value.fmt(f))?;
+        }
+        f.write_str("\n")
+    }
+}
+
+/// The sum and the count of each series.
+#[derive(Clone, Copy, Debug, Default)]
+struct SeriesSums([(f32, f32); SERIES]);
+
+impl SeriesSums {
+    fn add(&mut self, mean: &Mean) {
+        for ((sum, count), value) in self.0.iter_mut().zip(mean.values).filter(|(_, value)| value.is_finite()) {
+            *sum += value;
+            *count += 1.0;
+        }
+    }
+
+    fn mean(self, at: u64) -> Mean {
+        Mean { at, values: self.0.map(|(sum, count)| sum / count) }
+    }
+}
+
+/// The means of one node that are not on disk yet.
+#[derive(Debug, Default)]
+pub(crate) struct UnwrittenMeans {
+    closed: Vec<Mean>,
+    open: Option<(u64, SeriesSums)>,
+}
+
+impl UnwrittenMeans {
+    pub(crate) fn push(&mut self, heartbeat: &HeartbeatFields, now: UnixTime) {
+        self.close(Some(now));
+        let (at, sums) = self.open.get_or_insert_with(|| (now.secs() / STEP * STEP, SeriesSums::default()));
+        sums.add(&Mean::of(heartbeat, *at));
+    }
+
+    fn close(&mut self, now: Option<UnixTime>) {
+        if let Some((at, sums)) = self.open.take_if(|(at, _)| now.is_none_or(|now| now.secs() / STEP != *at / STEP)) {
+            if self.closed.len() >= UNWRITTEN_MAX {
+                self.closed.remove(0);
+            }
+            self.closed.push(sums.mean(at));
+        }
+    }
+
+    /// Takes the means of every step but the one that `now` is in.
+    pub(crate) fn take(&mut self, now: Option<UnixTime>) -> Vec<Mean> {
+        self.close(now);
+        std::mem::take(&mut self.closed)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Mean> {
+        self.closed.iter().copied().chain(self.open.map(|(at, sums)| sums.mean(at))).collect()
+    }
+}
+
+/// Averages the means of `from..=now` into steps. They may come in any order and twice, as after a restart or a clock change.
+pub(crate) fn downsample(means: &[Mean], (from, now): (u64, u64), step: u64) -> Vec<HistoryPoint> {
+    let mut steps: BTreeMap<u64, SeriesSums> = BTreeMap::new();
+    for mean in means.iter().filter(|mean| (from..=now).contains(&mean.at)) {
+        steps.entry(mean.at - (mean.at - from) % step).or_default().add(mean);
+    }
+    steps.into_iter().map(|(at, sums)| sums.mean(at).point()).collect()
+}

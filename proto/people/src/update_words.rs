@@ -1,0 +1,134 @@
+//! A node's updates in words, the same on the page and in `luciactl`. Everything returned is safe to show.
+
+use lucia_proto::base::bounded::Counted;
+use lucia_proto::base::text::{counted, shown, span};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::{UpdateState, Updates};
+use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, UpdatesResult};
+
+use crate::updates::UpdatesLine;
+use crate::waves::WaveRules;
+
+/// Headings, each with at least one line.
+pub type UpdateFacts = Vec<(&'static str, Vec<String>)>;
+
+/// `12 updates (3 security)`, `no updates` or `not checked yet`.
+#[must_use]
+pub fn headline(updates: Option<&Updates>) -> String {
+    let Some(updates) = updates else { return "not checked yet".to_owned() };
+    let pending = match (updates.checked_at, updates.count) {
+        (None, _) => "not checked yet".to_owned(),
+        (_, 0) => "no updates".to_owned(),
+        (_, count) => format!("{} ({} security)", counted(count.into(), "update"), updates.security_count),
+    };
+    let parts = [Some(pending.as_str()), activity(updates.state), updates.restart_required.then_some("reboot needed")];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+const fn activity(state: UpdateState) -> Option<&'static str> {
+    match state {
+        UpdateState::Idle => None,
+        UpdateState::Checking => Some("checking"),
+        UpdateState::Installing => Some("installing"),
+        UpdateState::Failed => Some("last attempt failed"),
+    }
+}
+
+/// What a check found beside the packages.
+#[must_use]
+pub fn check_facts(updates: &Updates, now: UnixTime) -> UpdateFacts {
+    let (detail, ago) = (updates.detail.clone().unwrap_or_default(), |at| format!("{} ago", span(now.since(at))));
+    facts([
+        ("Note", updates.message.iter().map(ToString::to_string).collect()),
+        ("Checked", updates.checked_at.into_iter().map(ago).collect()),
+        ("Lists refreshed", detail.lists_from.into_iter().map(ago).collect()),
+        ("Kept back", listed(&detail.kept_back, kept_back)),
+        ("Newer kernel", detail.newer_kernel.iter().map(ToString::to_string).collect()),
+        ("Services to restart", listed(&detail.services_to_restart.unwrap_or_default(), ToString::to_string)),
+        ("Also upgraded by", detail.other_upgraders.iter().map(ToString::to_string).collect()),
+    ])
+}
+
+/// What an installation changed, and what is left to do.
+#[must_use]
+pub fn result_facts(result: &UpdatesResult) -> UpdateFacts {
+    let change = |PackageChange { name, from, to }: &PackageChange| match from {
+        Some(from) => format!("{name} {from} → {to}"),
+        None => format!("{name} {to}"),
+    };
+    let upgraded = listed(&result.upgraded, change);
+    facts([
+        ("Upgraded", if upgraded.is_empty() { vec!["nothing".to_owned()] } else { upgraded }),
+        ("Added", listed(&result.added, change)),
+        ("Kept back", listed(&result.kept_back, kept_back)),
+        ("Config to review", listed(&result.config_files, ToString::to_string)),
+        ("Services to restart", listed(&result.services_to_restart.clone().unwrap_or_default(), ToString::to_string)),
+        ("Reboot", result.restart_required.then(|| "needed".to_owned()).into_iter().collect()),
+    ])
+}
+
+fn kept_back(package: &KeptBack) -> String {
+    let why = match package.why {
+        KeptBackReason::Held => "on hold; see apt-mark showhold",
+        KeptBackReason::Engine => "restarts containers, so it is only upgraded on request",
+        KeptBackReason::Dependencies => "needs a package to be removed, or one that is not available",
+    };
+    format!("{} ({why})", package.name)
+}
+
+fn listed<T, const MAX: usize>(items: &Counted<T, MAX>, words: impl Fn(&T) -> String) -> Vec<String> {
+    items.first.iter().map(words).chain(unlisted(items.count, items.first.len())).collect()
+}
+
+/// `and 3 more`, if a list holds fewer than `count`.
+#[must_use]
+pub fn unlisted(count: u32, listed: usize) -> Option<String> {
+    let more = u64::from(count).saturating_sub(listed as u64);
+    (more > 0).then(|| format!("and {more} more"))
+}
+
+fn facts(all: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> UpdateFacts {
+    let filled = all.into_iter().filter(|(_, lines)| !lines.is_empty());
+    filled.map(|(heading, lines)| (heading, lines.iter().map(|line| shown(line)).collect())).collect()
+}
+
+impl UpdatesLine {
+    /// The last column of the table, without the node's message.
+    #[must_use]
+    pub fn notes(&self) -> String {
+        let notes = [
+            (self.state != SnapshotState::Online).then(|| "offline".to_owned()),
+            self.activity.and_then(activity).map(str::to_owned),
+            (self.kept_back > 0).then(|| format!("{} kept back", self.kept_back)),
+        ];
+        let others = self.other_upgraders.iter().map(|name| shown(name.as_str()));
+        notes.into_iter().flatten().chain(others).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The sentence that sums up the table.
+#[must_use]
+pub fn totals(nodes: &[UpdatesLine]) -> String {
+    let count = |has: fn(&UpdatesLine) -> bool| nodes.iter().filter(|node| has(node)).count();
+    let unchecked = count(|node| node.checked_at.is_none());
+    format!(
+        "{}: {} with updates, {} with security updates, {} to reboot{}.",
+        counted(nodes.len() as u64, "node"),
+        count(|node| node.count > 0),
+        count(|node| node.security_count > 0),
+        count(|node| node.restart_required),
+        if unchecked > 0 { format!(", {unchecked} not checked yet") } else { String::new() },
+    )
+}
+
+impl WaveRules {
+    /// The rules in a sentence.
+    #[must_use]
+    pub fn words(self) -> String {
+        let when =
+            if self.pause_seconds == 0 { "as soon as".to_owned() } else { format!("{} after", span(self.pause())) };
+        let failures = counted(self.stop_after.into(), "failed node");
+        format!("Each wave starts {when} the one before it has ended. The rollout stops after {failures}.")
+    }
+}

@@ -1,0 +1,88 @@
+//! The fleet's table of package updates.
+
+use std::cmp::Reverse;
+
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
+use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::updates::PackageText;
+use serde::{Deserialize, Serialize};
+
+/// Characters of a node's message in the table. The node's own view has all of it.
+const MESSAGE_SHOWN: usize = 120;
+
+/// Answer to the call `Updates`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct UpdatesView {
+    /// The controller's clock when it answered.
+    pub server_time: UnixTime,
+    /// Every node, worst first: failed, then by security updates, reboot needed, updates, and not checked.
+    pub nodes: Vec<UpdatesLine>,
+}
+
+/// The updates of one node, without the names of the packages.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct UpdatesLine {
+    /// The node.
+    pub node_id: NodeId,
+    /// Its name.
+    pub hostname: Hostname,
+    /// Whether it is online.
+    pub state: SnapshotState,
+    /// What it is doing about updates; absent if its agent does not report them.
+    pub activity: Option<UpdateState>,
+    /// When it last checked. If absent, the counts mean nothing.
+    pub checked_at: Option<UnixTime>,
+    /// Packages that would be upgraded.
+    pub count: u32,
+    /// How many of them are security updates.
+    pub security_count: u32,
+    /// Packages that are held or kept back.
+    pub kept_back: u32,
+    /// Whether it needs a reboot.
+    pub restart_required: bool,
+    /// Other programs that upgrade it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_upgraders: Vec<PackageText>,
+    /// The start of the node's message.
+    pub message: Option<Message>,
+}
+
+impl UpdatesLine {
+    /// The line of a node that last reported `updates`.
+    #[must_use]
+    pub fn new(node_id: NodeId, hostname: Hostname, state: SnapshotState, updates: Option<&Updates>) -> Self {
+        let detail = updates.and_then(|updates| updates.detail.as_ref());
+        let shorten = |text: &str| {
+            let more = if text.chars().count() > MESSAGE_SHOWN { "..." } else { "" };
+            Message::fitted(&format!("{text:.MESSAGE_SHOWN$}{more}"))
+        };
+        Self {
+            node_id,
+            hostname,
+            state,
+            activity: updates.map(|updates| updates.state),
+            checked_at: updates.and_then(|updates| updates.checked_at),
+            count: updates.map_or(0, |updates| updates.count),
+            security_count: updates.map_or(0, |updates| updates.security_count),
+            kept_back: detail.map_or(0, |detail| detail.kept_back.count),
+            restart_required: updates.is_some_and(|updates| updates.restart_required),
+            other_upgraders: detail.map(|detail| detail.other_upgraders.to_vec()).unwrap_or_default(),
+            message: updates.and_then(|updates| shorten(updates.message.as_ref()?.as_str())),
+        }
+    }
+
+    /// Sorts the worst first.
+    #[must_use]
+    pub fn rank(&self) -> impl Ord + use<> {
+        let failed = self.activity == Some(UpdateState::Failed);
+        Reverse((failed, self.security_count, self.restart_required, self.count, self.checked_at.is_none()))
+    }
+}

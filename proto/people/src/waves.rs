@@ -1,0 +1,192 @@
+//! Rollouts: `install-updates` in waves. Each wave is an order, and the controller holds it back until its turn.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_NODES_MAX};
+use lucia_proto::base::text::span;
+use lucia_proto::orders::{Draft, UpdateScope};
+use lucia_proto::pki::key::VerificationCode;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::jobs::ProgressView;
+pub use crate::wave_view::{WaveState, WaveView};
+
+/// Waves of one rollout.
+pub const WAVES_MAX: usize = 20;
+/// The least time that a plan must leave for each wave but the last.
+const WAVE_MIN: Duration = Duration::from_secs(60);
+
+const _: () = assert!(WAVES_MAX <= DRAFTS_UNSIGNED_PER_PERSON_MAX);
+
+/// Why a rollout cannot be planned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum BadPlan {
+    /// Not a [`WaveSize`].
+    #[error("a wave is a number of nodes such as 5, or a share such as 25%")]
+    Size,
+    /// No nodes.
+    #[error("a rollout needs at least one node")]
+    Empty,
+    /// Over [`WAVES_MAX`].
+    #[error("that makes {0} waves, and the limit is {WAVES_MAX}; use larger waves")]
+    TooManyWaves(usize),
+    /// `stop_after` is 0.
+    #[error("the number of failures to stop after must be at least 1")]
+    StopAfter,
+    /// The orders would expire first.
+    #[error("the orders expire in {}, before the last wave could start; use a shorter pause or larger waves", span(*.0))]
+    TooLong(Duration),
+}
+
+/// The size of a wave: `5` or `25%`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaveSize {
+    /// So many nodes.
+    Nodes(usize),
+    /// This share of all nodes, rounded up.
+    Percent(usize),
+}
+
+impl FromStr for WaveSize {
+    type Err = BadPlan;
+    fn from_str(text: &str) -> Result<Self, BadPlan> {
+        match (text.parse(), text.strip_suffix('%').map(str::parse)) {
+            (Ok(nodes @ 1..), _) => Ok(Self::Nodes(nodes)),
+            (_, Some(Ok(percent @ 1..=100))) => Ok(Self::Percent(percent)),
+            _ => Err(BadPlan::Size),
+        }
+    }
+}
+
+impl WaveSize {
+    fn of(self, all: usize) -> usize {
+        let nodes = match self {
+            Self::Nodes(nodes) => nodes,
+            Self::Percent(percent) => all.saturating_mul(percent).div_ceil(100),
+        };
+        nodes.clamp(1, ORDER_NODES_MAX)
+    }
+}
+
+/// Splits nodes into waves, keeping their order. No wave has more nodes than an order can name.
+///
+/// # Errors
+/// No nodes, or too many waves.
+pub fn split<T>(nodes: &[T], first: WaveSize, then: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
+    let (head, rest) = nodes.split_at(first.of(nodes.len()).min(nodes.len()));
+    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(then.of(nodes.len()))).collect();
+    check_count(if nodes.is_empty() { 0 } else { waves.len() }).map(|()| waves)
+}
+
+const fn check_count(waves: usize) -> Result<(), BadPlan> {
+    match waves {
+        0 => Err(BadPlan::Empty),
+        1..=WAVES_MAX => Ok(()),
+        _ => Err(BadPlan::TooManyWaves(waves)),
+    }
+}
+
+/// When the next wave starts. These rules are not signed: the controller enforces them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct WaveRules {
+    /// The pause after each wave.
+    pub pause_seconds: u32,
+    /// No further wave starts once so many nodes have failed in all. At least 1.
+    pub stop_after: u32,
+}
+
+impl WaveRules {
+    /// The pause after each wave.
+    #[must_use]
+    pub fn pause(self) -> Duration {
+        Duration::from_secs(self.pause_seconds.into())
+    }
+
+    /// Checks that so many waves can start while their orders are valid.
+    ///
+    /// # Errors
+    /// See [`BadPlan`].
+    pub fn check(self, waves: usize, valid_for: Duration) -> Result<(), BadPlan> {
+        check_count(waves)?;
+        if self.stop_after == 0 {
+            return Err(BadPlan::StopAfter);
+        }
+        let needed: Duration = (1..waves).map(|_| self.pause() + WAVE_MIN).sum();
+        if needed > valid_for { Err(BadPlan::TooLong(valid_for)) } else { Ok(()) }
+    }
+}
+
+/// Body of the call `AddRollout`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RolloutDrafts {
+    /// One `install-updates` draft for each wave, with the same owner and body, and no node twice.
+    pub drafts: Vec<Draft>,
+    /// When the next wave starts.
+    pub rules: WaveRules,
+}
+
+/// Body of the call `MakeRollout`. The orders are valid for 24 hours.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RolloutForm {
+    /// The nodes, in the order in which they are updated.
+    pub nodes: Vec<NodeId>,
+    /// Which updates.
+    pub scope: UpdateScope,
+    /// Upgrade Docker and containerd too.
+    pub held_too: bool,
+    /// The size of the first wave, such as `1`.
+    pub first: String,
+    /// The size of each further wave, such as `25%`.
+    pub then: String,
+    /// When the next wave starts.
+    pub rules: WaveRules,
+}
+
+/// Answer to the calls about a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RolloutView {
+    /// The code of its first wave.
+    pub code: VerificationCode,
+    /// When the next wave starts.
+    pub rules: WaveRules,
+    /// Its waves in order, except any that are no longer kept.
+    pub waves: Vec<ProgressView>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: WV-1
+    #[test]
+    fn nodes_are_split_in_order_and_each_once() {
+        for (count, first, then, expected) in [
+            (10, "1", "25%", Ok(vec![1, 3, 3, 3])),
+            (3, "1%", "1%", Ok(vec![1, 1, 1])),
+            (3, "9", "1", Ok(vec![3])),
+            (600, "1", "100%", Ok(vec![1, 512, 87])),
+            (20, "1", "1", Ok(vec![1; 20])),
+            (21, "1", "1", Err(BadPlan::TooManyWaves(21))),
+            (0, "1", "1", Err(BadPlan::Empty)),
+        ] {
+            let nodes: Vec<u32> = (0..count).collect();
+            let waves = split(&nodes, first.parse().unwrap(), then.parse().unwrap());
+            assert!(waves.iter().all(|waves| waves.concat() == nodes));
+            assert_eq!(waves.map(|waves| waves.iter().map(|wave| wave.len()).collect()), expected);
+        }
+        for text in ["", "0", "0%", "101%", "-1", "%", "1.5"] {
+            assert_eq!(text.parse::<WaveSize>(), Err(BadPlan::Size), "{text}");
+        }
+    }
+}

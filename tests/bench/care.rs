@@ -1,0 +1,181 @@
+//! Updates, logs and history with 300 simulated nodes that each report 50 pending packages.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lucia_browser::{Browser, Wanted};
+use lucia_controller::config::Config;
+use lucia_controller::parts::Parts;
+use lucia_proto::base::time::{Clock as _, ManualClock};
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::agent::features;
+use lucia_proto::node::asks::AskAnswer;
+use lucia_proto::node::challenge::Scope;
+use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields};
+use lucia_proto::node::report::{NodeCall, Proof};
+use lucia_tests::programs::Scratch;
+use lucia_tests::sim::{Failure, SimNode, base64};
+use serde_json::{from_value, json};
+
+use crate::cost;
+use crate::figures::{Figures, Goal, percentiles};
+use crate::page::{page, pin};
+use crate::site::{Driver, Fleet, Layout};
+
+const NODES: u32 = 300;
+/// With 5,000 nodes each is written every 2,500 s: so many means, after so many heartbeats.
+const MEANS: u32 = 8;
+const BEATS: f64 = 2500.0 / 30.0;
+/// A file is rewritten every three days, when it holds 33.
+const BEATS_PER_REWRITE: f64 = 3.0 * 2880.0;
+const FULLEST: u64 = 33 * 288 + 1;
+const REWRITTEN: usize = 50;
+
+/// Submits the form, and returns the milliseconds until the frame after the first line.
+const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = document.querySelector('#log');
+    document.querySelector('#source').value = 'nginx.service';
+    const start = performance.now();
+    new MutationObserver(() => {
+      if (log.textContent.includes('GET /')) requestAnimationFrame(() => setTimeout(() => done(performance.now() - start)));
+    }).observe(log, { childList: true, subtree: true });
+    document.querySelector('#logs-form').requestSubmit();";
+
+pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::laid(bin, NODES, Layout::WithPage)?;
+    let round = |packages| driver.drive(move |runtime, fleet| runtime.block_on(beat_all(fleet, packages)));
+    // The first heartbeat builds the chain.
+    round(0)?;
+    let (plain, long) = (round(0)?, round(50)?);
+    match lucia_browser::is_there() {
+        Ok(()) => {
+            let (bytes, first_line) = driver.drive(|runtime, fleet| runtime.block_on(browse(fleet)))?;
+            figures.add("Updates page of 300 nodes, over the network", bytes / 1024.0, "KiB", Goal::Most(150.0));
+            figures.add("first line of a log on the page, simulated node", first_line, "ms", Goal::Most(500.0));
+        }
+        Err(missing) => figures.note(&format!("the page's figures: {missing}")),
+    }
+    let [append, rewrite, bytes] = driver.drive(|_, fleet| history(fleet))?;
+    let share = (append / BEATS + rewrite / BEATS_PER_REWRITE) / plain;
+    figures.add("history of 5,000 nodes, of their heartbeats' CPU time", share * 100.0, "%", Goal::Most(5.0));
+    figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::Most(2.0));
+    figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::Most(12.0));
+    let [append, rewrite, plain, long] = [append, rewrite, plain, long].map(|seconds| seconds * 1e6);
+    figures.note(&format!(
+        "append {append:.0} us, rewrite {rewrite:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us"
+    ));
+    Ok(())
+}
+
+fn heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
+    let package =
+        json!({"name": "libsystemd-shared", "current": "257.7-1", "candidate": "257.8-1~deb13u2", "security": true});
+    let updates = from_value(json!({
+        "state": "Idle", "checkedAt": lucia_daemon::clock::now(), "count": count, "securityCount": count,
+        "packages": vec![package; count], "restartRequired": true,
+        "detail": {"keptBack": {"count": 1, "first": []}, "otherUpgraders": ["unattended-upgrades"]},
+    }))?;
+    let usage = from_value(json!({
+        "disks": [{"mount": "/", "totalBytes": 700_000_000, "availableBytes": 300_000_000, "inodesPercent": 12}],
+        "network": [{"name": "eth0", "receivedPerSecond": 12_345_678, "sentPerSecond": 87_654_321}],
+    }))?;
+    Ok(HeartbeatFields { updates, usage, features: features(), ..(*node.report()?).clone() }.try_into()?)
+}
+
+/// The controller's CPU seconds for one heartbeat.
+async fn beat_all(fleet: &mut Fleet, packages: usize) -> Result<f64, Failure> {
+    let before = cost::process_time(fleet.controller.pid())?;
+    for node in &mut fleet.nodes {
+        if node.is_cut() {
+            node.reconnect().await?;
+        }
+        let proof = node.sign(&heartbeat(node, packages)?, Endpoint::NodeChallenge).await?;
+        let status = node.node_call(Endpoint::Heartbeat, proof).await?.status;
+        if !status.is_success() {
+            return Err(format!("a heartbeat was answered with {status}").into());
+        }
+    }
+    Ok((cost::process_time(fleet.controller.pid())? - before).as_secs_f64() / f64::from(NODES))
+}
+
+/// Bytes of the Updates page, and the median milliseconds to the first of 200 log lines.
+async fn browse(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
+    let (page, arguments) = (page(fleet)?, [format!("--ignore-certificate-errors-spki-list={}", pin(fleet)?)]);
+    let alice = page.enter(&fleet.site, "alice", 71).await?;
+    let node = fleet.nodes.first_mut().ok_or("no node")?;
+    let script = format!("document.querySelector('#node').value = '{}'; {FIRST_LINE}", node.id);
+    let browsing = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
+        cost::unpin()?;
+        let (home, origin) = (Scratch::new("bench-care")?, page.origin.as_str());
+        let browser = Browser::new(&Wanted { origin, home: home.path(), arguments: &arguments, network: true })?;
+        browser.keep_cookie(&alice.cookie)?;
+        browser.loaded()?;
+        browser.go("/updates")?;
+        browser.shows(lucia_tests::sim::hostname_of(NODES - 1)?.as_str())?;
+        // The page's modules load after the document.
+        std::thread::park_timeout(Duration::from_secs(1));
+        let (bytes, mut times) = (browser.loaded()?.iter().sum(), Vec::new());
+        for _ in 0..5 {
+            browser.go("/logs")?;
+            std::thread::park_timeout(Duration::from_secs(1));
+            times.push(Duration::from_secs_f64(browser.run_async(&script)?.as_f64().ok_or("no time")? / 1e3));
+        }
+        Ok((bytes, percentiles(times)[0]))
+    });
+    let text = base64("1795982400 192.0.2.1 - - \"GET /index.html HTTP/1.1\" 200 615\n".repeat(200).as_bytes());
+    let body = json!({"text": text, "position": "1", "more": false, "restarted": false}).to_string();
+    let answering = async {
+        loop {
+            for ask in node.requests().await?.asks.iter() {
+                node.answer(AskAnswer { id: ask.id.clone(), refused: None, message: None, body: Some(body.clone()) })
+                    .await?;
+            }
+        }
+    };
+    tokio::select! {
+        seen = browsing => seen?,
+        failed = answering => failed,
+    }
+}
+
+/// CPU seconds of one append and of one rewrite, and the bytes of a full file. The controller runs in this process on a
+/// manual clock, because a real one would take days.
+fn history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
+    fleet.controller.end();
+    let clock = Arc::new(ManualClock::at(lucia_daemon::clock::now()));
+    let config = Config::parse(&fs::read_to_string(fleet.site.file("controller.toml"))?)?;
+    let (parts, from) = (Parts::open(&config, clock.clone(), [7; 32])?, fleet.site.address.ip());
+    let round = |nodes: &[SimNode], means| -> Result<f64, Failure> {
+        for _ in 0..means {
+            for node in nodes {
+                let challenge = parts.challenges.issue(&Scope::Node(node.id.clone()), from).challenge();
+                let proof = Proof::sign(&heartbeat(node, 0)?, &challenge, &node.key)?;
+                let certificate_pem = node.certificate_pem.clone().ok_or("no certificate")?;
+                parts.heartbeat(&node.id, &NodeCall { certificate_pem, proof }, from)?;
+            }
+            clock.advance(Duration::from_secs(300));
+        }
+        let before = cost::thread_time()?;
+        (0..NODES).for_each(|_| parts.history.tick());
+        Ok((cost::thread_time()? - before).as_secs_f64() / nodes.len() as f64)
+    };
+    // The first round creates the files.
+    round(&fleet.nodes, 1)?;
+    let append = round(&fleet.nodes, MEANS)?;
+    let file = |node: &SimNode| config.state_dir.join(format!("history/{}.v1.csv", node.id));
+    let some = fleet.nodes.get(..REWRITTEN).ok_or("too few nodes")?;
+    let first = file(some.first().ok_or("no node")?);
+    let written = fs::read_to_string(&first)?;
+    let (_, values) =
+        written.lines().nth(MEANS as usize).and_then(|line| line.split_once(',')).ok_or("means are missing")?;
+    let full: String =
+        (1..=FULLEST).rev().map(|age| format!("{},{values}\n", clock.now().secs() - age * 300)).collect();
+    some.iter().try_for_each(|node| fs::write(file(node), &full))?;
+    let (blocks, rewrite) = (first.metadata()?.blocks(), round(some, 1)?);
+    if first.metadata()?.blocks() >= blocks {
+        return Err("the history was not trimmed".into());
+    }
+    Ok([append, rewrite, blocks as f64 * 512.0])
+}
