@@ -11,6 +11,8 @@ const DOCS: &[&str] = &[
     "docs/join.md",
     "docs/accounts.md",
     "docs/scripts.md",
+    "docs/updates.md",
+    "docs/logs.md",
     "docs/new-server.md",
     "ARCHITECTURE.md",
     "SPECIFICATION.md",

@@ -15,6 +15,8 @@ Examples:
   luciactl login https://controller.example.org:8443 --name alice
   luciactl onboarding --approve
   luciactl exec --node web-1 -c uptime
+  luciactl updates
+  luciactl logs web-1 nginx --follow
   luciactl drafts
   luciactl sign 1a2b-3c4d-5e6f
 
@@ -34,7 +36,7 @@ Environment:
 Exit codes:
   0   done
   1   refused or failed
-  2   a node has not run the job (exec, restart, result, stop)
+  2   a node has not run the job (exec, restart, result, stop, updates) or has not answered
   64  wrong usage
   69  the controller does not answer
   78  context, root or key file cannot be used";

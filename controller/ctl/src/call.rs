@@ -26,6 +26,7 @@ problems! {
             ["set the clock, or look at luciactl status there"];
         Root(why: String) = "", CONFIG, ["TLS cannot be set up with this context's root and controller ({why})"],
             ["run luciactl login again"];
+        OldController = "controller_too_old", FAILED, ["the controller is too old for this command"], ["upgrade lucia-controller"];
         Silent = "", UNAVAILABLE, ["the controller did not answer in time"], ["its log may say why"];
         Strange(why: String) = "answer_invalid", FAILED, ["the controller's answer is not understood ({})", shown(why)],
             ["is luciactl of the same version?"];
@@ -76,11 +77,16 @@ impl CallError {
         }
     }
 
+    /// For a call that a controller older than 0.3 does not have.
+    pub(crate) fn or_too_old(self) -> Self {
+        if self.code() == Some(Code::NotFound) { Self::OldController } else { self }
+    }
+
     /// How far an order came whose signature was to be handed in by this call.
     pub(crate) fn ending(&self, code: &VerificationCode) -> Ending {
         let code = code.clone();
         match self {
-            Self::Refused(_) => Ending::NotTaken(code),
+            Self::Refused(_) | Self::OldController => Ending::NotTaken(code),
             Self::NoSocket(..) | Self::Stranger(..) | Self::Clock(_) | Self::Root(_) => Ending::Unsent(code),
             // Nobody took the connection: it cannot have been sent. One that ended later may have carried it.
             Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => Ending::Unsent(code),

@@ -46,8 +46,7 @@ impl Selection {
     ) -> Result<Self, Failure> {
         let mut meant = names.iter().map(|text| by_name(fleet, text)).collect::<Result<Vec<_>, _>>()?;
         let mut nodes: BTreeSet<_> = meant.iter().map(|meant| meant.node.clone()).collect();
-        let wanted: Vec<_> = selectors.iter().map(ToString::to_string).collect();
-        let wanted: Labels = wanted.join(",").parse().map_err(ChoiceError::Invalid)?;
+        let wanted = joined(selectors)?;
         let mut current = BTreeMap::new();
         if !wanted.is_empty() {
             current = client.labels().await?;
@@ -80,6 +79,31 @@ impl Selection {
             }
         });
     }
+}
+
+fn joined(selectors: &[LabelSelector]) -> Result<Labels, ChoiceError> {
+    selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().map_err(ChoiceError::Invalid)
+}
+
+/// The same choice for reading, where nothing is signed. Without names and labels it is every node.
+pub(crate) async fn to_read(
+    client: &Client,
+    names: &[String],
+    selectors: &[LabelSelector],
+) -> Result<Vec<NodeLine>, Failure> {
+    let (mut fleet, wanted) = (client.nodes().await?.nodes, joined(selectors)?);
+    let named = names.iter().map(|text| by_name(&fleet, text).map(|meant| meant.node));
+    let mut chosen = named.collect::<Result<BTreeSet<_>, _>>()?;
+    if !wanted.is_empty() {
+        let mut matching = client.labels().await?;
+        matching.retain(|_, labels| has_all(labels, &wanted));
+        if matching.is_empty() {
+            return Err(ChoiceError::NoMatch(wanted).into());
+        }
+        chosen.extend(matching.into_keys());
+    }
+    fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
+    Ok(fleet)
 }
 
 /// The node that the controller lists under this hostname, id or code.

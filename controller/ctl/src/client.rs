@@ -13,15 +13,19 @@ use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
+use lucia_people::history::HistoryView;
 use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
-use lucia_people::jobs::{PROGRESS_WAIT_MAX, ProgressView, ResultView};
+use lucia_people::jobs::{AskForm, AskView, PROGRESS_WAIT_MAX, ProgressView, ResultView};
 use lucia_people::labels::{Labels, LabelsView};
+use lucia_people::updates::UpdatesView;
 use lucia_people::words;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{DEVICES_MAX, JSON_DEPTH_MAX};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::asks::AskKind;
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::orders::OrderSignature;
 use lucia_proto::orders::owner::{OwnerId, PageOrigin};
@@ -281,6 +285,30 @@ impl Client {
     pub(crate) async fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, CallError> {
         let target = PeopleCall::result_path(code, node).parse().map_err(strange)?;
         self.send(Call { method: Method::Get, target, body: String::new() }).await?.read()
+    }
+
+    /// Reads something of a node. `pick` takes the member that answers this kind.
+    pub(crate) async fn ask<T>(
+        &self,
+        node: &NodeId,
+        kind: AskKind,
+        body: &impl Serialize,
+        pick: fn(AskView) -> Option<T>,
+    ) -> Result<T, CallError> {
+        let form = AskForm { kind, body: json::to_string(body).map_err(strange)? };
+        let view = self.post(PeopleCall::Ask, node, &form).await.map_err(CallError::or_too_old)?;
+        pick(view).ok_or_else(|| strange("the answer to another ask"))
+    }
+
+    /// The updates of every node, worst first.
+    pub(crate) async fn updates(&self) -> Result<UpdatesView, CallError> {
+        self.call(PeopleCall::Updates, &"").await.map_err(CallError::or_too_old)
+    }
+
+    /// A node's usage since `from`, in at most so many points.
+    pub(crate) async fn history(&self, node: &NodeId, from: UnixTime, points: usize) -> Result<HistoryView, CallError> {
+        let call = Call::new(PeopleCall::History, node, &format!("?after={}&limit={points}", from.secs()))?;
+        self.send(call).await?.read().map_err(CallError::or_too_old)
     }
 
     /// Hands in a signature; that it was taken is all the answer.

@@ -6,10 +6,13 @@ use std::time::Duration;
 use lucia_people::calls::PeopleCall;
 use lucia_people::job_words::JobVerdict;
 use lucia_people::jobs::{AskForm, AskView, NodeProgress, NodeStage, ProgressView, WaitReason};
+use lucia_people::update_words::result_facts;
+use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::shown;
 use lucia_proto::node::output::JobOutput;
+use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -21,15 +24,15 @@ use crate::problem::{FAILED, Failure, Problem as _, UNAVAILABLE, USAGE, problems
 use crate::session::Session;
 use crate::table::{Tone, paint};
 use crate::tell::{note, write};
-use crate::text::some_of;
+use crate::text::{fact_lines, some_of};
 
 /// The exit status when a node has not run the job.
-const NOT_DONE: u8 = 2;
+pub(crate) const NOT_DONE: u8 = 2;
 /// The shortest time between two polls.
 const POLL_GAP: Duration = Duration::from_millis(200);
-const RETRY_GAP: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_GAP: Duration = Duration::from_secs(1);
 /// Long enough for the controller's own host to reboot.
-const OUTAGE_MAX: Duration = Duration::from_secs(600);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// How long to wait for a node that went offline with the job. Long enough for a slow reboot.
 const OFFLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -37,6 +40,7 @@ problems! {
     /// Why a job does not count as a success.
     enum FollowError {
         Failed(nodes: String) = "job_failed", FAILED, ["the job failed on {nodes}"];
+        Stopped(why: String) = "rollout_stopped", FAILED, ["not all waves were started. {why}"];
         NotDone(nodes: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"];
         Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
             ["To wait for it: luciactl result {code} --wait"];
@@ -63,7 +67,7 @@ impl WaitMode {
             Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen | WaitReason::Stopped) => {
                 node.stage == NodeStage::Waiting
             }
-            Some(WaitReason::Unsigned) | None => false,
+            Some(WaitReason::Unsigned | WaitReason::Wave) | None => false,
         };
         !node.stage.is_over()
             && (self == Self::All || (self == Self::Reachable && !unreachable && offline_for < OFFLINE_MAX))
@@ -77,6 +81,9 @@ struct JobReport<'a> {
     order: OrderId,
     kind: OrderKind,
     nodes: Vec<&'a JobNodeReport>,
+    /// Why the rollout stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stopped: Option<&'a String>,
 }
 
 #[derive(Serialize)]
@@ -89,7 +96,13 @@ struct JobNodeReport {
     output: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     output_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updates: Option<Box<UpdatesResult>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wave: Option<u32>,
 }
+
+type JobProduct = (JobOutput, Option<Box<UpdatesResult>>);
 
 pub(crate) struct Follower<'a> {
     session: &'a Session,
@@ -99,11 +112,26 @@ pub(crate) struct Follower<'a> {
     /// The last progress line about each node.
     announced: BTreeMap<NodeId, String>,
     reports: BTreeMap<NodeId, JobNodeReport>,
+    /// In a rollout: each node's order and wave.
+    waves: BTreeMap<NodeId, (VerificationCode, WaveView)>,
+    announced_wave: Option<WaveView>,
+    /// The order whose next change is awaited, and its version.
+    awaited: Option<(VerificationCode, u64)>,
 }
 
 impl<'a> Follower<'a> {
     pub(crate) const fn new(session: &'a Session, code: VerificationCode, wait: WaitMode) -> Self {
-        Self { session, code, wait, raw: false, announced: BTreeMap::new(), reports: BTreeMap::new() }
+        Self {
+            session,
+            code,
+            wait,
+            raw: false,
+            announced: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            waves: BTreeMap::new(),
+            announced_wave: None,
+            awaited: None,
+        }
     }
 
     pub(crate) fn raw(self, raw: bool) -> Self {
@@ -112,18 +140,25 @@ impl<'a> Follower<'a> {
 
     /// Reports on the nodes in `only`, or on all if it is empty. It fails unless the job succeeded on each.
     pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
-        let (mut known, mut last_online) = (None, BTreeMap::new());
+        let mut last_online = BTreeMap::new();
         loop {
             let next_poll = Instant::now() + POLL_GAP;
-            let view = self.retrying(|| self.session.client.progress(&self.code, known)).await?;
+            let view = self.next_view().await?;
             let view = self.narrowed(view, only)?;
-            let mut is_last = true;
+            let (mut is_last, mut is_held_up) = (true, false);
             for node in &view.nodes {
                 let seen = last_online.entry(node.node_id.clone()).or_insert(view.server_time);
-                if node.waiting.is_none_or(|reason| reason == WaitReason::Unsigned) {
+                if node.waiting.is_none_or(|reason| matches!(reason, WaitReason::Unsigned | WaitReason::Wave)) {
                     *seen = view.server_time;
                 }
-                is_last &= !self.wait.waits_for(node, view.server_time.since(*seen));
+                let waits = self.wait.waits_for(node, view.server_time.since(*seen));
+                if self.wave(node).is_some_and(|wave| wave.state == WaveState::Waiting) {
+                    // A node that we no longer wait for holds up the waves after it.
+                    is_last &= !waits || is_held_up;
+                } else {
+                    is_last &= !waits;
+                    is_held_up |= !waits && !node.stage.is_over();
+                }
             }
             for node in view.nodes.iter().filter(|node| is_last || node.stage.is_over()) {
                 // A node can report a result after the order has expired.
@@ -131,13 +166,55 @@ impl<'a> Follower<'a> {
                     self.report(&view, node).await?;
                 }
             }
+            self.announce_wave(&view);
             if is_last {
                 return self.finish(&view);
             }
             self.announce(&view);
-            known = Some(view.version);
             sleep_until(next_poll).await;
         }
+    }
+
+    /// The order after its next change. For a wave, it holds the nodes of all waves in their order.
+    async fn next_view(&mut self) -> Result<ProgressView, CallError> {
+        let client = &self.session.client;
+        let (code, known) =
+            self.awaited.take().map_or_else(|| (self.code.clone(), None), |(code, version)| (code, Some(version)));
+        let mut view = self.retrying(|| client.progress(&code, known)).await?;
+        if view.order.code() != code {
+            return Err(strange("the progress of another order"));
+        }
+        self.awaited = Some((code, view.version));
+        if view.wave.is_none() {
+            return Ok(view);
+        }
+        let rollout: RolloutView = self.retrying(|| client.call(PeopleCall::Rollout, &self.code)).await?;
+        let open = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|node| !node.stage.is_over()));
+        self.awaited = open.map(|wave| (wave.order.code(), wave.version));
+        view.nodes.clear();
+        for ProgressView { order, nodes, wave, .. } in rollout.waves {
+            let wave = wave.ok_or_else(|| strange("a wave without a number"))?;
+            self.waves.extend(nodes.iter().map(|node| (node.node_id.clone(), (order.code(), wave.clone()))));
+            view.nodes.extend(nodes);
+            if order.code() == self.code {
+                view.order = order;
+            }
+        }
+        Ok(view)
+    }
+
+    fn wave(&self, node: &NodeProgress) -> Option<&WaveView> {
+        self.waves.get(&node.node_id).map(|(_, wave)| wave)
+    }
+
+    /// Says when the first open wave starts, or what it waits for.
+    fn announce_wave(&mut self, view: &ProgressView) {
+        let open = view.nodes.iter().find(|node| !node.stage.is_over()).and_then(|node| self.wave(node)).cloned();
+        if let Some(wave) = open.as_ref().filter(|_| open != self.announced_wave) {
+            let news = wave.why.as_ref().map_or_else(|| " has started.".to_owned(), |why| format!(": {}", shown(why)));
+            note(&format!("Wave {} of {}{news}", wave.number, wave.of));
+        }
+        self.announced_wave = open;
     }
 
     /// Repeats a call while the controller is down.
@@ -163,9 +240,6 @@ impl<'a> Follower<'a> {
     }
 
     fn narrowed(&self, mut view: ProgressView, only: &[String]) -> Result<ProgressView, Failure> {
-        if view.order.code() != self.code {
-            return Err(strange("the progress of another order").into());
-        }
         let is = |node: &NodeProgress, text: &str| {
             node.name() == text || node.node_id.as_str() == text || has_code(&node.node_id, text)
         };
@@ -185,6 +259,7 @@ impl<'a> Follower<'a> {
         let mut news: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for node in view.nodes.iter().filter(|node| !node.stage.is_over()) {
             let line = match node.waiting {
+                Some(WaitReason::Wave) => continue,
                 Some(WaitReason::Unsigned) => {
                     format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
                 }
@@ -200,11 +275,12 @@ impl<'a> Follower<'a> {
     }
 
     /// The output of a job that has ended, or that of a running script so far; else why it is not available.
-    async fn output(&self, view: &ProgressView, node: &NodeProgress) -> Result<Result<JobOutput, String>, CallError> {
+    async fn output(&self, view: &ProgressView, node: &NodeProgress) -> Result<Result<JobProduct, String>, CallError> {
         let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
         let output = match node.stage {
             _ if node.has_result => {
-                self.retrying(|| client.result(&self.code, id)).await.map(|view| view.result.output)
+                let code = self.waves.get(id).map_or(&self.code, |(code, _)| code);
+                self.retrying(|| client.result(code, id)).await.map(|view| (view.result.output, view.result.updates))
             }
             NodeStage::Ended if is_script => {
                 return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
@@ -212,9 +288,9 @@ impl<'a> Follower<'a> {
             NodeStage::Running if is_script && node.waiting.is_none() => {
                 let answer: Result<AskView, _> =
                     client.post(PeopleCall::Ask, id, &AskForm::exec_status(&view.order)).await;
-                answer.map(|answer| answer.exec_status.map(|status| status.output).unwrap_or_default())
+                answer.map(|answer| (answer.exec_status.map(|status| status.output).unwrap_or_default(), None))
             }
-            _ => Ok(JobOutput::default()),
+            _ => Ok(JobProduct::default()),
         };
         match output {
             Err(refusal @ CallError::Refused(_)) => Ok(Err(refusal.to_string())),
@@ -227,11 +303,13 @@ impl<'a> Follower<'a> {
         let report = JobNodeReport {
             progress: node.clone(),
             status,
-            output: output.as_ref().map(JobOutput::shown).unwrap_or_default(),
+            output: output.as_ref().map(|(output, _)| output.shown()).unwrap_or_default(),
+            updates: output.as_ref().ok().and_then(|(_, updates)| updates.clone()),
+            wave: self.wave(node).map(|wave| wave.number),
             output_error: output.as_ref().err().cloned(),
         };
         if self.raw {
-            write(&output.map_err(FollowError::NoOutput)?.raw())?;
+            write(&output.map_err(FollowError::NoOutput)?.0.raw())?;
         } else if !out.json {
             let tone = match verdict {
                 JobVerdict::Succeeded => Tone::Good,
@@ -240,8 +318,11 @@ impl<'a> Follower<'a> {
             };
             let mut text =
                 format!("{}: {}{}\n", node.name(), paint(status, tone, out.screen), bracketed(&view.details(node)));
-            // The margin keeps one node's output from passing for the result of another.
-            text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
+            text.extend(report.updates.as_deref().map(|result| fact_lines(&result_facts(result))));
+            if report.updates.is_none() || verdict != JobVerdict::Succeeded {
+                // The margin keeps one node's output from passing for the result of another.
+                text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
+            }
             text.extend(report.output_error.iter().map(|why| format!("  Output not available: {why}\n")));
             write(text.as_bytes())?;
         }
@@ -250,13 +331,19 @@ impl<'a> Follower<'a> {
     }
 
     fn finish(self, view: &ProgressView) -> Result<(), Failure> {
+        let skipped = view.nodes.iter().find(|node| node.stage == NodeStage::Skipped);
+        let stopped = skipped.and_then(|node| self.wave(node)?.why.as_deref()).map(shown);
         if !self.raw {
             let nodes: Vec<_> = view.nodes.iter().filter_map(|node| self.reports.get(&node.node_id)).collect();
             let tally =
                 if nodes.len() > 1 { format!("\n{} nodes: {}\n", nodes.len(), view.tally()) } else { String::new() };
-            self.session
-                .out
-                .say(&JobReport { code: &self.code, order: view.order, kind: view.kind, nodes }, || tally)?;
+            self.session.out.say(
+                &JobReport { code: &self.code, order: view.order, kind: view.kind, nodes, stopped: stopped.as_ref() },
+                || tally,
+            )?;
+        }
+        if let Some(why) = stopped {
+            return Err(FollowError::Stopped(why).into());
         }
         let with = |verdict| {
             some_of(view.nodes.iter().filter(|node| node.status().1 == verdict).map(NodeProgress::name), false)
@@ -270,9 +357,12 @@ impl<'a> Follower<'a> {
     }
 }
 
-fn is_temporary(error: &CallError) -> bool {
+pub(crate) fn is_temporary(error: &CallError) -> bool {
     error.exit() == UNAVAILABLE
-        || matches!(error.code(), Some(Code::Busy | Code::ChallengeRefused | Code::TooManyRequests))
+        || matches!(
+            error.code(),
+            Some(Code::Busy | Code::NodeUnreachable | Code::ChallengeRefused | Code::TooManyRequests)
+        )
 }
 
 fn bracketed(details: &str) -> String {

@@ -25,6 +25,7 @@ mod owner_key;
 mod passphrase;
 mod patience;
 mod problem;
+mod rollout;
 mod roster;
 mod session;
 mod sign;

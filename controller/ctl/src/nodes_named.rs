@@ -58,7 +58,7 @@ problems! {
 }
 
 /// A node as it was typed, and the one that was found by it among what the controller says there is.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Meant {
     /// Name, id or code.
     pub(crate) typed: String,

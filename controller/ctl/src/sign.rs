@@ -13,6 +13,7 @@ use lucia_proto::orders::roster::{Roster, VerifiedRoster};
 use lucia_proto::orders::{Actor, Body, Draft, DraftError, Exec, OrderSignature, ReadDraft};
 use lucia_proto::pki::key::VerificationCode;
 
+use crate::call::CallError;
 use crate::client::{Client, Me};
 use crate::nodes_named::{self, Meant};
 use crate::problem::{FAILED, Failure, problems};
@@ -140,6 +141,9 @@ pub(crate) async fn give(client: &Client, me: &Me, draft: &Draft) -> Result<Orde
     let read = draft.read_new().map_err(SignError::Draft)?;
     own(&read, &me.fleet())?;
     let kept: Result<DraftView, _> = client.post(PeopleCall::AddDraft, &"", draft).await;
+    // An older controller calls a kind that it does not know malformed.
+    let is_too_old = |error: &CallError| read.intent().kind.is_job() && error.to_string().contains("malformed");
+    let kept = kept.map_err(|error| if is_too_old(&error) { CallError::OldController } else { error });
     let kept = kept.map_err(|error| Failure::from(error).unsigned())?;
     if kept.draft != *draft {
         return Err(SignError::OtherDraft.into());

@@ -2,7 +2,9 @@
 //! it began.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
+use lucia_people::update_words::UpdateFacts;
 use lucia_proto::base::text::span;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;
@@ -42,6 +44,24 @@ pub(crate) fn some_of(names: impl IntoIterator<Item = impl ToString>, all: bool)
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
     })
+}
+
+/// Each heading beside the first of its lines.
+pub(crate) fn fact_lines(facts: &UpdateFacts) -> String {
+    let (mut out, width) = (String::new(), facts.iter().map(|(heading, _)| heading.len()).max().unwrap_or(0));
+    for (heading, lines) in facts {
+        let mut heading = heading.to_lowercase();
+        for line in lines {
+            let _ = writeln!(out, "  {:width$}  {line}", std::mem::take(&mut heading));
+        }
+    }
+    out
+}
+
+/// Reads `30s`, `15m`, `2h` or `7d`.
+pub(crate) fn duration(text: &str) -> Option<Duration> {
+    let seconds = |(unit, size): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(size);
+    [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(seconds).map(Duration::from_secs)
 }
 
 /// How long it is until then.

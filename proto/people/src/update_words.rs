@@ -19,6 +19,7 @@ pub fn headline(updates: Option<&Updates>) -> String {
     let Some(updates) = updates else { return "not checked yet".to_owned() };
     let pending = match (updates.checked_at, updates.count) {
         (None, _) => "not checked yet".to_owned(),
+        (_, 0) if updates.state == UpdateState::Failed => "updates unknown".to_owned(),
         (_, 0) => "no updates".to_owned(),
         (_, count) => format!("{} ({} security)", counted(count.into(), "update"), updates.security_count),
     };
@@ -70,9 +71,9 @@ pub fn result_facts(result: &UpdatesResult) -> UpdateFacts {
 
 fn kept_back(package: &KeptBack) -> String {
     let why = match package.why {
-        KeptBackReason::Held => "on hold; see apt-mark showhold",
-        KeptBackReason::Engine => "restarts containers, so it is only upgraded on request",
-        KeptBackReason::Dependencies => "needs a package to be removed, or one that is not available",
+        KeptBackReason::Held => "held or pinned on the node",
+        KeptBackReason::Engine => "restarts containers; include it with --held-too",
+        KeptBackReason::Dependencies => "needs a removal, or a package that is unavailable or out of scope",
     };
     format!("{} ({why})", package.name)
 }
@@ -94,6 +95,12 @@ fn facts(all: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> UpdateFa
 }
 
 impl UpdatesLine {
+    /// Whether the counts mean anything. After a failed check, zero does not.
+    #[must_use]
+    pub fn has_counts(&self) -> bool {
+        self.checked_at.is_some() && (self.count > 0 || self.activity != Some(UpdateState::Failed))
+    }
+
     /// The last column of the table, without the node's message.
     #[must_use]
     pub fn notes(&self) -> String {
@@ -111,14 +118,14 @@ impl UpdatesLine {
 #[must_use]
 pub fn totals(nodes: &[UpdatesLine]) -> String {
     let count = |has: fn(&UpdatesLine) -> bool| nodes.iter().filter(|node| has(node)).count();
-    let unchecked = count(|node| node.checked_at.is_none());
+    let unchecked = count(|node| !node.has_counts());
     format!(
         "{}: {} with updates, {} with security updates, {} to reboot{}.",
         counted(nodes.len() as u64, "node"),
         count(|node| node.count > 0),
         count(|node| node.security_count > 0),
         count(|node| node.restart_required),
-        if unchecked > 0 { format!(", {unchecked} not checked yet") } else { String::new() },
+        if unchecked > 0 { format!(", {unchecked} unknown") } else { String::new() },
     )
 }
 

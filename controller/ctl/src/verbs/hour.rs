@@ -63,7 +63,7 @@ fn sparkline(values: &[(UnixTime, f64)], now: UnixTime, columns: usize, (least, 
         .collect()
 }
 
-fn block(value: f64, least: f64, most: f64) -> char {
+pub(super) fn block(value: f64, least: f64, most: f64) -> char {
     let steps = BLOCKS.iter().zip(1_u8..);
     let part = if most > least { (value - least) / (most - least) * 8.0 } else { 0.0 };
     // The first step that reaches it.

@@ -27,7 +27,7 @@ use crate::follow::{Follower, WaitMode};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::session::Session;
 use crate::tell::{note, reattach_terminal};
-use crate::text::some_of;
+use crate::text::{duration, some_of};
 use crate::{order, roster, sign};
 
 /// Short, because a node that returns the next day should not restart then.
@@ -73,10 +73,9 @@ struct JobOptions {
     no_wait: bool,
 }
 
-fn lifetime(text: &str) -> Result<Duration, &'static str> {
-    let seconds = |(unit, size): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(size);
-    let span = [('m', 60), ('h', 3600)].into_iter().find_map(seconds).map(Duration::from_secs);
-    span.filter(|span| !span.is_zero() && *span <= ORDER_LIFETIME_MAX)
+pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
+    duration(text)
+        .filter(|span| (Duration::from_secs(60)..=ORDER_LIFETIME_MAX).contains(span))
         .ok_or("expected 1m to 24h, for example 30m or 2h")
 }
 
@@ -224,7 +223,7 @@ struct OrderReceipt {
     order: OrderId,
 }
 
-async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
+pub(super) async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
     let order = OrderId::of(&draft.intent_json);
     let code = order.code();
     if no_wait {
@@ -236,7 +235,7 @@ async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Fa
     Follower::new(session, code, WaitMode::Reachable).run(&[]).await
 }
 
-/// Show how a script or restart ended on each node, with its output.
+/// Show how a script, restart or update ended on each node, with its output.
 ///
 /// For a script that is still running, show its output so far. The exit codes are those of exec, so 2 also means that the
 /// job has not ended yet.
@@ -247,7 +246,7 @@ Examples:
   luciactl result 1a2b-3c4d-5e6f --wait
   luciactl result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
 pub(crate) struct ResultArgs {
-    /// The order's code, from exec, restart or luciactl orders.
+    /// The order's code, from exec, restart, updates install or luciactl orders. Any wave stands for its whole rollout.
     code: VerificationCode,
     /// Show only this node. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]

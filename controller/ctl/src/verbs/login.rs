@@ -237,6 +237,7 @@ fn waits(error: &CallError) -> bool {
         | CallError::Stranger(..)
         | CallError::Clock(_)
         | CallError::Root(_)
+        | CallError::OldController
         | CallError::Strange(_) => false,
     }
 }

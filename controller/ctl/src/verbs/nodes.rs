@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use lucia_people::host_api::{self, NodeLine, NodeView, NodesView, RenameForm, Sample};
 use lucia_people::why::{Renaming, restored};
-use lucia_people::words;
+use lucia_people::{update_words, usage_words, words};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{bytes, shown, span};
@@ -325,6 +325,13 @@ fn head(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
         line(&mut out, "directory", &format!("{}{why}", paint(text, tone, screen)));
     } else if node.last_seen_at.is_some() {
         line(&mut out, "directory", "not used");
+    }
+    maybe(&mut out, "updates", view.updates.as_ref().map(|updates| update_words::headline(Some(updates))));
+    for (mount, words) in view.usage.iter().flat_map(usage_words::disks) {
+        line(&mut out, "disk", &format!("{mount}: {words}"));
+    }
+    for (interface, words) in view.usage.iter().flat_map(usage_words::interfaces) {
+        line(&mut out, "network", &format!("{interface}: {words}"));
     }
     for gpu in &view.gpus {
         let (model, uuid) = (shown(gpu.model.as_str()), gpu.uuid.as_str());

@@ -19,9 +19,9 @@ use crate::names::Names;
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster::{self, OwnerNames};
 use crate::session::Session;
-use crate::sign;
 use crate::table::{Row, Tone, plain, table};
 use crate::tell::{Out, ask, note};
+use crate::{rollout, sign};
 
 problems! {
     /// Why an order was neither signed nor dropped.
@@ -59,7 +59,7 @@ pub(crate) struct Sign {
     list: bool,
     /// Does not ask: signs whatever has this code. For orders that you drafted yourself: a code is short enough for a
     /// rich enemy to make another order of the same code, which only who reads it sees. It is refused for an admission, and
-    /// for a script that no other owner has signed.
+    /// for a script that no other owner has signed. Of a rollout, it signs only the wave with this code.
     #[arg(long)]
     yes: bool,
 }
@@ -85,6 +85,18 @@ async fn sign_one(session: &Session, me: &Me, code: &VerificationCode, yes: bool
             return Err(OrdersError::Over(code.clone(), not_after).into());
         }
         Terms::Once { .. } | Terms::State { .. } => (),
+    }
+    if draft.intent().kind == OrderKind::InstallUpdates
+        && let Some(plan) = rollout::unsigned(client, me, code, &view.draft).await?
+        && plan.drafts.iter().any(|wave| *wave != view.draft)
+    {
+        if !yes {
+            rollout::confirm(client, me, &plan, &[], "", false).await?;
+            let signatures = rollout::hand_in(client, me, &plan).await?;
+            return session.out.say(&signatures, || format!("{}\n", rollout::given(&plan, code)));
+        }
+        // The typed code says nothing about the nodes of the other waves.
+        note(&format!("--yes signs only this wave. To read and sign the others, run: luciactl sign {code}"));
     }
     if view.signatures.iter().any(|signature| signature.owner == *me.id()) {
         return Err(OrdersError::Already(code.clone()).into());
@@ -193,7 +205,7 @@ fn drafts(view: &DraftsView, names: &Called, out: Out) -> String {
         text.push_str("\nWhat was handed out cannot be called back: whoever has it may still carry it out.\n");
     }
     if view.drafts.iter().any(|draft| draft.kind.is_job()) {
-        text.push_str("\nTo see how a script or restart ended on each node: luciactl result CODE\n");
+        text.push_str("\nTo see how a script, restart or update ended on each node: luciactl result CODE\n");
     }
     for draft in &view.drafts {
         if let Some(awaited) = draft.awaited().filter(|_| !draft.kind.is_job()) {
@@ -239,6 +251,7 @@ fn row(view: &DraftsView, names: &Called, draft: &DraftLine) -> Row {
         DraftState::Refused => ("refused", Tone::Bad),
         DraftState::Replaced => ("replaced", Tone::Plain),
         DraftState::NobodyLeft => ("nobody left", Tone::Attention),
+        DraftState::Stopped => ("stopped", Tone::Attention),
         DraftState::Expired => ("expired", Tone::Attention),
     };
     // Of who is in the roster no more an id's beginning tells people apart in a list; the order itself has it whole.
@@ -246,7 +259,10 @@ fn row(view: &DraftsView, names: &Called, draft: &DraftLine) -> Row {
     let signers: Vec<String> = draft.signers.iter().map(short).collect();
     vec![
         plain(&draft.code),
-        plain(draft.kind.as_str()),
+        plain(match &draft.wave {
+            Some(wave) => format!("{} {}/{}", draft.kind.as_str(), wave.number, wave.of),
+            None => draft.kind.as_str().to_owned(),
+        }),
         plain(draft.about.as_ref().map_or_else(|| "-".to_owned(), |about| about.as_str().to_owned())),
         (state.to_owned(), tone),
         plain(draft.told_words(|node| names.nodes.of(node)).unwrap_or_else(|| "-".to_owned())),

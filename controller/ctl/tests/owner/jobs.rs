@@ -18,18 +18,18 @@ const NEXT: &str = "?after=1&wait=25";
 const HOSTILE: &[u8] = b"\x1b[2Jgone\r\xff\nweb-9: done\n";
 const RUNNING: &str = r#""stage":"running","hasResult":false"#;
 
-fn answer(line: impl Into<String>, text: String) -> Step {
+pub(crate) fn answer(line: impl Into<String>, text: String) -> Step {
     step(line, By::Alice, move |_, _| (200, text))
 }
 
 /// Points the owner's machine at a controller that follows this script.
-fn serve(world: &Arc<OrderWorld>, site: &Site, script: Vec<Step>) -> Server {
+pub(crate) fn serve(world: &Arc<OrderWorld>, site: &Site, script: Vec<Step>) -> Server {
     let server = Server::new(world.clone(), script);
     site.write("luciactl.toml", &config(server.port), 0o600);
     server
 }
 
-fn summary(end: &str) -> String {
+pub(crate) fn summary(end: &str) -> String {
     format!(r#""summary":{{"end":{end},"startedAt":"2026-01-01T00:00:00Z","endedAt":"2026-01-01T00:00:03Z"}}"#)
 }
 
@@ -37,11 +37,11 @@ fn end(end: &str, has_result: bool) -> String {
     format!(r#""stage":"ended","hasResult":{has_result},{}"#, summary(end))
 }
 
-fn exited(code: u8, has_result: bool) -> String {
+pub(crate) fn exited(code: u8, has_result: bool) -> String {
     end(&format!(r#""done","exitCode":{code}"#), has_result)
 }
 
-fn waiting(reason: &str) -> String {
+pub(crate) fn waiting(reason: &str) -> String {
     format!(r#""stage":"waiting","waiting":"{reason}","hasResult":false"#)
 }
 
@@ -66,7 +66,7 @@ fn progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
     })
 }
 
-fn output(bytes: &[u8]) -> String {
+pub(crate) fn output(bytes: &[u8]) -> String {
     let mut buffer = OutputBuffer::default();
     buffer.push(bytes);
     written(&buffer.output())
@@ -83,7 +83,7 @@ fn labelled(node: &TestNode) -> String {
     format!(r#"{{"nodeId":"{}","hostname":"{}","labels":{{"role":"db"}}}}"#, node.node_id, node.hostname)
 }
 
-fn labels(nodes: &[&TestNode]) -> Step {
+pub(crate) fn labels(nodes: &[&TestNode]) -> Step {
     answer(
         LABELS,
         format!(r#"{{"nodes":[{}]}}"#, nodes.iter().map(|node| labelled(node)).collect::<Vec<_>>().join(",")),

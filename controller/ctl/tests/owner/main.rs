@@ -5,6 +5,7 @@
 
 mod admissions;
 mod audit;
+mod care;
 mod contexts;
 mod drafts;
 mod first;

@@ -119,6 +119,7 @@ pub(crate) fn drafts(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Outcome>
     let line = |(draft, state, outcomes): &(&Draft, DraftState, Vec<Outcome>)| {
         let read = draft.read().unwrap();
         DraftLine {
+            wave: None,
             code: read.code(),
             intent: lucia_proto::orders::OrderId::of(&draft.intent_json),
             kind: read.intent().kind,

@@ -1,0 +1,183 @@
+//! `services`: the units and containers of one node, or what has failed on many.
+
+use clap::Args;
+use lucia_daemon::clock::now;
+use lucia_people::host_api::NodeLine;
+use lucia_people::labels::LabelSelector;
+use lucia_people::update_words::unlisted;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
+use lucia_proto::base::text::{bytes, counted, span};
+use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::services::{ContainerList, ContainerState, Containers, Services, UnitList, UnitState};
+use serde::Serialize;
+
+use crate::call::CallError;
+use crate::choose::to_read;
+use crate::client::Client;
+use crate::find::about;
+use crate::follow::NOT_DONE;
+use crate::patience::Progress;
+use crate::problem::{Failure, problems};
+use crate::session::Session;
+use crate::table::{Row, Screen, Tone, listing, or, plain};
+use crate::tell::note;
+use crate::text::some_of;
+
+const UNIT_COLUMNS: [&str; 5] = ["UNIT", "STATE", "SINCE", "RESTARTS", "MEMORY"];
+
+problems! {
+    /// Why the list is not complete.
+    enum ServicesError {
+        Incomplete(nodes: String) = "ask_failed", NOT_DONE, ["the list is incomplete for {nodes}"];
+    }
+}
+
+/// Show a node's services and containers, or the failed units of many nodes.
+///
+/// It exits with 2 if the list is incomplete. A failed unit does not change the exit code.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl services web-1\n  luciactl services web-1 nginx\n  luciactl services --all"
+)]
+pub(crate) struct ServicesArgs {
+    /// Its hostname, id or verification code.
+    #[arg(required_unless_present_any = ["label", "all"], conflicts_with_all = ["label", "all"])]
+    node: Option<String>,
+    /// Show only this unit, even if it is not running.
+    #[arg(value_parser = unit_name)]
+    unit: Option<UnitName>,
+    /// Show the failed units of the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+    /// Show the failed units of every node.
+    #[arg(long, conflicts_with = "label")]
+    all: bool,
+}
+
+fn unit_name(text: &str) -> Result<UnitName, BadUnitName> {
+    text.parse().or_else(|_| format!("{text}.service").parse())
+}
+
+#[derive(Serialize)]
+struct ServicesReport<'a> {
+    nodes: &'a [NodeServices],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeServices {
+    node_id: NodeId,
+    hostname: Hostname,
+    #[serde(flatten)]
+    units: Option<UnitList>,
+    #[serde(flatten)]
+    engine: Option<ContainerList>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl NodeServices {
+    async fn read(client: &Client, node: NodeLine, asked: &ServicesArgs) -> Result<Self, Failure> {
+        let id = &node.node_id;
+        let mut found = Self { node_id: id.clone(), hostname: node.hostname, units: None, engine: None, error: None };
+        let units =
+            client.ask(id, AskKind::Services, &Services { unit: asked.unit.clone() }, |view| view.services).await;
+        if asked.node.is_none() {
+            found.units = found.unless_refused(units)?.map(|list| UnitList {
+                units: list.units.first.iter().filter(|unit| is_failing(unit)).cloned().collect(),
+            });
+            return Ok(found);
+        }
+        found.units = Some(units?);
+        if asked.unit.is_none() && about(client, id).await?.has_engine {
+            found.engine = found
+                .unless_refused(client.ask(id, AskKind::Containers, &Containers {}, |view| view.containers).await)?;
+        }
+        Ok(found)
+    }
+
+    fn unless_refused<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+        if let Err(error @ CallError::Refused(_)) = &answer {
+            self.error = Some(error.to_string());
+            return Ok(None);
+        }
+        answer.map(Some)
+    }
+
+    fn unit_rows(&self) -> impl Iterator<Item = Row> {
+        self.units.iter().flat_map(|list| list.units.first.iter()).map(unit_row)
+    }
+
+    fn tables(&self, screen: Screen) -> String {
+        let mut out = listing(&UNIT_COLUMNS, self.unit_rows(), "No units.", screen);
+        out.extend(
+            self.units
+                .iter()
+                .filter_map(|list| unlisted(list.units.count, list.units.first.len()))
+                .map(|more| more + "\n"),
+        );
+        if let Some(list) = self.engine.as_ref().and_then(|engine| engine.containers.as_ref()) {
+            let heading = ["CONTAINER", "STATE", "RESTARTS", "PROJECT", "IMAGE"];
+            out += "\n";
+            out += &listing(&heading, list.first.iter().map(container_row), "No containers.", screen);
+            out.extend(unlisted(list.count, list.first.len()).map(|more| more + "\n"));
+        }
+        out
+    }
+}
+
+pub(super) async fn services(session: &Session, asked: ServicesArgs) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let chosen = to_read(client, asked.node.as_slice(), &asked.label).await?;
+    let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
+    for node in chosen {
+        nodes.push(NodeServices::read(client, node, &asked).await?);
+        progress.step();
+    }
+    drop(progress);
+    let errors: Vec<_> = nodes.iter().filter_map(|node| Some((&node.hostname, node.error.as_ref()?))).collect();
+    out.say(&ServicesReport { nodes: &nodes }, || {
+        if asked.node.is_some() {
+            return nodes.iter().map(|node| node.tables(out.screen)).collect();
+        }
+        let rows =
+            nodes.iter().flat_map(|node| node.unit_rows().map(|row| [vec![plain(&node.hostname)], row].concat()));
+        let empty = format!("No failed units on {}.", counted((nodes.len() - errors.len()) as u64, "node"));
+        listing(&[&["HOSTNAME"][..], &UNIT_COLUMNS].concat(), rows, &empty, out.screen)
+    })?;
+    errors.iter().for_each(|(name, error)| note(&format!("{name}: {error}")));
+    some_of(errors.iter().map(|(name, _)| name), false)
+        .map_or(Ok(()), |names| Err(ServicesError::Incomplete(names).into()))
+}
+
+/// A service that keeps crashing never reaches `failed` while systemd restarts it.
+fn is_failing(unit: &UnitState) -> bool {
+    unit.active.as_str() == "failed" || unit.sub.as_str() == "auto-restart"
+}
+
+fn unit_row(unit: &UnitState) -> Row {
+    let state =
+        if unit.active == unit.sub { unit.active.to_string() } else { format!("{} ({})", unit.active, unit.sub) };
+    vec![
+        plain(&unit.name),
+        (state, if is_failing(unit) { Tone::Bad } else { Tone::Plain }),
+        or(unit.since.map(|at| format!("{} ago", span(now().since(at)))), "-"),
+        or(unit.restarts, "-"),
+        or(unit.memory_bytes.map(bytes), "-"),
+    ]
+}
+
+fn container_row(container: &ContainerState) -> Row {
+    let ContainerState { name, image, state, health, restarts, project } = container;
+    let is_bad = matches!(state.as_str(), "restarting" | "dead")
+        || health.as_ref().is_some_and(|health| health.as_str() == "unhealthy");
+    let state = health.as_ref().map_or_else(|| state.to_string(), |health| format!("{state} ({health})"));
+    vec![
+        plain(name),
+        (state, if is_bad { Tone::Bad } else { Tone::Plain }),
+        plain(restarts),
+        or(project.as_ref(), "-"),
+        plain(image),
+    ]
+}

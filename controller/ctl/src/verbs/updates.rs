@@ -1,0 +1,344 @@
+//! `updates`: which packages are pending, checking now, and installing them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::NodeView;
+use lucia_people::labels::LabelSelector;
+use lucia_people::update_words::{check_facts, headline, totals, unlisted};
+use lucia_people::updates::{UpdatesLine, UpdatesView};
+use lucia_people::waves::{self, BadPlan, RolloutDrafts, RolloutView, WaveRules, WaveSize, WaveState};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::{counted, shown, span};
+use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::heartbeat::{UpdateState, Updates};
+use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::updates::CheckUpdates;
+use lucia_proto::orders::{Body, InstallUpdates, OrderKind, UpdateScope};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::jobs::{lifetime, watch};
+use crate::call::CallError;
+use crate::choose::{Selection, to_read};
+use crate::find::about;
+use crate::follow::NOT_DONE;
+use crate::problem::{Failure, USAGE, problems};
+use crate::session::Session;
+use crate::table::{Screen, Tone, or, plain, table};
+use crate::tell::note;
+use crate::text::{duration, fact_lines, some_of};
+use crate::{order, rollout, roster, sign};
+
+const CHECK_POLL_GAP: Duration = Duration::from_secs(1);
+const CHECK_WAIT_MAX: Duration = Duration::from_secs(600);
+
+problems! {
+    /// Why updates were not checked or ordered.
+    enum UpdatesError {
+        Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
+        NotChecked(nodes: String) = "check_not_done", NOT_DONE, ["the check was not completed on {nodes}"];
+        Misplaced = "", USAGE, ["--node and --label must come after check or install"];
+    }
+}
+
+/// Show pending package updates, worst first; check for new ones; install them.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl updates
+  luciactl updates --label role=web
+  luciactl updates --node web-1
+  luciactl updates install --node web-1")]
+pub(crate) struct UpdatesArgs {
+    #[command(subcommand)]
+    verb: Option<UpdatesVerb>,
+    /// Show this node's packages. With several nodes, show their rows of the table.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Show the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+}
+
+#[derive(Debug, Subcommand)]
+enum UpdatesVerb {
+    /// Check for updates now, and wait for the new counts.
+    ///
+    /// Nodes check by themselves every 6 hours, and on request at most every 10 minutes. It exits with 2 if a node could not check.
+    #[command(after_help = "Examples:\n  luciactl updates check --node web-1\n  luciactl updates check --all")]
+    Check(UpdateNodes),
+    /// Install updates, on all chosen nodes at once or in waves.
+    ///
+    /// Edited configuration files are kept, no package is removed, and no node reboots. Ctrl-C only stops watching.
+    #[command(after_help = "\
+Examples:
+  luciactl updates install --node web-1
+  luciactl updates install --all --security
+  luciactl updates install --label role=web --first 1 --then 25% --pause 15m --stop-after 1
+
+Exit codes:
+  0  it succeeded on every node
+  1  it failed on a node, the rollout stopped, or nothing was signed
+  2  a node has not run it, or its result is unknown")]
+    Install(InstallArgs),
+    /// Cancel the waves of a rollout that have not started. Running installations finish.
+    #[command(after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
+    Cancel {
+        /// The code of any of its waves.
+        code: VerificationCode,
+    },
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct UpdateNodes {
+    /// A node by hostname, id or verification code. Repeat it, or separate several with commas.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Add the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+    /// Every node.
+    #[arg(long, conflicts_with = "label")]
+    all: bool,
+}
+
+const WAVES: &str = "Waves (any of these turns them on)";
+
+#[derive(Debug, Args)]
+struct InstallArgs {
+    #[command(flatten)]
+    nodes: UpdateNodes,
+    /// Install security updates only.
+    #[arg(long)]
+    security: bool,
+    /// Also upgrade Docker and containerd, which restarts containers. Packages held with apt-mark always stay.
+    #[arg(long)]
+    held_too: bool,
+    /// How long a node may still start the installation, from 1m to 24h.
+    #[arg(long, value_name = "DURATION", value_parser = lifetime, default_value = "24h")]
+    valid_for: Duration,
+    /// Sign without asking. Labels must have been set or confirmed on this machine before.
+    #[arg(long)]
+    yes: bool,
+    /// Print the order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+    /// Nodes in the first wave, as a number or a percentage. Those given with --node go first [default: 1].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    first: Option<WaveSize>,
+    /// Nodes in each further wave [default: 100%].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    then: Option<WaveSize>,
+    /// The pause between waves [default: 0s].
+    #[arg(long, value_name = "DURATION", value_parser = pause, help_heading = WAVES)]
+    pause: Option<u32>,
+    /// Start no further wave once this many nodes have failed [default: 1].
+    #[arg(long, value_name = "N", help_heading = WAVES)]
+    stop_after: Option<u32>,
+}
+
+fn pause(text: &str) -> Result<u32, &'static str> {
+    let pause = duration(if text == "0" { "0s" } else { text });
+    pause.and_then(|pause| pause.as_secs().try_into().ok()).ok_or("expected a duration such as 30s, 15m or 2h")
+}
+
+pub(super) async fn updates(session: &Session, asked: UpdatesArgs) -> Result<(), Failure> {
+    match &asked.verb {
+        None => show(session, &asked).await,
+        // Ignoring them could update more nodes than were meant.
+        Some(_) if !asked.node.is_empty() || !asked.label.is_empty() => Err(UpdatesError::Misplaced.into()),
+        Some(UpdatesVerb::Check(nodes)) => check(session, nodes).await,
+        Some(UpdatesVerb::Install(asked)) => install(session, asked).await,
+        Some(UpdatesVerb::Cancel { code }) => cancel(session, code).await,
+    }
+}
+
+/// What `--json` prints for one node.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeUpdatesReport<'a> {
+    node_id: &'a NodeId,
+    hostname: &'a Hostname,
+    updates: &'a Option<Updates>,
+}
+
+async fn show(session: &Session, asked: &UpdatesArgs) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let chosen = to_read(client, &asked.node, &asked.label).await?;
+    if let ([node], [_], []) = (chosen.as_slice(), asked.node.as_slice(), asked.label.as_slice()) {
+        let view = about(client, &node.node_id).await?;
+        let report = NodeUpdatesReport { node_id: &node.node_id, hostname: &node.hostname, updates: &view.updates };
+        return out.say(&report, || packages(&view, out.screen));
+    }
+    let mut view = client.updates().await?;
+    view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
+    out.say(&view, || fleet(&view, out.screen))
+}
+
+fn fleet(view: &UpdatesView, screen: Screen) -> String {
+    if view.nodes.is_empty() {
+        return "No nodes yet. See luciactl onboarding.\n".to_owned();
+    }
+    let row = |line: &UpdatesLine| {
+        let count = |count: u32, tone| {
+            if line.has_counts() { (count.to_string(), if count > 0 { tone } else { Tone::Plain }) } else { plain("-") }
+        };
+        vec![
+            plain(&line.hostname),
+            count(line.security_count, Tone::Bad),
+            count(line.count, Tone::Attention),
+            if line.restart_required { ("needed".to_owned(), Tone::Attention) } else { plain("-") },
+            or(line.checked_at.map(|at| format!("{} ago", span(view.server_time.since(at)))), "not yet"),
+            plain(line.notes()),
+        ]
+    };
+    let rows: Vec<_> = view.nodes.iter().map(row).collect();
+    let message = |line: &UpdatesLine| Some(format!("{}: {}\n", line.hostname, shown(line.message.as_ref()?.as_str())));
+    format!(
+        "{}\n{}{}\nTo see a node's packages: luciactl updates --node NODE\n",
+        table(&["HOSTNAME", "SECURITY", "UPDATES", "REBOOT", "CHECKED", "NOTES"], &rows, screen),
+        view.nodes.iter().filter_map(message).collect::<String>(),
+        totals(&view.nodes),
+    )
+}
+
+fn packages(view: &NodeView, screen: Screen) -> String {
+    let name = &view.node.hostname;
+    let mut out = format!("{name}: {}\n", headline(view.updates.as_ref()));
+    let Some(updates) = &view.updates else {
+        return format!("{out}To check now: luciactl updates check --node {name}\n");
+    };
+    out += &fact_lines(&check_facts(updates, view.server_time));
+    if updates.count > 0 {
+        let rows = updates.packages.iter().map(|package| {
+            let security = if package.security { ("yes".to_owned(), Tone::Bad) } else { plain("-") };
+            vec![plain(&package.name), security, plain(&package.current), plain(&package.candidate)]
+        });
+        out += "\n";
+        out += &table(&["PACKAGE", "SECURITY", "INSTALLED", "AVAILABLE"], &rows.collect::<Vec<_>>(), screen);
+        out.extend(unlisted(updates.count, updates.packages.len()).map(|more| more + "\n"));
+        out += &format!("\nTo install them: luciactl updates install --node {name}\n");
+    }
+    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart --node {name}\n")));
+    out
+}
+
+async fn check(session: &Session, asked: &UpdateNodes) -> Result<(), Failure> {
+    let client = &session.client;
+    let chosen = to_read(client, if asked.all { &[] } else { &asked.node }, &asked.label).await?;
+    let (mut view, mut open, mut refused, mut recent) =
+        (client.updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
+    for node in &chosen {
+        match client.ask(&node.node_id, AskKind::CheckUpdates, &CheckUpdates {}, |view| view.check_updates).await {
+            Ok(check) => {
+                recent.extend((!check.started).then_some(&node.hostname));
+                open.insert(&node.node_id, check);
+            }
+            Err(error @ CallError::Refused(_)) => {
+                note(&format!("{}: {error}", node.hostname));
+                refused.push(&node.node_id);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if open.len() > recent.len() {
+        note(&format!("Checking {}...", counted((open.len() - recent.len()) as u64, "node")));
+    }
+    if let Some(names) = some_of(recent, false) {
+        note(&format!("Already checked within the last 10 minutes: {names}."));
+    }
+    let deadline = view.server_time.plus(CHECK_WAIT_MAX);
+    let has_failed = |line: &UpdatesLine| line.activity == Some(UpdateState::Failed);
+    while !open.is_empty() && view.server_time < deadline {
+        sleep(CHECK_POLL_GAP).await;
+        let before = std::mem::replace(&mut view, client.updates().await?);
+        for line in view.nodes.iter().filter(|line| line.activity != Some(UpdateState::Checking)) {
+            let Some(check) = open.get(&line.node_id) else { continue };
+            if !check.started
+                || line.checked_at > check.checked_at
+                || (has_failed(line) && !before.nodes.contains(line))
+            {
+                open.remove(&line.node_id);
+            }
+        }
+    }
+    view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
+    session.out.say(&view, || fleet(&view, session.out.screen))?;
+    let missing = view
+        .nodes
+        .iter()
+        .filter(|line| has_failed(line) || open.contains_key(&line.node_id) || refused.contains(&&line.node_id));
+    some_of(missing.map(|line| &line.hostname), false)
+        .map_or(Ok(()), |names| Err(UpdatesError::NotChecked(names).into()))
+}
+
+async fn install(session: &Session, asked: &InstallArgs) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.owner("installing updates")?);
+    roster::signer(client, me, &[OrderKind::InstallUpdates]).await?;
+    let selection =
+        Selection::new(client, me, &client.nodes().await?.nodes, &asked.nodes.node, &asked.nodes.label).await?;
+    let mut nodes = client.updates().await?.nodes;
+    let is_member = |line: &UpdatesLine| !matches!(line.state, SnapshotState::Left | SnapshotState::Barred);
+    nodes.retain(|line| selection.nodes.contains(&line.node_id) || (asked.nodes.all && is_member(line)));
+    // An offline node would hold up later waves, and one without updates would prove nothing in the first.
+    nodes.sort_by_cached_key(|line| {
+        let typed = selection.meant.iter().position(|meant| !meant.new_under_label && meant.node == line.node_id);
+        let pending = if asked.security { line.security_count } else { line.count };
+        (typed.unwrap_or(usize::MAX), line.state != SnapshotState::Online, pending == 0, line.hostname.clone())
+    });
+
+    let in_waves = asked.then.is_some() || asked.pause.is_some() || asked.stop_after.is_some();
+    let first = asked.first.unwrap_or(if in_waves { WaveSize::Nodes(1) } else { WaveSize::Percent(100) });
+    let waves =
+        waves::split(&nodes, first, asked.then.unwrap_or(WaveSize::Percent(100))).map_err(UpdatesError::Plan)?;
+    let rules = WaveRules { pause_seconds: asked.pause.unwrap_or(0), stop_after: asked.stop_after.unwrap_or(1) };
+    rules.check(waves.len(), asked.valid_for).map_err(UpdatesError::Plan)?;
+    let scope = if asked.security { UpdateScope::Security } else { UpdateScope::All };
+    let body = Body::InstallUpdates(InstallUpdates { scope, held_too: asked.held_too });
+    let draft = |wave: &[UpdatesLine]| {
+        let mut ids: Vec<_> = wave.iter().map(|line| line.node_id.clone()).collect();
+        ids.sort();
+        order::once_within(me, ids, &body, asked.valid_for)
+    };
+    let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
+    let (first, later) = plan.drafts.split_first().ok_or(UpdatesError::Plan(BadPlan::Empty))?;
+
+    let offline = nodes.iter().filter(|line| line.state != SnapshotState::Online).map(|line| &line.hostname);
+    let offline = some_of(offline, false).map_or_else(String::new, |names| {
+        let holds = if later.is_empty() { "" } else { " Until then they hold up any wave after theirs." };
+        format!(
+            "\nOffline: {names}. These nodes will still install if they reconnect within {}.{holds}",
+            span(asked.valid_for)
+        )
+    });
+    if later.is_empty() {
+        let together = if nodes.len() > 1 { " at the same time" } else { "" };
+        let sentence =
+            format!("This installs {scope} updates on {}{together}.{offline}", counted(nodes.len() as u64, "node"));
+        let signature = sign::confirm_and_give(session, me, first, &selection.meant, &sentence, asked.yes).await?;
+        note(&sign::given(first, &signature));
+    } else {
+        rollout::confirm(client, me, &plan, &selection.meant, &offline, asked.yes).await?;
+        let added: Result<RolloutView, _> = client.post(PeopleCall::AddRollout, &"", &plan).await;
+        let code = added.map_err(|error| Failure::from(error).unsigned())?.code;
+        rollout::hand_in(client, me, &plan).await?;
+        note(&rollout::given(&plan, &code));
+    }
+    selection.remember(me);
+    watch(session, first, asked.no_wait).await
+}
+
+async fn cancel(session: &Session, code: &VerificationCode) -> Result<(), Failure> {
+    let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
+    let stopped = view.waves.iter().flat_map(|order| &order.wave).filter(|wave| wave.state == WaveState::Stopped);
+    let stopped = counted(stopped.count() as u64, "wave");
+    session
+        .out
+        .say(&view, || format!("{stopped} will not start. Running installations finish; see luciactl result {code}\n"))
+}

@@ -1,0 +1,284 @@
+//! Updates, rollouts, logs and services.
+
+use std::time::Duration;
+
+use lucia_people::jobs::AskForm;
+use lucia_people::owner_api::DraftView;
+use lucia_people::waves::RolloutDrafts;
+use lucia_proto::base::json;
+use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, SignedOrder, UpdateScope};
+use lucia_proto::test_support::{OrderWorld, TestNode};
+
+use crate::jobs::{answer, exited, labels, output, serve, summary, waiting};
+use crate::orders::{node, nodes, signed, taken, who};
+use crate::server::{By, HANG_UP, Step, get, refusal, step};
+use crate::site::{Site, ended, said, steady, world};
+
+const ROLLOUT: &str = "GET /api/host/rollouts/*";
+const RULES: &str = r#""rules":{"pauseSeconds":900,"stopAfter":1}"#;
+const KEPT: &str = r#""keptBack":{"count":3,"first":[{"name":"docker.io","why":"engine"}]},"servicesToRestart":{"count":1,"first":["ssh.service"]}"#;
+
+fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
+    json::from_str(text, 1 << 16, 12).unwrap()
+}
+
+fn named(node: &TestNode) -> String {
+    format!(r#""nodeId":"{}","hostname":"{}""#, node.node_id, node.hostname)
+}
+
+/// The fleet's table: the first node checked `age` seconds ago, and the other is offline.
+fn table(world: &OrderWorld, activity: &str, count: u32, age: u64) -> Step {
+    let (one, two, now, at) =
+        (named(&world.node), named(&world.other), world.now, world.now.minus(Duration::from_secs(age)));
+    let text = format!(
+        r#"{{"serverTime":"{now}","nodes":[{{{one},"state":"Online","activity":"{activity}","checkedAt":"{at}","count":{count},
+        "securityCount":1,"keptBack":3,"restartRequired":true,"otherUpgraders":["unattended-upgrades"],"message":"A source is gone."}},
+        {{{two},"state":"Stale","count":0,"securityCount":0,"keptBack":0,"restartRequired":false}}]}}"#
+    );
+    answer("GET /api/host/updates", text)
+}
+
+fn asked(node: &TestNode, status: u16, text: impl Into<String>) -> Step {
+    let text = text.into();
+    step(format!("POST /api/host/nodes/{}/asks", node.node_id), By::Alice, move |_, _| (status, text))
+}
+
+fn draft(world: &OrderWorld, node: &TestNode, held_too: bool) -> Draft {
+    let head = OrderHead { nodes: vec![node.node_id.clone()], ..world.intent(OrderKind::InstallUpdates) };
+    Draft::new(head, &Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too })).unwrap()
+}
+
+fn id(draft: &Draft) -> OrderId {
+    OrderId::of(&draft.intent_json)
+}
+
+fn wave(world: &OrderWorld, order: OrderId, number: usize, state: &str, stage: &str) -> String {
+    let (node, now) = (named([&world.node, &world.other][number - 1]), world.now);
+    let why = if state == "started" { String::new() } else { format!(r#","why":"It is {state}.\u202e""#) };
+    format!(
+        r#"{{"serverTime":"{now}","version":1,"order":"{order}","kind":"install-updates","state":"signed","nodes":[{{{node},{stage}}}],
+        "wave":{{"rollout":"1a2b-3c4d-5e6f","number":{number},"of":2,"state":"{state}"{why}}}}}"#
+    )
+}
+
+fn rollout(waves: &[&str]) -> String {
+    format!(r#"{{"code":"1a2b-3c4d-5e6f",{RULES},"waves":[{}]}}"#, waves.join(","))
+}
+
+// spec: CP-1
+#[test]
+fn updates_services_and_usage_are_shown() {
+    let world = world();
+    let (site, one, now) = (Site::alice(&world, 1), &world.node, world.now);
+    let more = format!(
+        r#","hasEngine":true,"usage":{{"disks":[{{"mount":"/var","totalBytes":4096,"availableBytes":1024,"inodesPercent":7}}],
+        "network":[{{"name":"eth0","receivedPerSecond":2048,"sentPerSecond":1}}]}},"updates":{{"state":"Idle","checkedAt":"{now}",
+        "count":2,"securityCount":1,"restartRequired":true,"packages":[{{"name":"openssl","current":"1","candidate":"2","security":true}}],
+        "detail":{{"listsFrom":"{now}",{KEPT},"otherUpgraders":["unattended-upgrades"]}}}}"#
+    );
+    let units = r#"{"services":{"units":{"count":2,"first":[{"name":"backup.service","active":"failed","sub":"failed"},
+        {"name":"ssh.service","active":"active","sub":"running","restarts":0,"memoryBytes":4096}]}}}"#;
+    let containers = r#"{"containers":{"containers":{"count":1,"first":[{"name":"web","image":"nginx","state":"running","restarts":2}]}}}"#;
+    let (name, view, units) = (one.hostname.as_str(), || node(&world, "", &more), || asked(one, 200, units));
+    let cases: [(&[&str], _, _); 8] = [
+        (&["updates"], vec![table(&world, "Idle", 2, 60)], 0),
+        (&["updates", "--label", "role=db"], vec![labels(&[&world.other]), table(&world, "Idle", 2, 60)], 0),
+        (&["updates"], vec![step("GET /api/host/updates", By::Alice, |_, _| (404, refusal("not_found")))], 1),
+        (&["updates"], vec![table(&world, "Failed", 0, 60)], 0),
+        (&["updates", "--node", name], vec![view()], 0),
+        (&["services", name], vec![units(), view(), asked(one, 200, containers)], 0),
+        (&["services", name, "--json"], vec![units(), node(&world, "", "")], 0),
+        (&["services", "--all"], vec![units(), asked(&world.other, 409, refusal("ask_failed"))], 2),
+    ];
+    let mut text = String::new();
+    for (args, steps, status) in cases {
+        let server = serve(&world, &site, [nodes(&world)].into_iter().chain(steps).collect());
+        let run = site.run(args);
+        ended(&run, status, "");
+        server.done();
+        text += &format!("$ luciactl {}\n{}\n", args.join(" "), said(&run));
+    }
+    expect_test::expect_file!["snapshots/care.txt"].assert_eq(&steady(&world, &text, &[]));
+    serve(&world, &site, vec![nodes(&world), view()]);
+    ended(&site.run(&["node", name]), 0, "/var: 75 %");
+}
+
+// spec: CP-2
+#[test]
+fn check_waits_for_the_new_count() {
+    let world = world();
+    let (site, before) = (Site::alice(&world, 1), world.now.minus(Duration::from_secs(60)));
+    let old = || table(&world, "Idle", 2, 60);
+    for (started, polls, status, count) in [
+        (true, vec![old(), table(&world, "Idle", 7, 0)], 0, 7),
+        (true, vec![table(&world, "Failed", 2, 60)], 2, 2),
+        (false, vec![old()], 0, 2),
+    ] {
+        let check =
+            asked(&world.node, 200, format!(r#"{{"checkUpdates":{{"started":{started},"checkedAt":"{before}"}}}}"#));
+        let server = serve(&world, &site, [nodes(&world), old(), check].into_iter().chain(polls).collect());
+        ended(
+            &site.run(&["updates", "check", "--node", world.node.hostname.as_str(), "--json"]),
+            status,
+            &format!(r#""count":{count}"#),
+        );
+        server.done();
+    }
+}
+
+// spec: CP-3
+#[test]
+fn every_wave_is_shown_before_one_question_and_offline_nodes_go_last() {
+    let world = world();
+    let site = Site::alice(&world, 1);
+    let with = || {
+        let added = answer("POST /api/host/rollouts", rollout(&[]));
+        serve(&world, &site, vec![who(&world), nodes(&world), table(&world, "Idle", 2, 0), added, signed(), signed()])
+    };
+    let args = ["updates", "install", "--all", "--security", "--pause", "15m", "--no-wait"];
+    let server = with();
+    assert!(!site.on_terminal(&args, &["no"]).0 && server.asked().len() == 3);
+    site.refused(&["updates", "--label", "role=db", "install", "--all", "--yes"], 64, "usage");
+
+    let server = with();
+    let (done, text) = site.on_terminal(&args, &["yes"]);
+    assert!(done, "{text}");
+    let calls = server.done();
+    assert!(calls[3].body.contains(RULES));
+    for ((draft, call), node) in
+        read::<RolloutDrafts>(&calls[3].body).drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other])
+    {
+        assert!(text.split_once("Type yes").unwrap().0.contains(id(&draft).code().as_str()), "{text}");
+        assert_eq!(draft.read().unwrap().intent().nodes, std::slice::from_ref(&node.node_id));
+        assert_eq!(draft.body, r#"{"scope":"security","heldToo":false}"#);
+        let order =
+            SignedOrder { intent_json: draft.intent_json, body: draft.body, signatures: vec![read(&call.body)] };
+        if node.node_id == world.node.node_id {
+            taken(&world, &order, OrderKind::InstallUpdates);
+        }
+    }
+}
+
+// spec: CP-4
+#[test]
+fn a_controller_cannot_slip_an_order_into_the_signing_of_a_rollout() {
+    let world = world();
+    let (site, first) = (Site::alice(&world, 1), draft(&world, &world.node, false));
+    let (second, code) = (draft(&world, &world.other, false), id(&first).code());
+    for (other, flags, signatures) in [
+        (second.clone(), "", 2),
+        (second, "--yes", 1),
+        (draft(&world, &world.other, true), "", 0),
+        (world.draft(OrderKind::Exec, |head| head.nodes = vec![world.other.node_id.clone()]), "", 0),
+        (first.clone(), "", 0),
+    ] {
+        let view =
+            |draft: &Draft| get("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures: Vec::new() });
+        let [one, two] = [(&first, 1), (&other, 2)]
+            .map(|(draft, number)| wave(&world, id(draft), number, "waiting", &waiting("unsigned")));
+        let waves = answer(ROLLOUT, rollout(&[&one, &two]));
+        let server = serve(
+            &world,
+            &site,
+            vec![who(&world), view(&first), waves, view(&first), view(&other), signed(), signed()],
+        );
+        let (done, text) = site.on_terminal(&["sign", code.as_str(), flags], &["yes"]);
+        assert_eq!((done, server.asked().len() - 5), (signatures > 0, signatures), "{text}");
+    }
+}
+
+// spec: CP-5
+#[test]
+fn result_follows_all_waves_and_says_why_they_stopped() {
+    let world = world();
+    let (site, orders) = (Site::alice(&world, 1), [OrderId::of("1"), OrderId::of("2")]);
+    let result = |order: OrderId, node: &TestNode| {
+        let (id, now, summary, output) = (&node.node_id, world.now, summary(r#""done""#), output(b"apt says\n"));
+        let text = format!(
+            r#"{{"nodeId":"{id}","receivedAt":"{now}","result":{{"order":"{order}",{summary},"output":{output},"updates":{{{KEPT},
+            "upgraded":{{"count":1,"first":[{{"name":"openssl","from":"1","to":"2"}}]}},"added":{{"count":0,"first":[]}},
+            "configFiles":{{"count":1,"first":["/etc/a.dpkg-dist"]}},"restartRequired":true}}}}}}"#
+        );
+        answer(format!("GET /api/host/orders/{}/results/{id}", order.code()), text)
+    };
+    let (first, paused) = (
+        wave(&world, orders[0], 1, "started", &exited(0, true)),
+        wave(&world, orders[1], 2, "waiting", &waiting("wave")),
+    );
+    let mut text = String::new();
+    for (state, stage) in
+        [("started", exited(100, true).as_str()), ("stopped", r#""stage":"skipped","hasResult":false"#)]
+    {
+        let second = wave(&world, orders[1], 2, state, stage);
+        let steps = vec![
+            answer("GET /api/host/orders/*/progress", first.clone()),
+            answer(ROLLOUT, rollout(&[&first, &paused])),
+            result(orders[0], &world.node),
+            answer("GET /api/host/orders/*/progress?after=1&wait=25", second.clone()),
+            answer(ROLLOUT, rollout(&[&first, &second])),
+            result(orders[1], &world.other),
+        ];
+        serve(&world, &site, steps);
+        let run = site.run(&["result", orders[0].code().as_str(), "--wait"]);
+        ended(&run, 1, "It is waiting.");
+        text += &format!("--- {state}\n{}", said(&run));
+    }
+    expect_test::expect_file!["snapshots/waves.txt"].assert_eq(&text);
+    serve(
+        &world,
+        &site,
+        vec![answer(
+            "DELETE /api/host/rollouts/*",
+            rollout(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]),
+        )],
+    );
+    ended(&site.run(&["updates", "cancel", orders[0].code().as_str()]), 0, "1 wave ");
+}
+
+// spec: CP-6
+#[test]
+fn follow_prints_each_line_once_across_outages() {
+    let world = world();
+    let (site, one) = (Site::alice(&world, 1), &world.node);
+    let line = |text: &str| format!(r#"{{"at":"2026-01-01T00:00:00Z","text":"{text}"}}"#);
+    let page = |text, position: &str, restarted: bool| {
+        let lines = [line(text), line("other")].join(",");
+        asked(
+            one,
+            200,
+            format!(r#"{{"logs":{{"lines":[{lines}],"position":"{position}","more":true,"restarted":{restarted}}}}}"#),
+        )
+    };
+    let steps = vec![
+        nodes(&world),
+        page("GET 1", "a", false),
+        asked(one, HANG_UP, ""),
+        asked(one, 503, refusal("node_unreachable")),
+        page(r"GET \u202e[2J\n", "b", true),
+        asked(one, 404, refusal("unknown_node")),
+    ];
+    let server = serve(&world, &site, steps);
+    let run = site.run(&[
+        "logs",
+        one.hostname.as_str(),
+        "nginx",
+        "-f",
+        "--since",
+        "2026-01-01 08:30",
+        "--grep",
+        "get",
+        "--json",
+    ]);
+    ended(&run, 1, "unknown_node");
+    let printed = String::from_utf8(run.stdout).unwrap();
+    assert_eq!(
+        printed.lines().collect::<Vec<_>>(),
+        [&line("GET 1"), r#"{"restarted":true}"#, &line(r"GET \\u{202e}[2J\\u{a}")]
+    );
+    for (call, position) in server.done()[2..].iter().zip(["a", "a", "a", "b"]) {
+        let wanted = format!(
+            r#"{{"source":"nginx.service","lines":5000,"since":"2026-01-01T08:30:00Z","position":"{position}"}}"#
+        );
+        assert_eq!(read::<AskForm>(&call.body).body, wanted);
+    }
+}

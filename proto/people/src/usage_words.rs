@@ -1,0 +1,76 @@
+//! A node's usage in words, the same on the page and in `luciactl`.
+
+use lucia_proto::base::text::{bytes, shown};
+use lucia_proto::node::usage::UsageDetail;
+
+use crate::history::HistoryPoint;
+use crate::why::taken;
+
+/// What a number counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsageUnit {
+    /// 0 to 100.
+    Percent,
+    /// Load average.
+    Load,
+    /// Bytes each second.
+    Rate,
+    /// Degrees Celsius.
+    Celsius,
+}
+
+impl UsageUnit {
+    /// A value with its unit.
+    #[must_use]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates, and is only shown")]
+    pub fn words(self, value: f64) -> String {
+        match self {
+            Self::Percent => format!("{value:.0} %"),
+            Self::Load => format!("{value:.1}"),
+            Self::Rate => format!("{}/s", bytes(value as u64)),
+            Self::Celsius => format!("{value:.0} °C"),
+        }
+    }
+
+    /// The top of a chart with this peak.
+    #[must_use]
+    pub fn top(self, peak: f64) -> f64 {
+        peak.max(if matches!(self, Self::Percent | Self::Celsius) { 100.0 } else { 1.0 })
+    }
+}
+
+/// A chart's name, unit and values.
+pub type HistorySeries = (&'static str, UsageUnit, fn(&HistoryPoint) -> Option<f64>);
+
+/// The charts of a node's history.
+pub const SERIES: [HistorySeries; 9] = [
+    ("Processor", UsageUnit::Percent, |point| point.cpu_percent),
+    ("Load", UsageUnit::Load, |point| point.load_average),
+    ("Memory", UsageUnit::Percent, |point| point.memory_percent),
+    ("Root disk", UsageUnit::Percent, |point| point.storage_percent),
+    ("Fullest disk", UsageUnit::Percent, |point| point.fullest_disk_percent),
+    ("Inodes", UsageUnit::Percent, |point| point.inodes_percent),
+    ("Received", UsageUnit::Rate, |point| point.received_per_second),
+    ("Sent", UsageUnit::Rate, |point| point.sent_per_second),
+    ("Temperature", UsageUnit::Celsius, |point| point.cpu_temperature_celsius),
+];
+
+/// Each mount and how full it is. Safe to show.
+pub fn disks(usage: &UsageDetail) -> impl Iterator<Item = (String, String)> {
+    usage.disks.iter().map(|disk| {
+        let used = taken(disk.total_bytes, disk.available_bytes).unwrap_or(0);
+        let inodes = disk.inodes_percent.map(|percent| format!(", {percent} % of inodes")).unwrap_or_default();
+        (
+            shown(disk.mount.as_str()),
+            format!("{used} % of {}, {} free{inodes}", bytes(disk.total_bytes), bytes(disk.available_bytes)),
+        )
+    })
+}
+
+/// Each interface and its traffic. Safe to show.
+pub fn interfaces(usage: &UsageDetail) -> impl Iterator<Item = (String, String)> {
+    usage.network.iter().map(|interface| {
+        let (received, sent) = (bytes(interface.received_per_second), bytes(interface.sent_per_second));
+        (shown(interface.name.as_str()), format!("{received}/s in, {sent}/s out"))
+    })
+}
