@@ -100,7 +100,7 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
         "Nodes whose last attempt to check or install updates failed.",
         nodes.updates_failed,
     );
-    page.one("nodes_updates_unchecked", "Nodes that have not reported an update check.", nodes.updates_unchecked);
+    page.one("nodes_updates_unchecked", "Nodes whose number of updates is not known.", nodes.updates_unchecked);
     page.one("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
     page.one(
         "nodes_disk_full",

@@ -46,7 +46,9 @@ fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
         // A viewer changes nothing, and a form that is none is no change.
         assert_eq!(call(&site, &world.victor, endpoint.method(), &path, form(*endpoint)).code(), "role_required");
         if endpoint.body_max() > 0 {
-            assert_eq!(site.order(endpoint.method(), &path, "{}").code(), "invalid_body", "{endpoint:?}");
+            // Every member of the labels' form is optional.
+            let invalid = if *endpoint == PeopleCall::SetLabels { r#"{"set":1}"# } else { "{}" };
+            assert_eq!(site.order(endpoint.method(), &path, invalid).code(), "invalid_body", "{endpoint:?}");
         }
         let entries = read(last).entries;
         assert_eq!(entries.len(), 2, "{endpoint:?}: {entries:?}");

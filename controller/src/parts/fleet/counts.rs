@@ -39,7 +39,7 @@ pub struct NodeCounts {
     pub updates_security: u64,
     /// Nodes whose last attempt to check or install updates failed.
     pub updates_failed: u64,
-    /// Nodes that have not reported an update check.
+    /// Nodes whose number of updates is not known.
     pub updates_unchecked: u64,
     /// Nodes that need a reboot.
     pub reboot_required: u64,
@@ -71,7 +71,10 @@ impl NodeCounts {
         self.updates_pending += u64::from(has(|updates| updates.count > 0));
         self.updates_security += u64::from(has(|updates| updates.security_count > 0));
         self.updates_failed += u64::from(has(|updates| updates.state == UpdateState::Failed));
-        self.updates_unchecked += u64::from(!has(|updates| updates.checked_at.is_some()));
+        // A count of 0 from a failed check proves nothing.
+        let is_known =
+            has(|updates| updates.checked_at.is_some() && (updates.state != UpdateState::Failed || updates.count > 0));
+        self.updates_unchecked += u64::from(!is_known);
         self.reboot_required += u64::from(has(|updates| updates.restart_required));
         self.disk_full += u64::from(usage.is_some_and(|usage| usage.disks.iter().any(is_full)));
         match state.heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {

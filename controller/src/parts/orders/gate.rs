@@ -23,7 +23,7 @@ pub(super) enum WaveGate {
     FormerEnded,
     /// It does not start before this time.
     Paused(UnixTime),
-    /// These nodes were updated, and have sent no heartbeat since or are offline now.
+    /// These nodes of earlier waves were updated, and are offline or have sent no heartbeat since the last wave ended.
     Unheard(Vec<NodeId>),
     Start,
     Stop(WaveStop),
@@ -89,7 +89,7 @@ pub(super) fn decide<'a>(
         return WaveGate::Paused(until);
     }
     let is_alive = |seen| seen > Some(ended) && SnapshotState::of(seen, now) == SnapshotState::Online;
-    let mut unheard = nodes(former, WaveOutcome::Succeeded);
+    let mut unheard: Vec<NodeId> = earlier.iter().flat_map(|entry| nodes(entry, WaveOutcome::Succeeded)).collect();
     unheard.retain(|node| is_there(node) && !is_alive(last_seen(node)));
     if unheard.is_empty() { WaveGate::Start } else { WaveGate::Unheard(unheard) }
 }

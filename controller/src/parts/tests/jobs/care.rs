@@ -75,7 +75,7 @@ fn updates_are_listed_worst_first_and_their_details_stay_out_of_the_record() {
     let n = parts.readings().nodes;
     assert_eq!(
         [n.updates_pending, n.updates_security, n.updates_failed, n.updates_unchecked, n.reboot_required, n.disk_full],
-        [2, 1, 1, 1, 1, 4]
+        [2, 1, 1, 2, 1, 4]
     );
 }
 

@@ -126,6 +126,7 @@ fn failures_add_up_over_waves_and_a_success_needs_a_heartbeat_after_it() {
         story.beat_as(&nodes[at], 1, &OrdersReport { outcomes, ..holding(&story.fleet) });
     };
     refuse(1, OrderCode::KindForbidden);
+    assert!(story.next_wave(&nodes[1..]).is_empty(), "the first node died during the second wave");
     assert_eq!(story.next_wave(&nodes), [2]);
     refuse(2, OrderCode::SecondOwnerNeeded);
     assert!(story.next_wave(&nodes).is_empty());
