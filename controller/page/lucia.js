@@ -16,8 +16,8 @@ export const ACTS = { ...machines.ACTS, ...orders.ACTS, ...passkeys.ACTS, copy }
 export const FORMS = { ...machines.FORMS, ...passkeys.FORMS };
 
 // Loaded only where it is used.
-const jobs = (name) => async (element) => (await import('./jobs.js')).ACTS[name]?.(element);
-if (document.querySelector('[data-jobs]')) run(jobs('start'), document);
+const lazy = (name) => async (element) => (await import(`./${element.closest('[data-module]')?.dataset.module ?? 'jobs'}.js`)).ACTS[name]?.(element);
+for (const part of document.querySelectorAll('[data-jobs], [data-module]')) run(lazy('start'), part);
 
 export async function run(act, element, button) {
   if (!act || button?.disabled) return;
@@ -36,11 +36,11 @@ export async function run(act, element, button) {
 
 document.addEventListener('click', (event) => {
   const button = event.target.closest('button[data-act]');
-  if (button) run(ACTS[button.dataset.act] ?? jobs(button.dataset.act), button, button);
+  if (button) run(ACTS[button.dataset.act] ?? lazy(button.dataset.act), button, button);
 });
 document.addEventListener('submit', (event) => {
   event.preventDefault();
-  run(FORMS[event.target.id] ?? jobs(event.target.id), event.target, event.submitter);
+  run(FORMS[event.target.id] ?? lazy(event.target.id), event.target, event.submitter);
 });
 document.addEventListener('change', ({ target }) => {
   if (target.id === 'hostname' || target.name === 'disk') run(machines.isKnown, target.form);

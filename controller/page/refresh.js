@@ -10,6 +10,9 @@ const keyOf = (node) => node.dataset?.node ?? node.dataset?.key;
 // It stops after each element, as hundreds of rows are more than a browser may do without listening to a person.
 function* morph(old, fresh) {
   if ('own' in old.dataset || old.isEqualNode(fresh)) return;
+  // What a reader has filtered out or unfolded stays that way.
+  if (old.nodeName === 'TR') fresh.hidden = old.hidden;
+  if (old.nodeName === 'DETAILS') fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const keyed = new Map();

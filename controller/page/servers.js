@@ -52,7 +52,7 @@ function work() {
 
 // Takes in what became of some rows.
 export function change(fresh) {
-  for (const cells of fresh) if (rows.has(cells.id)) waiting.set(cells.id, cells);
+  for (const cells of fresh) if (rows.get(cells.id)?.closest('.nodes')) waiting.set(cells.id, cells);
   if (working || waiting.size === 0) return;
   working = true;
   requestAnimationFrame(work);

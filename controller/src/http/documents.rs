@@ -1,6 +1,8 @@
 //! What each document shows: asked of the controller at one moment, for whoever looks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
+use std::time::Duration;
 
 use lucia_people::audit::AuditVia;
 use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
@@ -18,9 +20,9 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    Audit, AuditPart, Device, Drafting, Frame, GivenKeys, Gone, JobCandidate, JobFacts, Keys, Order, OrderFacts,
-    OrderedKeys, Orders, Owners, Passkeys, RestartPage, RunPage, ScriptsPage, Server, ServerFacts, Servers, SignIn,
-    Who, Window, render,
+    Audit, AuditPart, Device, Drafting, Frame, GivenKeys, Gone, JobCandidate, JobFacts, Keys, LogsPage, Order,
+    OrderFacts, OrderedKeys, Orders, Owners, Passkeys, RestartPage, RunPage, ScriptsPage, Server, ServerFacts,
+    ServerHistory, Servers, SignIn, UpdatesPage, Who, Window, render,
 };
 use crate::parts::{By, InSession, Parts};
 use crate::refusal::{Refusal, chain};
@@ -122,7 +124,15 @@ impl DocumentCall {
                 let agent = parts.fleet.agent_of(id);
                 let (certificate, agent) = (certificate.as_ref(), agent.as_ref());
                 let facts = ServerFacts { view: &view, why: &why, events: &events, certificate, agent };
-                render(&Server::new(frame(view.node.hostname.as_str()), &facts).labelled(parts.labels.of(id)))
+                let days = self.query("days")?.map_or(1, NonZeroU16::get);
+                let from = view.server_time.minus(Duration::from_secs(u64::from(days) * 86_400));
+                let history =
+                    ServerHistory::new(days, parts.history.view(id, Some(from), ServerHistory::POINTS).ok().as_ref());
+                render(
+                    &Server::new(frame(view.node.hostname.as_str()), &facts)
+                        .with_history(history)
+                        .labelled(parts.labels.of(id)),
+                )
             }
             Page::Orders => {
                 let after: Option<VerificationCode> = self.query("after")?;
@@ -145,10 +155,7 @@ impl DocumentCall {
                 let names = parts.journal.names();
                 let facts = OrderFacts { line: &line, read: &read, roster, names: &names };
                 let (frame, only) = (frame(&format!("Order {code}")), self.query::<NodeId>("node")?);
-                let output = |node: &NodeId| Some(parts.jobs.result(code, node).ok()?.result.output);
-                let progress = line.kind.is_job().then(|| parts.jobs.progress(code)).transpose()?;
-                let job = progress
-                    .map(|view| JobFacts::new(&frame, view, only.as_ref(), output, |id| parts.fleet.agent_of(id)));
+                let job = line.kind.is_job().then(|| job(parts, &frame, code, only.as_ref())).transpose()?;
                 render(&Order::new(frame, &facts).with_job(job))
             }
             Page::Run => render(&RunPage {
@@ -158,6 +165,16 @@ impl DocumentCall {
             }),
             Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &candidates(parts) }),
             Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &parts.scripts.all().scripts }),
+            Page::Updates => {
+                let orders = parts.orders.select(|_, head| head.kind == OrderKind::InstallUpdates);
+                render(&UpdatesPage {
+                    frame: frame("Updates"),
+                    nodes: &parts.fleet.updates().nodes,
+                    labels: &parts.labels.all().nodes.into_iter().map(|node| (node.node_id, node.labels)).collect(),
+                    orders: &orders.into_iter().map(|(line, ..)| line).collect::<Vec<_>>(),
+                })
+            }
+            Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.nodes().nodes }),
             Page::Keys => {
                 let nodes = parts.nodes().nodes;
                 render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes).labelled(parts.labels.all()))
@@ -195,6 +212,22 @@ impl DocumentCall {
     }
 }
 
+/// A job's progress. The page of a wave shows the nodes of its whole rollout.
+fn job(parts: &Parts, frame: &Frame, code: &VerificationCode, only: Option<&NodeId>) -> Result<JobFacts, Refusal> {
+    let mut view = parts.jobs.progress(code)?;
+    let rollout = view.wave.as_ref().map(|_| parts.jobs.rollout(code)).transpose()?;
+    let waves = || rollout.iter().flat_map(|rollout| &rollout.waves);
+    if rollout.is_some() {
+        view.nodes = waves().flat_map(|wave| wave.nodes.clone()).collect();
+    }
+    let output = |id: &NodeId| {
+        let wave = waves().find(|wave| wave.nodes.iter().any(|node| node.node_id == *id)).map(|wave| wave.order.code());
+        let result = parts.jobs.result(wave.as_ref().unwrap_or(code), id).ok()?.result;
+        Some((result.output, result.updates))
+    };
+    Ok(JobFacts::new(frame, view, only, output, |id| parts.fleet.agent_of(id)).in_rollout(rollout))
+}
+
 /// The nodes that can be chosen for a job, by name.
 fn candidates(parts: &Parts) -> Vec<JobCandidate> {
     let candidate = |line: NodeLine| JobCandidate {
@@ -214,7 +247,8 @@ fn admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
         | DraftState::Refused
         | DraftState::Replaced
         | DraftState::NobodyLeft
-        | DraftState::Expired => false,
+        | DraftState::Expired
+        | DraftState::Stopped => false,
     })
 }
 
@@ -232,7 +266,7 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
         }
         match line.state {
             DraftState::Drafted => _ = row.waiting.get_or_insert(line.code),
-            DraftState::Expired => {}
+            DraftState::Expired | DraftState::Stopped => {}
             DraftState::NobodyLeft if line.signers.is_empty() => {}
             DraftState::Signed
             | DraftState::Running

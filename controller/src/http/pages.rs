@@ -42,6 +42,8 @@ pages! {
     Run "/run" SignedIn;
     Restart "/restart" SignedIn;
     Scripts "/scripts" SignedIn;
+    Updates "/updates" SignedIn;
+    Logs "/logs" SignedIn;
     Keys "/keys" SignedIn;
     Owners "/owners" SignedIn;
     Audit "/audit" SignedIn;

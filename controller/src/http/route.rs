@@ -90,7 +90,9 @@ impl Row {
     /// Whether a query may follow the path.
     pub(super) const fn is_queried(self) -> bool {
         match self {
-            Self::Page(page) => matches!(page, Page::Audit | Page::Orders | Page::Order | Page::Passkeys),
+            Self::Page(page) => {
+                matches!(page, Page::Audit | Page::Orders | Page::Order | Page::Passkeys | Page::Server)
+            }
             Self::Node(_) | Self::People(_) => !self.query().is_empty(),
         }
     }

@@ -25,9 +25,12 @@ assets! {
     Style "lucia.css";
     Lucia "lucia.js";
     Call "call.js";
+    Care "care.js";
+    CareStyle "care.css";
     Jobs "jobs.js";
     Keys "keys.js";
     Live "live.js";
+    Logs "logs.js";
     Machines "machines.js";
     Orders "orders.js";
     Passkeys "passkeys.js";
@@ -41,7 +44,7 @@ assets! {
 impl Asset {
     pub(crate) const fn kind(self) -> &'static str {
         match self {
-            Self::Style => "text/css; charset=utf-8",
+            Self::Style | Self::CareStyle => "text/css; charset=utf-8",
             _ => "text/javascript; charset=utf-8",
         }
     }

@@ -1,9 +1,11 @@
-//! The last hour as lines, drawn here: an SVG's coordinates, and the same in words for who does not see it.
+//! Usage as lines, drawn here: an SVG's coordinates, and the same in words for who does not see it.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use lucia_people::history::{HistoryPoint, HistoryView};
 use lucia_people::host_api::Sample;
+use lucia_people::usage_words::{HistorySeries, SERIES};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 
@@ -134,6 +136,26 @@ fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> 
         format!("{}: {when} {last:.1}{unit}, between {low:.1} and {high:.1}{unit} within the last hour", measure.name);
     let (now, top) = (format!("{last:.1}{unit}"), format!("{top:.0}{unit}"));
     Some(Chart { name: measure.name, now, old, top, words, lines })
+}
+
+/// A chart of each thing that was measured in the last `days`.
+pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
+    let chart = |&(name, unit, of): &HistorySeries| {
+        let values: Vec<_> =
+            view.points.iter().filter_map(|point: &HistoryPoint| Some((point.at, of(point)?))).collect();
+        let peak = values.iter().map(|(_, value)| *value).reduce(f64::max)?;
+        let (top, last) = (unit.top(peak), unit.words(values.last()?.1));
+        let point = |&(at, value): &(UnixTime, f64)| {
+            let age = view.server_time.since(at).as_secs_f64() / (f64::from(days) * 86_400.0);
+            format!("{:.0},{:.0} ", WIDTH * (1.0 - age.min(1.0)), HEIGHT * (1.0 - (value / top).max(0.0)))
+        };
+        let stretches = values.chunk_by(|before, next| next.0.since(before.0).as_secs() <= view.step_seconds);
+        // The last point is repeated, so that a single one is visible.
+        let lines = stretches.map(|stretch| stretch.iter().chain(stretch.last()).map(point).collect()).collect();
+        let now = format!("peak {}", unit.words(peak));
+        Some(Chart { name, words: format!("{name}: {now}, last {last}"), now, old: None, top: unit.words(top), lines })
+    };
+    SERIES.iter().filter_map(chart).collect()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "seconds of an hour are drawn")]

@@ -9,12 +9,15 @@ use lucia_people::job_words::JobVerdict;
 use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, WaitReason};
 use lucia_people::labels::Labels;
 use lucia_people::scripts::ScriptLine;
+use lucia_people::update_words::{UpdateFacts, result_facts};
+use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_people::words::actor;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_SECONDS_MAX};
 use lucia_proto::base::text::bytes;
 use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderKind;
 
 use super::words::spaced;
@@ -86,6 +89,10 @@ pub(crate) struct JobFacts {
     pub(super) is_narrowed: bool,
     /// Escaped for display.
     outputs: BTreeMap<NodeId, String>,
+    /// What `install-updates` changed.
+    changes: BTreeMap<NodeId, UpdateFacts>,
+    /// Its waves, if there are several.
+    pub(super) rollout: Option<RolloutView>,
     /// Obstacles on nodes that have not accepted the order.
     warnings: BTreeMap<NodeId, String>,
 }
@@ -96,18 +103,24 @@ impl JobFacts {
         frame: &Frame,
         mut progress: ProgressView,
         only: Option<&NodeId>,
-        output: impl Fn(&NodeId) -> Option<JobOutput>,
+        output: impl Fn(&NodeId) -> Option<(JobOutput, Option<Box<UpdatesResult>>)>,
         agent: impl Fn(&NodeId) -> Option<AgentLine>,
     ) -> Self {
         progress.nodes.retain(|node| only.is_none_or(|only| node.node_id == *only));
         let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.orders()).collect();
         // Failures get the room first.
         ended.sort_by_key(|node| node.status().1 == JobVerdict::Succeeded);
-        let (mut outputs, mut size) = (BTreeMap::new(), 0);
+        let (mut outputs, mut changes, mut size) = (BTreeMap::new(), BTreeMap::new(), 0);
         for node in ended.into_iter().take(OUTPUTS_MAX) {
             if size < OUTPUT_BYTES_MAX
-                && let Some(text) = output(&node.node_id).as_ref().map(JobOutput::shown)
+                && let Some((printed, updates)) = output(&node.node_id)
             {
+                let is_routine = updates.is_some() && only.is_none() && node.status().1 == JobVerdict::Succeeded;
+                let text = if is_routine { String::new() } else { printed.shown() };
+                if let Some(facts) = updates.as_deref().map(result_facts) {
+                    size += facts.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>();
+                    changes.insert(node.node_id.clone(), facts);
+                }
                 size += text.len();
                 outputs.insert(node.node_id.clone(), text);
             }
@@ -116,7 +129,23 @@ impl JobFacts {
         let unsigned = progress.nodes.iter().filter(|node| node.waiting == Some(WaitReason::Unsigned));
         let warning =
             |node: &NodeProgress| Some((node.node_id.clone(), agent(&node.node_id)?.obstacle(kind)?.words(kind)));
-        Self { warnings: unsigned.filter_map(warning).collect(), progress, is_narrowed: only.is_some(), outputs }
+        Self {
+            warnings: unsigned.filter_map(warning).collect(),
+            progress,
+            is_narrowed: only.is_some(),
+            outputs,
+            changes,
+            rollout: None,
+        }
+    }
+
+    pub(crate) fn in_rollout(self, rollout: Option<RolloutView>) -> Self {
+        Self { rollout: rollout.filter(|rollout| rollout.waves.len() > 1), ..self }
+    }
+
+    /// The first wave that has not started.
+    pub(super) fn next_wave(&self) -> Option<&WaveView> {
+        self.rollout.as_ref()?.waves.iter().flat_map(|order| &order.wave).find(|wave| wave.state != WaveState::Started)
     }
 
     pub(super) fn is_script(&self) -> bool {
@@ -143,6 +172,7 @@ impl JobFacts {
                 details: self.progress.details(node),
                 warning: self.warnings.get(&node.node_id),
                 output: self.outputs.get(&node.node_id),
+                changes: self.changes.get(&node.node_id),
                 is_running: node.stage == NodeStage::Running,
             }
         })
@@ -156,5 +186,6 @@ pub(super) struct JobNodeRow<'a> {
     pub(super) details: String,
     pub(super) warning: Option<&'a String>,
     pub(super) output: Option<&'a String>,
+    pub(super) changes: Option<&'a UpdateFacts>,
     pub(super) is_running: bool,
 }

@@ -5,6 +5,7 @@
 //! [`lucia_proto::base::text::shown`]. No document has a script or a style of its own: the headers forbid them.
 
 mod assets;
+mod care;
 mod chart;
 mod device;
 mod jobs;
@@ -27,6 +28,7 @@ use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
 use crate::refusal::Refusal;
 
 pub(crate) use assets::Asset;
+pub(crate) use care::{LogsPage, ServerHistory, UpdatesPage};
 pub(crate) use device::Device;
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
 pub(crate) use keys::{GivenKeys, Keys, OrderedKeys};
@@ -76,6 +78,8 @@ pub(crate) struct Frame {
 /// The documents that stand in the list of every document.
 const LIST: &[(&str, &str)] = &[
     ("/", "Servers"),
+    ("/updates", "Updates"),
+    ("/logs", "Logs"),
     ("/window", "Discovery"),
     ("/orders", "Orders"),
     ("/scripts", "Scripts"),
@@ -108,7 +112,7 @@ impl Frame {
             "/orders/{code}" => "/orders",
             at => at,
         };
-        let allowed = LIST.iter().filter(|(path, _)| *path != "/scripts" || self.orders());
+        let allowed = LIST.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.orders());
         allowed.map(move |(path, name)| (*path, *name, *path == at))
     }
 
@@ -152,7 +156,7 @@ impl Tone {
             DraftState::Drafted | DraftState::Signed | DraftState::Running => Self::Wait,
             DraftState::Done => Self::Ok,
             DraftState::Refused | DraftState::Failed | DraftState::NobodyLeft => Self::Bad,
-            DraftState::Replaced | DraftState::Expired => Self::Calm,
+            DraftState::Replaced | DraftState::Expired | DraftState::Stopped => Self::Calm,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use lucia_people::jobs::is_for_owners;
 use lucia_people::owner_api::{DraftLine, DraftState, GoneNode};
+use lucia_people::waves::WaveState;
 use lucia_people::words::{actor, order_refused};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -220,6 +221,11 @@ impl<'a> Order<'a> {
             two: roster.is_some_and(|roster| roster.policy.rule(line.kind) == Rule::TwoOwners),
             frame,
         }
+    }
+
+    /// If so, its own state must not pass for that of the rollout.
+    fn is_one_of_several_waves(&self) -> bool {
+        self.order.wave.as_ref().is_some_and(|wave| wave.of > 1)
     }
 
     /// The same with the progress of its job.

@@ -4,6 +4,8 @@ use askama::Template;
 use lucia_people::agents::AgentLine;
 use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::labels::Labels;
+use lucia_people::update_words::{check_facts, headline, unlisted};
+use lucia_people::usage_words::{disks, interfaces};
 use lucia_people::why::{Removed, Why, restored};
 use lucia_people::words::{actor, event_named, order_refused};
 use lucia_proto::base::ids::NodeId;
@@ -11,8 +13,10 @@ use lucia_proto::base::limits::RENEW_UNDER;
 use lucia_proto::base::text::{bytes, shown};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Holder;
+use lucia_proto::node::state::SnapshotState;
 use lucia_proto::orders::{Body, CloneDecision, Decision, ReleaseLapse, RemoveIdentity};
 
+use super::care::ServerHistory;
 use super::chart::{Chart, charts};
 use super::servers::state;
 use super::words::{ago, left, or_nothing, print_rows, spaced, span};
@@ -25,6 +29,8 @@ use crate::parts::CertificateFacts;
 pub(crate) struct Server<'a> {
     frame: Frame,
     node: &'a NodeLine,
+    view: &'a NodeView,
+    history: Option<ServerHistory>,
     labels: Labels,
     why: &'a Why,
     print: Vec<[String; 2]>,
@@ -116,6 +122,8 @@ impl<'a> Server<'a> {
         };
         Self {
             node: line,
+            view,
+            history: None,
             labels: Labels::default(),
             why,
             print: print_rows(&view.fingerprint),
@@ -134,6 +142,16 @@ impl<'a> Server<'a> {
             split: split(view).filter(|_| drafts && why.frozen),
             frame,
         }
+    }
+
+    /// The same with charts over days.
+    pub(crate) fn with_history(self, history: ServerHistory) -> Self {
+        Self { history: Some(history), ..self }
+    }
+
+    /// Whether to ask for its services without a click. Agents that report no usage cannot answer.
+    fn answers_asks(&self) -> bool {
+        self.node.state == SnapshotState::Online && !self.node.frozen && self.view.usage.is_some()
     }
 
     /// The same with the node's labels.

@@ -16,6 +16,7 @@ use lucia_proto::test_support::OrderWorld;
 use super::*;
 
 mod about;
+mod care;
 mod jobs;
 mod modules;
 mod passkey;
@@ -38,7 +39,7 @@ fn frame(at: &'static str) -> Frame {
 
 /// All modules of the script, one after the other.
 fn script() -> String {
-    Asset::ALL.iter().filter(|asset| **asset != Asset::Style).map(|asset| asset.text()).collect()
+    Asset::ALL.iter().filter(|asset| asset.path().ends_with(".js")).map(|asset| asset.text()).collect()
 }
 
 fn time(secs: u64) -> UnixTime {
@@ -291,7 +292,7 @@ fn documents() -> Vec<(&'static str, String)> {
 // spec: PG-11
 #[test]
 fn text_from_a_node_is_never_markup() {
-    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))) {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(care::documents(&frame(""))) {
         for markup in ["<script>alert", "<img", "onerror=y>", "<b>"] {
             assert!(!text.contains(markup), "{name} holds {markup}");
         }
@@ -306,7 +307,7 @@ fn text_from_a_node_is_never_markup() {
 // spec: PG-13
 #[test]
 fn no_document_has_a_script_or_style_of_its_own_and_all_have_landmarks() {
-    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))) {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(care::documents(&frame(""))) {
         let lower = text.to_ascii_lowercase();
         for inline in ["style=", "<style", "onclick", "javascript:", "http://", "https://", "<iframe"] {
             assert!(!lower.contains(inline), "{name} holds {inline}");
@@ -342,13 +343,18 @@ fn no_document_has_a_script_or_style_of_its_own_and_all_have_landmarks() {
 // spec: PG-13
 #[test]
 fn the_page_of_300_nodes_stays_under_150_kib() {
-    // Only the documents about jobs load that module.
-    let files: usize = Asset::ALL.iter().filter(|asset| **asset != Asset::Jobs).map(|asset| asset.text().len()).sum();
+    // Only the documents that use these load them.
+    let lazy = [Asset::Jobs, Asset::Care, Asset::CareStyle, Asset::Logs];
+    let files: usize = Asset::ALL.iter().filter(|asset| !lazy.contains(asset)).map(|asset| asset.text().len()).sum();
     let list = render(&Servers::new(frame("/"), &onboarding(vec![device()]), &vec![row(); 300])).unwrap();
     assert!(files + list.len() < 150 * 1024, "{files} + {}", list.len());
     for (name, text) in documents() {
         let files = if text.contains(Asset::Keys.path()) { files } else { files - Asset::Keys.text().len() };
         assert!(files + text.len() < 60 * 1024, "{name}: {files} + {}", text.len());
+    }
+    for (name, text) in care::documents(&frame("")) {
+        let more: usize = [Asset::Care, Asset::CareStyle, Asset::Logs].iter().map(|asset| asset.text().len()).sum();
+        assert!(files - Asset::Keys.text().len() + more + text.len() < 72 * 1024, "{name}: {}", text.len());
     }
     for (name, text) in jobs::documents(&frame("")) {
         assert!(files + Asset::Jobs.text().len() + text.len() < 72 * 1024, "{name}: {files} + {}", text.len());

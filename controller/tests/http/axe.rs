@@ -35,6 +35,14 @@ pub(crate) fn axe(test: &str) -> Option<String> {
     script
 }
 
+/// The findings on the document as it is now, without loading it again.
+pub(crate) fn findings_now(browser: &Browser, axe: &str) -> serde_json::Value {
+    browser.run(axe);
+    let result = browser.run_async(RUN);
+    assert!(result[0].as_u64().unwrap() > 15, "{result}");
+    result[1].clone()
+}
+
 pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (width, scheme) in [(1280, "light"), (1280, "dark"), (360, "light"), (360, "dark")] {

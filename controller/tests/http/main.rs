@@ -24,6 +24,7 @@ mod machine;
 mod observe;
 mod owners;
 mod page;
+mod page_care;
 mod page_jobs;
 mod page_orders;
 mod page_passkey;

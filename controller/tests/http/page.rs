@@ -20,8 +20,20 @@ use crate::slow::wait_until;
 use crate::webdriver::{self, Browser};
 
 /// Every document that no id is needed for.
-pub(crate) const DOCUMENTS: &[&str] =
-    &["/", "/window", "/orders", "/run", "/restart", "/scripts", "/keys", "/owners", "/audit", "/passkeys"];
+pub(crate) const DOCUMENTS: &[&str] = &[
+    "/",
+    "/window",
+    "/orders",
+    "/run",
+    "/restart",
+    "/scripts",
+    "/updates",
+    "/logs",
+    "/keys",
+    "/owners",
+    "/audit",
+    "/passkeys",
+];
 
 // spec: PG-17
 #[test]

@@ -24,9 +24,9 @@ use crate::sign_in::{add, cookie, enter, origin, within};
 use crate::site::{Site, request};
 use crate::webdriver::{self, Browser};
 
-const START: &str = "01010101010101010101010101010101";
+pub(crate) const START: &str = "01010101010101010101010101010101";
 const SCRIPT: &str = "#!/bin/bash\necho 'sécret' && df -h /";
-const HOSTILE: &str =
+pub(crate) const HOSTILE: &str =
     "sécret </pre><img src=x onerror=\"window.hacked=1\">\n\u{1b}[2J\u{202e}<script>window.hacked=1</script>\n";
 
 /// A heartbeat of a current agent that allows scripts only. Returns the order in the reply.
@@ -44,7 +44,7 @@ fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -
 }
 
 /// A `results` call with one entry in one of its lists.
-fn report(site: &Site, node: &Machine, list: &str, entry: Value) {
+pub(crate) fn report(site: &Site, node: &Machine, list: &str, entry: Value) {
     let mut body = json!({"startId": START, "running": [], "results": [], "answers": []});
     body[list] = json!([entry]);
     let body = body.to_string();
@@ -57,7 +57,7 @@ fn report(site: &Site, node: &Machine, list: &str, entry: Value) {
     assert_eq!(site.send(&request("POST", &Endpoint::Results.path_for(node.id()), &[], &call.to_string())).status, 200);
 }
 
-fn hostile() -> JobOutput {
+pub(crate) fn hostile() -> JobOutput {
     let mut buffer = OutputBuffer::default();
     buffer.push(HOSTILE.as_bytes());
     buffer.output()
@@ -72,7 +72,7 @@ fn submit(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCo
     (code, view)
 }
 
-fn pictures(browser: &Browser, name: &str) {
+pub(crate) fn pictures(browser: &Browser, name: &str) {
     for (width, scheme) in [(360, "light"), (1280, "dark"), (1280, "light")] {
         browser.wide(width);
         browser.colours(scheme);

@@ -22,6 +22,7 @@ fn job(frame: &Frame, stages: &[&str], printed: &str) -> String {
     };
     let nodes = stages.iter().enumerate().map(node).collect();
     let progress = ProgressView {
+        wave: None,
         server_time: time(NOW),
         version: 1,
         order: line.intent,
@@ -31,7 +32,7 @@ fn job(frame: &Frame, stages: &[&str], printed: &str) -> String {
     };
     let mut buffer = OutputBuffer::default();
     buffer.push(printed.as_bytes());
-    let job = JobFacts::new(frame, progress, None, |_| Some(buffer.output()), |_| None);
+    let job = JobFacts::new(frame, progress, None, |_| Some((buffer.output(), None)), |_| None);
     let facts = OrderFacts { line: &line, read: &draft.read().unwrap(), roster: Some(&roster()), names: &names() };
     render(&Order::new(frame.clone(), &facts).with_job(Some(job))).unwrap()
 }

@@ -1,0 +1,209 @@
+//! Updates in waves, services and logs on the page, in a real browser.
+
+use std::time::Duration;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::DraftView;
+use lucia_people::waves::RolloutView;
+use lucia_proto::base::bytes::Base64;
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::agent;
+use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
+use lucia_proto::node::logs::LogPage;
+use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use lucia_proto::orders::{OrderId, OrderKind, OrderPolicy, Rule};
+use lucia_proto::test_support::OrderWorld;
+use serde_json::{Value, json};
+
+use crate::axe::{axe, findings_now};
+use crate::machine::Machine;
+use crate::owners::{call, owned};
+use crate::page_jobs::{HOSTILE, START, hostile, pictures, report};
+use crate::page_orders::{shown, sign};
+use crate::sign_in::{add, cookie, enter};
+use crate::site::Site;
+use crate::slow::wait_until;
+use crate::webdriver::{self, Browser};
+
+/// A fleet with alice signed in.
+struct CareSite {
+    browser: Browser,
+    site: Site,
+    world: OrderWorld,
+    axe: String,
+}
+
+impl CareSite {
+    fn new(test: &str) -> Option<Self> {
+        let axe = axe(test).filter(|_| webdriver::is_there(test))?;
+        let (site, world) = owned();
+        add(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.is_signed_in(&cookie(&enter(&site, 71)));
+        Some(Self { browser, site, world, axe })
+    }
+
+    /// A heartbeat with so many security updates. Returns the order in the reply.
+    fn beat(&self, node: &Machine, security: u32, accepted: &[OrderId]) -> Option<OrderId> {
+        let Self { site, world, .. } = self;
+        let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
+        let more = json!({
+            "startId": START, "features": agent::features(), "runtime": {"state": "Ready"},
+            "extensions": agent::extensions("0.3.0", &OrderPolicy::forbid_all().with(OrderKind::InstallUpdates, Rule::Allow)),
+            "orders": {"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes},
+            "updates": {"state": "Idle", "checkedAt": site.now(), "count": security + 1, "securityCount": security, "restartRequired": security == 1,
+                "packages": [{"name": "openssl", "current": "3.5.1-1", "candidate": "3.5.4-1", "security": security > 0}]},
+            "usage": {"disks": [{"mount": "/", "totalBytes": 1 << 30, "availableBytes": 1 << 28}],
+                "network": [{"name": "eth0", "receivedPerSecond": 9000, "sentPerSecond": 300}]},
+        });
+        let mut beat = json!(node.beat());
+        beat.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
+        let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
+        Some(reply.orders?.intent?.id())
+    }
+
+    /// Answers the node's next ask, or fails it if `body` is null. Returns what was asked.
+    fn answer(&self, node: &Machine, kind: &str, body: Value) -> Value {
+        let waits = json!({"nodeId": node.id(), "purpose": "requests", "startId": START, "running": []});
+        let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
+        let wait =
+            |_| node.node_call(&self.site, Endpoint::Requests, node.sign(&self.site, &waits)).read::<RequestsReply>();
+        let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
+        assert_eq!(ask.kind.as_str(), kind);
+        let answer = match body {
+            Value::Null => json!({"id": ask.id, "refused": "failed", "message": "no such container"}),
+            body => json!({"id": ask.id, "body": body.to_string()}),
+        };
+        report(&self.site, node, "answers", answer);
+        serde_json::from_str(&ask.body).unwrap()
+    }
+
+    /// The page as it is now fits a phone, passes axe, and has run nothing of a node's.
+    fn inspect(&self, name: &str) {
+        pictures(&self.browser, name);
+        assert_eq!(findings_now(&self.browser, &self.axe), json!([]), "{name}");
+        assert!(self.browser.is("!window.hacked && !document.querySelector('main img, main script')"));
+    }
+
+    /// Submits the form, and signs every wave.
+    fn roll_out(&self) -> Vec<OrderId> {
+        self.browser.click("#install-form [type=submit]");
+        self.browser.has("#waves");
+        let get = |path: String| call(&self.site, &self.world.alice, "GET", &path, "");
+        let rollout: RolloutView =
+            get(PeopleCall::Rollout.path_for(&self.browser.path().replace("/orders/", ""))).read();
+        let signed = rollout.waves.iter().map(|wave| {
+            let view: DraftView = get(PeopleCall::Draft.path_for(&wave.order.code())).read();
+            assert_eq!(view.draft.body, r#"{"scope":"all","heldToo":false}"#);
+            sign(&self.site, &self.world, &wave.order.code(), &view)
+        });
+        signed.collect()
+    }
+}
+
+// spec: CP-12
+#[test]
+fn updates_are_checked_and_installed_in_waves_until_one_fails() {
+    let Some(care) = CareSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else { return };
+    let CareSite { site, browser, .. } = &care;
+    let [other, third, second, first] = [0, 1, 2, 3].map(|security: u8| {
+        let node = Machine::managed(site, security + 1);
+        let labels = json!({"set": {"role": if security > 0 { "web" } else { "db" }}});
+        assert_eq!(site.order("POST", &PeopleCall::SetLabels.path_for(node.id()), &labels.to_string()).status, 200);
+        care.beat(&node, security.into(), &[]);
+        node
+    });
+    browser.go("/updates");
+    browser.type_in("#list-filter", "role=web");
+    browser.click("[data-act=choose-shown]");
+    browser.shows("3 chosen");
+    browser.click("[data-act=check-chosen]");
+    for node in [&first, &second, &third] {
+        care.answer(node, "check-updates", json!({"started": true}));
+    }
+    care.beat(&first, 4711, &[]);
+    browser.shows("4711");
+    browser.click("[data-act=plan]");
+    care.inspect("updates");
+
+    let waves = care.roll_out();
+    let install = |node: &Machine, order: OrderId, exit: u8| {
+        wait_until("its wave", || {
+            // The next wave waits for a later heartbeat from the first.
+            site.later(Duration::from_secs(1));
+            care.beat(&first, 0, &[]).or_else(|| care.beat(node, 0, &[])) == Some(order)
+        });
+        care.beat(node, 0, &[order]);
+        let none = json!({"count": 0, "first": []});
+        let updates = json!({"upgraded": {"count": 1, "first": [{"name": "openssl", "from": "3.5.1-1", "to": "3.5.4-1"}]}, "added": none,
+            "keptBack": none, "configFiles": {"count": 1, "first": ["/etc/ssl/openssl.cnf.dpkg-dist"]}, "restartRequired": true});
+        let summary = json!({"end": "done", "exitCode": exit, "startedAt": site.now(), "endedAt": site.now()});
+        report(
+            site,
+            node,
+            "results",
+            json!({"order": order, "summary": summary, "output": hostile(), "updates": updates}),
+        );
+    };
+    install(&first, waves[0], 0);
+    browser.shows("openssl 3.5.1-1 → 3.5.4-1");
+    install(&second, waves[1], 100);
+    browser.shows(&format!("failed on {}", second.node.hostname));
+    browser.shows("1 done, 1 failed, 1 skipped");
+    assert!(browser.is("document.querySelectorAll('.jobs pre').length === 1"), "apt's output, of the failure only");
+    care.inspect("waves");
+
+    browser.go(&format!("/updates#nodes={},{}", third.id(), other.id()));
+    browser.shows("2 chosen");
+    browser.shows("wave 2 of 3");
+    care.roll_out();
+    browser.shows("Wave 2: ");
+    browser.run("window.confirm = () => true");
+    browser.click("[data-act=cancel-rollout]");
+    browser.shows("1 skipped, 1 waiting");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+// spec: CP-13
+#[test]
+fn a_containers_log_is_followed_as_text_in_order_and_within_bounds() {
+    let Some(care) = CareSite::new("a_containers_log_is_followed_as_text_in_order_and_within_bounds") else { return };
+    let (browser, node) = (&care.browser, &Machine::managed(&care.site, 1));
+    care.beat(node, 1, &[]);
+    browser.go(&format!("/servers/{}?days=30", node.id()));
+    let units = json!([{"name": "backup.service", "active": "failed", "sub": "failed"}, {"name": "ssh.service", "active": "active", "sub": "running"}]);
+    care.answer(node, "services", json!({"units": {"count": 2, "first": units}}));
+    let web = json!({"name": "web", "image": "<img src=x>", "state": "running", "health": "healthy", "restarts": 2});
+    care.answer(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
+    browser.shows("backup.service");
+    browser.run("document.getElementById('updates').scrollIntoView()");
+    care.inspect("services");
+
+    let log = |text: &[u8], position: &str, restarted| {
+        let page =
+            LogPage { text: Base64::truncated(text), position: position.parse().unwrap(), more: false, restarted };
+        care.answer(node, "logs", json!(page))
+    };
+    browser.click("#running a[href$=web]");
+    let text = [b"60 {\"a\":1}\n \xff\0\n ", HOSTILE.replace('\n', "").as_bytes(), b"\n"].concat();
+    assert_eq!(log(&text, "a", false), json!({"source": "container:web", "lines": 200}));
+    browser.shows(r"1970-01-01 00:01:00  \xff\u{0}");
+    browser.shows(r"\u{1b}[2J\u{202e}<script>");
+    care.inspect("logs");
+    browser.click("#follow");
+    assert_eq!(log(b"61 one\n", "b", false)["position"], "a");
+    care.answer(node, "logs", Value::Null);
+    browser.shows("no such container");
+    assert_eq!(log(b"62 two\n", "c", true)["position"], "b");
+    browser.shows("6 lines");
+    let text = shown(browser, "log");
+    assert!(text.lines().skip(3).zip(["one", "recreated", "two"]).all(|(line, word)| line.contains(word)), "{text}");
+
+    for batch in 0..3 {
+        log((0..5000).map(|line| format!(" Line {batch}-{line}.\n")).collect::<String>().as_bytes(), "d", false);
+    }
+    browser.shows("Line 2-4999.");
+    browser.type_in("#search", "-4999.");
+    browser.shows("2 of 9906 lines");
+}
