@@ -1,12 +1,14 @@
 //! The agent of Lucia Nodes: makes the key, proves it, and runs on every node.
 //!
 //! Reading order, each naming only those to its left:
-//! host < units < directory, keys < client < identity < owners < asks < inventory, install < managed < join < cli
+//! host < apt, units, engine < directory, keys < client < identity < owners < asks < inventory, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`host`] | paths, clocks, boot and machine ids, systemd's socket, the private directory, the status file |
+//! | [`apt`] | which updates are waiting, for the check and the installation alike |
 //! | [`units`] | the closed list of programs, and PID 1 that runs them |
+//! | [`engine`] | a read-only client of the Docker engine |
 //! | [`directory`] | sssd and sshd as the worker's answer says: written, proven, brought back |
 //! | [`keys`] | SSH keys as owners ordered them: written, withdrawn |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
@@ -21,12 +23,14 @@
 //! | [`cli`] | verbs, help, exit codes |
 //!
 //! Two rules hold everywhere. No answer of any kind makes the agent delete a key or a certificate (design.md I5).
-//! The daemon starts no program (design.md N1); only `job` does, under PID 1, and `install -- COMMAND`, as root typed it.
+//! The daemon starts no program (design.md N1); only `job` and `check-updates` do, under PID 1, and `install -- COMMAND`, as root typed it.
 
+pub mod apt;
 pub mod asks;
 pub mod cli;
 pub mod client;
 pub mod directory;
+pub mod engine;
 pub mod host;
 pub mod identity;
 pub mod install;

@@ -59,7 +59,9 @@ const ORDER: &[(&str, &[&str])] = &[
         "agent",
         &[
             "host",
+            "apt",
             "units",
+            "engine",
             "directory",
             "keys",
             "client",

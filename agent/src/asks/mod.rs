@@ -1,27 +1,80 @@
-//! Asks: reads that no owner signs. They change nothing, and the node answers only those that its policy allows.
+//! Asks: reads that no owner signs. The node answers only those that its policy allows.
 
+mod containers;
 mod exec_status;
+mod logs;
+mod services;
+pub mod updates;
+
+use std::cell::RefCell;
+use std::time::Duration;
 
 use lucia_proto::base::json;
 use lucia_proto::node::asks::{Ask, AskAnswer, AskBody, AskKind, AskRefusal};
+use lucia_proto::node::heartbeat::Message;
+use tokio::time::timeout;
 
+use crate::host::chain;
+use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::owners::Owners;
+use crate::units::Runner;
 
-/// Answers an ask, or says why not.
-#[must_use]
-pub fn answer(ask: &Ask, root: &Root, owners: &Owners, frozen: bool) -> AskAnswer {
-    let read = if frozen { Err(AskRefusal::Frozen) } else { read(ask, root, owners) };
-    AskAnswer { id: ask.id.clone(), refused: read.as_ref().err().copied(), body: read.ok() }
+/// Less than the controller waits.
+const READ_LIMIT: Duration = Duration::from_secs(8);
+/// An answer must fit into one `results` call, where it is escaped twice more.
+const ANSWER_BYTES_MAX: usize = 132 * 1024;
+
+/// What asks are answered from.
+pub struct AskSources<'a, R> {
+    /// Stands for `/`.
+    pub root: &'a Root,
+    /// Runs programs.
+    pub runner: &'a R,
+    /// The policy, and the queue of jobs.
+    pub owners: &'a RefCell<Owners>,
+    /// The updates loop.
+    pub updates: &'a updates::SharedUpdates,
 }
 
-fn read(ask: &Ask, root: &Root, owners: &Owners) -> Result<String, AskRefusal> {
-    let kind = AskKind::of_word(ask.kind.as_str()).ok_or(AskRefusal::Unknown)?;
-    if !owners.policy().asks.contains(&kind) {
-        return Err(AskRefusal::Forbidden);
+impl<R: Runner> AskSources<'_, R> {
+    /// The table of reads.
+    async fn read(&self, body: AskBody) -> Result<String, Failed> {
+        let answer = match body {
+            AskBody::ExecStatus(ask) => json::to_string(&exec_status::read(&ask, self.root, &self.owners.borrow())),
+            AskBody::CheckUpdates(_) => json::to_string(&updates::read(self.root, self.updates)?),
+            AskBody::Services(ask) => json::to_string(&services::read(&ask).await?),
+            AskBody::Containers(_) => json::to_string(&containers::read(self.root).await?),
+            AskBody::Logs(ask) => json::to_string(&logs::read(&ask, self.root, self.runner).await?),
+        }?;
+        let fits = json::to_string(&json::to_string(&answer)?)?.len() <= ANSWER_BYTES_MAX;
+        if fits { Ok(answer) } else { Err(Failed::new("the answer is too large to send")) }
     }
-    let answer = AskBody::parse(kind, &ask.body).and_then(|body| match body {
-        AskBody::ExecStatus(ask) => json::to_string(&exec_status::read(&ask, root, owners)),
-    });
-    answer.map_err(|_| AskRefusal::Malformed)
+
+    /// Answers an ask, or says why not.
+    pub async fn answer(&self, ask: Ask, frozen: bool) -> AskAnswer {
+        let allowed = if frozen { Err(AskRefusal::Frozen) } else { self.allowed(&ask) };
+        let (refused, message, body) = match allowed {
+            Err(refusal) => (Some(refusal), None, None),
+            Ok(body) => match timeout(READ_LIMIT, Box::pin(self.read(body))).await {
+                Ok(Ok(answer)) => (None, None, Some(answer)),
+                Ok(Err(error)) => (Some(AskRefusal::Failed), Message::fitted(&chain(&*error)), None),
+                Err(_) => {
+                    (Some(AskRefusal::Failed), Message::fitted("the read timed out; try again, or ask for less"), None)
+                }
+            },
+        };
+        AskAnswer { id: ask.id, refused, message, body }
+    }
+
+    fn allowed(&self, ask: &Ask) -> Result<AskBody, AskRefusal> {
+        let kind = AskKind::of_word(ask.kind.as_str()).ok_or(AskRefusal::Unknown)?;
+        let (policy, body) = (self.owners.borrow().policy(), AskBody::parse(kind, &ask.body));
+        let is_listed = matches!(&body, Ok(AskBody::Logs(logs)) if policy.logs.contains(&logs.source));
+        if policy.asks.contains(&kind) || is_listed {
+            body.map_err(|_| AskRefusal::Malformed)
+        } else {
+            Err(AskRefusal::Forbidden)
+        }
+    }
 }

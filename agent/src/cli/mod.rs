@@ -176,6 +176,13 @@ enum Verb {
     },
     /// Runs as the node's daemon; started by its service only
     ManagedRun,
+    /// Print the waiting package updates as JSON; systemd does this at the daemon's request
+    #[command(hide = true)]
+    CheckUpdates {
+        /// Refresh the package lists even if they are less than a day old
+        #[arg(long)]
+        refresh: bool,
+    },
     /// Run the job of a signed order; systemd does this at the daemon's request
     #[command(hide = true)]
     Job {
@@ -227,6 +234,9 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::DescribeRelease { package_version } => releases::describe(root, &package_version),
         Verb::Man { into } => lucia_manual::run(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
+        Verb::CheckUpdates { refresh } => {
+            show::print_json(&managed::runtime()?.block_on(crate::apt::check::run(root, refresh)))
+        }
         Verb::Job { order } => job::run(root, order),
     }
 }

@@ -60,7 +60,7 @@ struct Shown {
     rules: Vec<RuleInForce>,
     #[serde(rename = "localAccounts")]
     accounts: Vec<String>,
-    asks: Vec<&'static str>,
+    asks: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<String>,
 }
@@ -89,7 +89,8 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     let rules: Vec<_> = policy.in_force().collect();
     let refused = policy.refused.as_ref().map(|error| chain(error));
     let accounts: Vec<_> = policy.local_accounts.iter().map(ToString::to_string).collect();
-    let asks: Vec<_> = policy.asks.iter().map(|ask| ask.as_str()).collect();
+    let logs = policy.logs.iter().map(|source| format!("logs of {source}"));
+    let asks: Vec<_> = policy.asks.iter().map(|ask| ask.as_str().to_owned()).chain(logs).collect();
     if json {
         print(&json::to_string(&Shown { rules, accounts, asks, refused })?);
     } else {

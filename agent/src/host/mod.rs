@@ -1,6 +1,7 @@
 //! The machine the agent runs on: the only place that touches the operating system by name.
 
 pub mod boot;
+pub mod command;
 pub mod etc;
 pub mod failed;
 pub mod random;

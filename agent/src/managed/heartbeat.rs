@@ -10,9 +10,10 @@ use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
-use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields};
+use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, RuntimeState};
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
+use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::names;
 use super::reply::Reply;
 use super::shared::Shared;
+use super::updates::with_updates;
 use super::usage::Readings;
 use crate::client::retry::{Backoff, Pace};
 use crate::client::transport::Transport;
@@ -56,7 +58,7 @@ const STARTS_CURE: &str = "free space on the disk of /var/lib/lucia; it is tried
 pub fn heartbeat(
     node_id: &NodeId,
     hostname: &Hostname,
-    readings: &Readings,
+    (readings, details): (&Readings, bool),
     starts: Option<&Starts>,
     directory: Option<DirectoryReport>,
     (orders, extensions): (Option<OrdersReport>, Extensions),
@@ -73,7 +75,16 @@ pub fn heartbeat(
         memory_available_bytes: readings.memory_available_bytes,
         storage_total_bytes: readings.storage_total_bytes,
         storage_available_bytes: readings.storage_available_bytes,
-        runtime: None,
+        usage: details.then(|| readings.detail.clone()),
+        runtime: readings.has_engine.then(|| Runtime {
+            state: RuntimeState::Ready,
+            docker_version: None,
+            compose_version: None,
+            message: None,
+            driver_version: None,
+            cuda_version: None,
+            gpus: Vec::new(),
+        }),
         updates: None,
         agent_release: None,
         cpu_percent: readings.cpu_percent,
@@ -99,6 +110,8 @@ pub struct HeartbeatLoop<'a, T> {
     owners: &'a RefCell<Owners>,
     /// This start, once the first heartbeat is about to be sent.
     starts: Option<Starts>,
+    /// Whether the last reply said that the controller takes [`DETAILS`].
+    details: bool,
 }
 
 /// Why a turn sent nothing or was not heard.
@@ -114,7 +127,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// The loop of the node that `client` speaks for.
     #[must_use]
     pub const fn new(client: Client<T>, backoff: Backoff, shared: &'a Shared, owners: &'a RefCell<Owners>) -> Self {
-        Self { client, backoff, shared, owners, starts: None }
+        Self { client, backoff, shared, owners, starts: None, details: false }
     }
 
     /// One turn; says how long to wait for the next.
@@ -139,6 +152,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         let beaten = self.beat(&certificate).await;
         if !matches!(beaten, Ok(Some(_))) {
+            self.details = false;
             self.shared.contact.send_replace(None);
         }
         match beaten {
@@ -204,6 +218,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             grown.or_else(tolerate)?;
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
+        self.details = extensions.get(DETAILS).is_some();
         Ok(Some(self.pause(since_boot)))
     }
 
@@ -240,9 +255,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             Some(orders),
             if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
         );
-        let report = heartbeat(self.client.node_id(), hostname, &readings, Some(starts), directory, told);
+        let report =
+            heartbeat(self.client.node_id(), hostname, (&readings, self.details), Some(starts), directory, told);
         let unsent = |error: &OutOfBounds| tracing::warn!("this machine's readings cannot be sent: {error}");
-        Ok(report.inspect_err(unsent).ok())
+        let updates = self.shared.updates.summary.borrow().clone();
+        Ok(report.inspect_err(unsent).ok().map(|report| with_updates(report, updates, self.details)))
     }
 
     /// What a reply to `said` brought about orders, and what became of it.

@@ -73,6 +73,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
         let is_active = |one: &&OpenJob| matches!(one.phase, JobPhase::Starting | JobPhase::Running);
         let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| Some(one.job?.kind)).collect();
+        self.shared.updates.installing.send_replace(active.contains(&OrderKind::InstallUpdates));
         for OpenJob { order, job, unit, phase, mut file } in open {
             let stopped =
                 self.owners.borrow().record().zip(job).is_some_and(|(record, job)| record.is_stopped(job.kind, order));
@@ -156,6 +157,9 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         let Some(summary) = &file.summary else { return Ok(()) };
         tracing::info!("the job of order {} ended: {}", order.code(), summary.end);
         self.starts.remove(&order);
+        if file.start.as_ref().is_some_and(|start| start.unit.contains(OrderKind::InstallUpdates.as_str())) {
+            self.shared.updates.check.notify_one();
+        }
         let mut too_old = None;
         self.shared.outbox.send_modify(|outbox| {
             let place = outbox.ended.partition_point(|(at, _)| *at <= summary.ended_at);

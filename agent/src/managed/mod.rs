@@ -7,9 +7,11 @@
 //! | `directory` | sets sssd and sshd up as the worker's answer says | 15 min ± a tenth, or its back-off |
 //! | `heartbeat` | says that the node is alive | 30 s ± a tenth, or its back-off |
 //! | `keys` | writes the SSH keys that owners signed, and removes all others | at the start and with each reply |
-//! | `requests` | waits at the controller, wakes the heartbeat loop, answers asks | held for up to 25 s |
+//! | `requests` | waits at the controller, and wakes the heartbeat loop | held for up to 25 s |
+//! | `asks` | answers what the policy allows | when asked |
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
 //! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
+//! | `updates` | has apt count the waiting updates | after 2 min, then 6 h ± a tenth; when asked; after an installation |
 //! | `watchdog` | tells systemd that the loops make progress | half of `WatchdogSec=` |
 //!
 //! A loop that ends ends the daemon; systemd starts it again, unless an owner's word ended it. The daemon has no settings
@@ -26,6 +28,7 @@ mod requests;
 mod results;
 pub mod shared;
 pub mod start;
+mod updates;
 pub mod usage;
 
 use std::cell::RefCell;
@@ -33,8 +36,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_proto::base::limits::ASKS_MAX;
 use lucia_proto::pki::key::NodeKey;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::sleep;
 
 use self::certificate::CertificateLoop;
@@ -45,6 +49,7 @@ use self::keys::KeysLoop;
 use self::shared::Shared;
 use self::start::Installed;
 use self::usage::Sampler;
+use crate::asks::AskSources;
 use crate::client::Client;
 use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
@@ -122,8 +127,15 @@ pub async fn run<T: Transport>(
     // What owners signed holds whether or not the controller answers, and so does that they signed nothing.
     shared.keys.send_replace(owners.borrow().keys());
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &owners);
-    let requests = requests::run(client(&for_requests), backoff(11, 3), &root, &shared, &owners);
+    let (new_asks, open_asks) = mpsc::channel(ASKS_MAX);
+    let requests = requests::run(client(&for_requests), backoff(11, 3), &shared, new_asks);
+    let asks = requests::answer(
+        AskSources { root: &root, runner: &runner, owners: &owners, updates: &shared.updates },
+        &shared,
+        open_asks,
+    );
     let jobs = JobsLoop::new(&runner, &root, &shared, &owners);
+    let updates = updates::run(&runner, &root, backoff(17, 5), &shared.updates, || shared.clock.now(), &shared.wake);
     let results = results::run(client(&for_reports), backoff(13, 4), &root, &shared, &owners);
 
     shared.notify.ready();
@@ -138,8 +150,10 @@ pub async fn run<T: Transport>(
         ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
         why = Box::pin(keys.run()) => broke("keys", why),
         why = Box::pin(requests) => broke("requests", why),
+        why = Box::pin(asks) => broke("asks", why),
         why = Box::pin(jobs.run()) => broke("jobs", why),
         why = Box::pin(results) => broke("results", why),
+        why = Box::pin(updates) => broke("updates", why),
         why = watchdog(&shared) => broke("watchdog", why),
     };
     match ending {

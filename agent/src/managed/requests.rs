@@ -1,29 +1,27 @@
 //! The requests loop: waits at the controller, wakes the heartbeat loop and answers asks. No order ever comes this way.
 
-use std::cell::RefCell;
-
 use lucia_proto::base::limits::{ASKS_MAX, REQUESTS_GAP};
 use lucia_proto::calls::Endpoint;
+use lucia_proto::node::asks::Ask;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{sleep, timeout};
 
 use super::shared::Shared;
-use crate::asks;
+use crate::asks::AskSources;
 use crate::client::Client;
 use crate::client::retry::{Backoff, Pace};
 use crate::client::transport::Transport;
 use crate::host::chain;
-use crate::host::root::Root;
 use crate::orders::record::keep_last;
-use crate::owners::Owners;
+use crate::units::Runner;
 
 pub(super) async fn run(
     mut client: Client<impl Transport>,
     mut backoff: Backoff,
-    root: &Root,
     shared: &Shared,
-    owners: &RefCell<Owners>,
+    open_asks: Sender<Ask>,
 ) -> String {
     let mut works = true;
     loop {
@@ -39,13 +37,8 @@ pub(super) async fn run(
                 if wake {
                     shared.wake.notify_one();
                 }
-                for ask in asks.iter() {
-                    let answer = asks::answer(ask, root, &owners.borrow(), shared.status().frozen);
-                    shared.outbox.send_modify(|outbox| {
-                        outbox.answers.push(answer);
-                        keep_last(&mut outbox.answers, ASKS_MAX);
-                    });
-                }
+                // Beyond eight open asks, more are dropped.
+                asks.iter().for_each(|ask| drop(open_asks.try_send(ask.clone())));
             }
             // The node stays healthy: the heartbeat loop reports a controller that is down.
             Err(error) => {
@@ -61,4 +54,20 @@ pub(super) async fn run(
         }
         gap.await;
     }
+}
+
+/// Answers asks one at a time, beside the held call, so that a slow read delays no order.
+pub(super) async fn answer(
+    sources: AskSources<'_, impl Runner>,
+    shared: &Shared,
+    mut open_asks: Receiver<Ask>,
+) -> String {
+    while let Some(ask) = open_asks.recv().await {
+        let answer = sources.answer(ask, shared.status().frozen).await;
+        shared.outbox.send_modify(|outbox| {
+            outbox.answers.push(answer);
+            keep_last(&mut outbox.answers, ASKS_MAX);
+        });
+    }
+    "the requests loop is gone".to_owned()
 }

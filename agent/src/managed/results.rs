@@ -78,7 +78,7 @@ fn batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<ResultsBody,
     for &(at, order) in outbox.ended.iter().take(RESULTS_PER_CALL_MAX) {
         let file = JobFiles::open(root)?.read(order)?.unwrap_or_default();
         let summary = file.summary.unwrap_or_else(|| JobSummary::new(JobEnd::Lost, at));
-        results.push(JobResult { order, summary, output: file.output });
+        results.push(JobResult { order, summary, output: file.output, updates: file.updates });
     }
     let mut room = ROOM;
     Ok(ResultsBody {

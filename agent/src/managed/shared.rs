@@ -14,6 +14,7 @@ use lucia_proto::orders::OrderId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::asks::updates::SharedUpdates;
 use crate::client::clock::ServerClock;
 use crate::client::{CallError, cure};
 use crate::directory::Orders;
@@ -74,6 +75,8 @@ pub struct Shared {
     pub wake: tokio::sync::Notify,
     /// What the results loop has to send.
     pub outbox: watch::Sender<Outbox>,
+    /// Package updates.
+    pub updates: SharedUpdates,
     /// Tells systemd.
     pub notify: Notify,
     status: Mutex<(StatusFile, Status)>,
@@ -98,6 +101,7 @@ impl Shared {
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             outbox: watch::Sender::default(),
+            updates: SharedUpdates::default(),
             notify,
             status: Mutex::new((file, status)),
             due: Mutex::new(BTreeMap::new()),

@@ -3,14 +3,16 @@
 //! Every reading is within the bounds of a heartbeat or absent, so that a broken sensor never keeps a node from being
 //! heard.
 
+mod detail;
 mod gpu;
 mod system;
 
 use lucia_proto::base::bounded::Text;
-use lucia_proto::base::limits::{DISK_BYTES_MAX, LOAD_MAX, UPTIME_MAX};
-use nix::sys::statvfs::statvfs;
+use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
+use lucia_proto::node::usage::UsageDetail;
 
 pub(crate) use self::system::os_version;
+use crate::engine::Engine;
 use crate::host::boot::{self, BootId};
 use crate::host::root::Root;
 use crate::inventory::{memory, read};
@@ -47,6 +49,10 @@ pub struct Readings {
     pub boot_id: Option<BootId>,
     /// What `/etc/hostname` says now, valid or not.
     pub machine_name: Option<String>,
+    /// Usage by disk and by interface.
+    pub detail: UsageDetail,
+    /// Whether a Docker engine is running.
+    pub has_engine: bool,
 }
 
 /// Reads the machine again and again.
@@ -54,6 +60,7 @@ pub struct Readings {
 pub struct Sampler {
     root: Root,
     former: Option<Ticks>,
+    traffic: detail::Traffic,
     /// Read once: a process lives in one boot.
     boot_id: Option<BootId>,
     /// Whether it was logged already that nothing can be read.
@@ -67,7 +74,13 @@ impl Sampler {
         if gpu::is_silent(root) {
             tracing::info!("this machine's NVIDIA GPUs are not measured: their driver tells its own program alone");
         }
-        Self { root: root.clone(), former: None, boot_id: boot::boot_id(root).ok(), told: false }
+        Self {
+            root: root.clone(),
+            former: None,
+            traffic: detail::Traffic::default(),
+            boot_id: boot::boot_id(root).ok(),
+            told: false,
+        }
     }
 
     /// Reads once. Nothing, with one line in the log, where the kernel does not tell memory and uptime: a heartbeat must
@@ -86,11 +99,12 @@ impl Sampler {
         let ticks = line("proc/stat").as_deref().and_then(Ticks::parse);
         let former = std::mem::replace(&mut self.former, ticks);
         let memory = memory::gather(&self.root)?;
-        let storage = storage(&self.root);
+        let storage = detail::disk(&self.root, "/").map(|disk| (disk.total_bytes, disk.available_bytes));
+        let uptime_seconds = uptime(&line("proc/uptime")?)?;
         let gpus = gpu::gpus(&self.root);
         Some(Readings {
             os_version: os_version(&self.root)?,
-            uptime_seconds: uptime(&line("proc/uptime")?)?,
+            uptime_seconds,
             load_average: line("proc/loadavg").as_deref().and_then(load),
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
@@ -102,6 +116,11 @@ impl Sampler {
             gpu_temperature_celsius: gpus.celsius,
             boot_id: self.boot_id.clone(),
             machine_name: boot::hostname(&self.root).ok(),
+            detail: UsageDetail {
+                disks: detail::disks(&self.root).into_iter().collect(),
+                network: self.traffic.rates(&self.root, uptime_seconds).into_iter().collect(),
+            },
+            has_engine: Engine::of(&self.root).is_some(),
         })
     }
 }
@@ -155,17 +174,6 @@ fn load(text: &str) -> Option<f64> {
     let plain = word.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     let load = word.parse::<f64>().ok().filter(|_| plain)?;
     (load <= LOAD_MAX).then_some(load)
-}
-
-/// Size and free bytes of the file system that holds the root.
-fn storage(root: &Root) -> Option<(u64, u64)> {
-    let stat = statvfs(root.path()).ok()?;
-    bytes_of(stat.blocks(), stat.blocks_available(), stat.fragment_size())
-}
-
-fn bytes_of(blocks: u64, available: u64, size: u64) -> Option<(u64, u64)> {
-    let total = blocks.checked_mul(size).filter(|total| (1..=DISK_BYTES_MAX).contains(total))?;
-    Some((total, available.saturating_mul(size).min(total)))
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use lucia_proto::base::limits::SCRIPTS_AT_ONCE;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
-use super::job::process::{JobProcess, Work, command};
+use super::job::process::{JobProcess, Work};
+use crate::host::command::command;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::keys::passwd::{self, LocalAccount};
 use crate::units::job::{JobLimits, Sandbox};

@@ -19,6 +19,7 @@ mod rename;
 mod restart;
 mod restart_service;
 mod ssh_key;
+mod updates;
 
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Actor, Body, OrderId, OrderRefusal};
@@ -77,7 +78,7 @@ macro_rules! carried {
 
 carried! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
-    jobs Exec Restart RestartService;
+    jobs Exec Restart RestartService InstallUpdates;
     elsewhere Admit ReleaseLapse
 }
 

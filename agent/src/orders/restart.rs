@@ -10,13 +10,12 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
 use super::job::process::{JobProcess, Work};
+use crate::apt::machine::APT_LOCKS;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::units::JobRunner as _;
 use crate::units::job::{JobLimits, Sandbox};
 use crate::units::pid1::Pid1;
 
-const APT_LOCKS: [&str; 4] =
-    ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/cache/apt/archives/lock", "/var/lib/apt/lists/lock"];
 /// Lets the daemon report that the job is running before the network goes down.
 const NOTICE: Duration = Duration::from_secs(1);
 /// How long a shutdown may take to reach this job.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{RestartService, ServiceName};
 
-use super::job::process::{JobProcess, Work, command};
+use super::job::process::{JobProcess, Work};
+use crate::host::command::command;
 use crate::host::failed::Failed;
 use crate::units::job::{JobLimits, Sandbox};
 use crate::units::pid1::{Pid1, ServiceFacts};

@@ -10,6 +10,7 @@ use lucia_durable::{DirError, FileName};
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
 use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::logs::LogSource;
 use lucia_proto::orders::{LaterKind, OpenPolicy, OrderKind, OrderPolicy, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -56,6 +57,8 @@ pub struct Policy {
     pub local_accounts: BTreeSet<AccountName>,
     /// The asks that the node answers.
     pub asks: BTreeSet<AskKind>,
+    /// The logs that it shows although it does not allow `logs` as a whole.
+    pub logs: Vec<LogSource>,
     /// Why it could not be read, or what of it is not known here.
     pub refused: Option<PolicyError>,
     /// Where rules for kinds that it does not name are from.
@@ -93,6 +96,7 @@ impl Policy {
             rules: OrderPolicy::forbid_all(),
             local_accounts: BTreeSet::new(),
             asks: BTreeSet::new(),
+            logs: Vec::new(),
             refused: Some(error),
             rest: RuleSource::Unusable,
         }
@@ -118,6 +122,7 @@ pub fn read(root: &Root) -> Policy {
         Ok(None) => Policy {
             rules: built_in(),
             asks: BTreeSet::new(),
+            logs: Vec::new(),
             local_accounts: BTreeSet::new(),
             refused: None,
             rest: RuleSource::BuiltIn,
@@ -149,13 +154,13 @@ pub fn text(root: &Root) -> Result<Option<String>, PolicyError> {
 }
 
 /// What counts of it here. The order that brings a later agent back must not be refused for a kind of that agent's.
-fn known(PolicyFile { rules, local_accounts, asks }: PolicyFile) -> Policy {
+fn known(PolicyFile { rules, local_accounts, asks, logs }: PolicyFile) -> Policy {
     let kinds: Vec<String> = rules.later().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::unusable(PolicyError::LaterByDefault(kinds));
     }
     let refused = (!kinds.is_empty()).then_some(PolicyError::Later(kinds));
-    Policy { rules, local_accounts, asks, refused, rest: RuleSource::Default }
+    Policy { rules, local_accounts, asks, logs, refused, rest: RuleSource::Default }
 }
 
 /// What the file says.
@@ -164,6 +169,7 @@ struct PolicyFile {
     rules: OrderPolicy,
     local_accounts: BTreeSet<AccountName>,
     asks: BTreeSet<AskKind>,
+    logs: Vec<LogSource>,
 }
 
 #[derive(Default, Deserialize)]
@@ -180,12 +186,15 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     let invalid = |error: toml::de::Error| PolicyError::Form(first_line(error.message()));
     let mut table: toml::Table = toml::from_str(text).map_err(invalid)?;
     let ssh_keys = table.remove("ssh-keys").map(SshKeysTable::deserialize).transpose().map_err(invalid)?;
-    // Anything but "allow" forbids an ask, so the asks and rules of later versions do no harm here.
+    // Anything but "allow" or a list of logs forbids an ask, so the asks and rules of later versions do no harm here.
     let asks = table.remove("asks");
     let is_allowed = |ask: &AskKind| asks.as_ref().and_then(|asks| asks.get(ask.as_str())?.as_str()) == Some("allow");
+    let logs = asks.as_ref().and_then(|asks| asks.get(AskKind::Logs.as_str())?.as_array());
+    let source = |name: &str| name.parse().or_else(|_| format!("{name}.service").parse()).ok();
+    let logs = logs.into_iter().flatten().filter_map(|name| source(name.as_str()?)).collect();
     let asks = AskKind::ALL.iter().copied().filter(is_allowed).collect();
     let OpenPolicy(rules) = table.try_into().map_err(invalid)?;
-    Ok(PolicyFile { rules, asks, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
+    Ok(PolicyFile { rules, asks, logs, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
 }
 
 fn first_line(text: &str) -> String {

@@ -96,14 +96,17 @@ impl Job {
 
     pub(super) fn properties(&self) -> Properties {
         let mut properties = running(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
+        // PID 1 must never kill dpkg, or a daemon that a package started (threats.md F-20).
+        let kills = self.limits.sandbox != Sandbox::Change;
+        let limit = |span| micros(if kills { span } else { Duration::MAX });
         properties.extend([
             ("Description", format!("Lucia order {}: {}", self.order.code(), self.kind.title()).into()),
             ("Type", "exec".into()),
-            ("RuntimeMaxUSec", micros(self.limits.time + BACKSTOP)),
-            ("TimeoutStopUSec", micros(STOP_LIMIT)),
+            ("RuntimeMaxUSec", limit(self.limits.time + BACKSTOP)),
+            ("TimeoutStopUSec", limit(STOP_LIMIT)),
             // The job must outlive what it records: TERM goes to it alone, and the OOM killer takes only the script.
-            ("KillMode", "mixed".into()),
-            ("SendSIGKILL", true.into()),
+            ("KillMode", if kills { "mixed" } else { "process" }.into()),
+            ("SendSIGKILL", kills.into()),
             ("OOMPolicy", "continue".into()),
             ("OOMScoreAdjust", (-1000_i32).into()),
         ]);

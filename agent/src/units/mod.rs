@@ -72,6 +72,14 @@ pub trait Runner {
     /// When it could not be run; a program that ran and failed is no error here.
     fn run(&self, program: &Program) -> impl Future<Output = Result<Ended, UnitError>>;
 
+    /// The first bytes that a program prints, as they are. It is ended once there are enough.
+    ///
+    /// # Errors
+    /// When it could not be run.
+    fn head(&self, program: &Program) -> impl Future<Output = Result<Vec<u8>, Failed>> {
+        async { Ok(self.run(program).await?.output.into_bytes()) }
+    }
+
     /// Restarts or reloads a service and waits until that is done.
     ///
     /// # Errors

@@ -10,6 +10,10 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+use lucia_proto::base::bounded::{Counted, Text};
+use lucia_proto::base::names::UnitName;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::services::{LISTED_MAX, UnitList, UnitState};
 use lucia_proto::orders::{OrderKind, ServiceName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,7 +25,7 @@ use zbus::proxy::SignalStream;
 use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
-use super::job::{Job, Properties, Sandbox, micros, running};
+use super::job::{Job, Properties, micros, running};
 use super::program::{ENVIRONMENT, Invocation};
 use super::{Ended, JobRunner, JobUnits, Program, Runner, ServiceAct, UnitError};
 use crate::host::failed::Failed;
@@ -120,6 +124,40 @@ impl Pid1 {
         .await
     }
 
+    /// One unit if it exists; without a name, the failed units and then the services that run or try to.
+    ///
+    /// # Errors
+    /// When PID 1 cannot be asked.
+    pub async fn units(name: Option<&UnitName>) -> Result<UnitList, Failed> {
+        ask("list units", async |bus| {
+            let mut listed: Vec<ListedUnit> = match name {
+                Some(name) => bus.call("ListUnitsByNames", &(vec![name.as_str()],)).await?,
+                None => bus.call("ListUnitsFiltered", &(vec!["failed", "running", "activating", "reloading"],)).await?,
+            };
+            listed.retain(|(unit, _, load, active, ..)| {
+                active == "failed" || if name.is_some() { load != "not-found" } else { unit.ends_with(".service") }
+            });
+            listed.sort_by_cached_key(|(unit, _, _, active, ..)| (active != "failed", unit.clone()));
+            let (Counted::<_, LISTED_MAX> { count, first }, mut units) = (listed.into_iter().collect(), Vec::new());
+            for (name, _, _, active, sub, _, path, ..) in first.iter() {
+                let (Some(name), Some(active), Some(sub)) =
+                    (Text::fitted(name), Text::fitted(active), Text::fitted(sub))
+                else {
+                    continue;
+                };
+                let changed: u64 = bus.get(path, UNIT, "StateChangeTimestamp").await?;
+                let since = (changed > 0).then(|| UnixTime::from_secs(changed / 1_000_000));
+                // Only services have these, and systemd writes "unknown" as the largest number.
+                let restarts = bus.get(path, SERVICE, "NRestarts").await.ok();
+                let memory_bytes =
+                    bus.get(path, SERVICE, "MemoryCurrent").await.ok().filter(|bytes| *bytes != u64::MAX);
+                units.push(UnitState { name, active, sub, since, restarts, memory_bytes });
+            }
+            Ok(UnitList { units: Counted { count, first: units.into_iter().collect() } })
+        })
+        .await
+    }
+
     /// Begins a reboot.
     ///
     /// # Errors
@@ -132,8 +170,6 @@ impl Pid1 {
 
 impl JobRunner for Pid1 {
     async fn job_units(&self) -> Result<JobUnits, Failed> {
-        type ListedUnit =
-            (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
         let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
         ask("list the units of jobs", async |bus| {
@@ -166,6 +202,9 @@ impl JobRunner for Pid1 {
         ask("stop a job", async |bus| bus.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop)).await
     }
 }
+
+/// Name, description, load state, active state, sub state, leader, path, and the queued job's id, type and path.
+type ListedUnit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
 /// What a job came to, in systemd's word: `done`, `failed`, `timeout`, ...
 type JobResult = String;
@@ -203,6 +242,24 @@ impl Runner for Pid1 {
         let run = program.invocation();
         let limit = run.limit.saturating_add(GRACE);
         Ok(timeout(limit, run_unit(&run)).await.map_err(|_| silent(run.word, limit))??)
+    }
+
+    async fn head(&self, program: &Program) -> Result<Vec<u8>, Failed> {
+        let run = program.invocation();
+        let (sender, receiver) = pipe::pipe()?;
+        let mut properties = properties(&run, sender.into_blocking_fd()?);
+        // The program ends with the pipe, and following a log must not fill the journal with starts of units.
+        properties.retain(|(name, _)| !matches!(*name, "AddRef" | "SuccessExitStatus"));
+        properties.extend([
+            ("IgnoreSIGPIPE", Value::from(false)),
+            ("SuccessExitStatus", Value::from((Vec::<i32>::new(), vec![nix::libc::SIGPIPE]))),
+            ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
+        ]);
+        let (name, mut bytes) = (unit_name(&run)?, Vec::new());
+        ask(run.word, async |bus| bus.start(&name, properties).await).await?;
+        let mut receiver = receiver.take(run.output_max as u64);
+        timeout(run.limit, receiver.read_to_end(&mut bytes)).await.map_err(|_| silent(run.word, run.limit))??;
+        Ok(bytes)
     }
 
     async fn act(&self, act: ServiceAct) -> Result<(), UnitError> {
@@ -271,7 +328,7 @@ fn unit_name(run: &Invocation) -> Result<String, NoRandomness> {
 }
 
 fn properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
-    let mut properties = running(run.path, &run.arguments, Sandbox::Look);
+    let mut properties = running(run.path, &run.arguments, run.sandbox);
     properties.extend([
         ("Description", Value::from(format!("Lucia node agent: {}", run.word))),
         ("Type", Value::from("oneshot")),

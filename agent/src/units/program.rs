@@ -3,8 +3,13 @@
 use std::iter;
 use std::time::Duration;
 
-use lucia_proto::base::names::AccountName;
+use lucia_proto::base::names::{AccountName, UnitName};
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
+use lucia_proto::node::logs::LogPosition;
+
+use super::job::Sandbox;
+use crate::host::root::AGENT_BINARY;
 
 /// The configuration that sshd starts with.
 pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
@@ -35,7 +40,28 @@ pub enum Program {
     LookUpAccounts(Vec<AccountName>),
     /// Deletes what sssd cached of the fleet's directory, which includes password hashes and the reader's password.
     ClearSssdCache,
+    /// Refreshes old package lists and prints which updates are waiting.
+    CheckUpdates {
+        /// Refresh the lists whatever their age.
+        refresh: bool,
+    },
+    /// Entries of a unit's journal, in the export format.
+    ReadJournal(UnitName, JournalRange),
 }
+
+/// Which entries of a journal are read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JournalRange {
+    /// So many, newest first, from this time or from the end.
+    Last(usize, Option<UnixTime>),
+    /// Oldest first, from this time on.
+    Since(UnixTime),
+    /// Oldest first, from the entry of this cursor on.
+    From(LogPosition),
+}
+
+/// Room for 5,000 entries with their cursors.
+pub const JOURNAL_BYTES_MAX: usize = 3 << 20;
 
 /// One program as PID 1 is asked to run it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +80,8 @@ pub struct Invocation {
     pub needs_run_sshd: bool,
     /// The one directory that it may change.
     pub writable: Option<&'static str>,
+    /// What else it may do.
+    pub sandbox: Sandbox,
 }
 
 /// Environment of every program, on top of the fixed one that PID 1 gives: one language, and sssd's own answer rather
@@ -72,6 +100,7 @@ impl Program {
             output_max: 64 * 1024,
             needs_run_sshd: true,
             writable: None,
+            sandbox: Sandbox::Look,
         };
         let getent = |word, names: &[String]| Invocation {
             word,
@@ -81,6 +110,7 @@ impl Program {
             output_max: 64 * 1024,
             needs_run_sshd: false,
             writable: None,
+            sandbox: Sandbox::Look,
         };
         match self {
             Self::CheckSshd => Invocation { output_max: 4096, ..sshd("sshd-check", "-t") },
@@ -94,6 +124,46 @@ impl Program {
                 output_max: 4096,
                 needs_run_sshd: false,
                 writable: Some(SSSD_STATE),
+                sandbox: Sandbox::Look,
+            },
+            Self::ReadJournal(unit, range) => {
+                let fixed = ["--quiet", "--output=export", "--output-fields=MESSAGE"].map(str::to_owned);
+                let range = match range {
+                    JournalRange::Last(lines, None) => format!("--reverse --lines={lines}"),
+                    JournalRange::Last(lines, Some(until)) => {
+                        format!("--reverse --lines={lines} --until=@{}.999999", until.secs())
+                    }
+                    JournalRange::Since(since) => format!("--since=@{}", since.secs()),
+                    JournalRange::From(cursor) => format!("--cursor={cursor}"),
+                };
+                Invocation {
+                    word: "journal",
+                    path: "/bin/journalctl",
+                    arguments: fixed
+                        .into_iter()
+                        .chain([format!("--unit={unit}")])
+                        .chain(range.split(' ').map(str::to_owned))
+                        .collect(),
+                    limit: Duration::from_secs(8),
+                    output_max: JOURNAL_BYTES_MAX,
+                    needs_run_sshd: false,
+                    writable: None,
+                    sandbox: Sandbox::Look,
+                }
+            }
+            Self::CheckUpdates { refresh } => Invocation {
+                word: "check-updates",
+                path: AGENT_BINARY,
+                arguments: iter::once("check-updates")
+                    .chain(refresh.then_some("--refresh"))
+                    .map(str::to_owned)
+                    .collect(),
+                limit: Duration::from_secs(600),
+                output_max: 64 * 1024,
+                needs_run_sshd: false,
+                writable: None,
+                // The machine's own hooks of `apt-get update` may write anywhere.
+                sandbox: Sandbox::Change,
             },
             Self::ShowSshd => sshd("sshd-show", "-T"),
             Self::LookUpGroup(group) => Invocation {

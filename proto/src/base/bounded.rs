@@ -161,6 +161,31 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MA
     }
 }
 
+/// The first `MAX` of something, and how many there are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[cfg_attr(feature = "test-support", schemars(inline))]
+pub struct Counted<T, const MAX: usize> {
+    /// How many there are.
+    pub count: u32,
+    /// The first of them.
+    pub first: List<T, MAX>,
+}
+
+impl<T, const MAX: usize> Default for Counted<T, MAX> {
+    fn default() -> Self {
+        Self { count: 0, first: List::default() }
+    }
+}
+
+impl<T, const MAX: usize> FromIterator<T> for Counted<T, MAX> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let items: Vec<T> = items.into_iter().collect();
+        Self { count: items.len().try_into().unwrap_or(u32::MAX), first: items.into_iter().collect() }
+    }
+}
+
 /// The number that says which schema a file has: always `N`, and any other is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version<const N: u64>;

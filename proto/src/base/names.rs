@@ -53,6 +53,29 @@ checked_text! {
     }
 }
 
+checked_text! {
+    /// A unit by the grammar of systemd.unit(5). It cannot be read as an option, a path, a pattern or a template, and it is
+    /// not a slice, whose journal would include other units.
+    UnitName, BadUnitName, "a unit name such as nginx.service or apt-daily.timer",
+    |text| {
+        let is_part = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || br":-_.\".contains(&b));
+        let kinds = ["service", "socket", "timer", "mount", "automount", "swap", "path", "scope", "target"];
+        text.len() <= 255
+            && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text.rsplit_once('.').is_some_and(|(name, kind)| kinds.contains(&kind) && name.splitn(2, '@').all(is_part))
+    }
+}
+
+checked_text! {
+    /// The name of a container (wire-facts 3.7).
+    ContainerName, BadContainerName, "a container name: a letter or digit, then up to 127 letters, digits, _, . and -",
+    |text| {
+        text.len() <= 128
+            && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+    }
+}
+
 /// At most `max` characters: a-z or one of `first`, then any of a-z, 0-9 and `rest`.
 pub(crate) fn is_word(text: &str, max: usize, first: &str, rest: &str) -> bool {
     let mut chars = text.chars();

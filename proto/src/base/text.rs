@@ -71,6 +71,20 @@ pub fn shown(text: &str) -> String {
     out
 }
 
+/// As [`shown`], for what a program printed: line ends and tabs stay, and invalid UTF-8 becomes `\x..`.
+#[must_use]
+pub fn shown_bytes(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for piece in chunk.valid().split_inclusive(['\n', '\t']) {
+            let (words, separator) = piece.split_at(piece.trim_end_matches(['\n', '\t']).len());
+            text.extend([&shown(words), separator]);
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
 /// A number of things in words: `1 heartbeat`, `2 heartbeats`. For words that take an s.
 #[must_use]
 pub fn counted(count: u64, one: &str) -> String {

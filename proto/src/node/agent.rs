@@ -10,6 +10,7 @@ use crate::base::extensions::Extensions;
 use crate::node::asks::AskKind;
 use crate::node::feature::{FeatureName, Features};
 use crate::node::requests::REQUESTS;
+use crate::node::usage::DETAILS;
 use crate::orders::{Actor, OrderKind, OrderPolicy, Rule};
 
 /// The feature of an agent that ignores members of a reply's `extensions` that it does not know.
@@ -38,7 +39,7 @@ pub fn features() -> Features {
     let words = carried()
         .map(OrderKind::as_str)
         .chain(AskKind::ALL.iter().map(|ask| ask.as_str()))
-        .chain([EXTENSIONS, REQUESTS]);
+        .chain([EXTENSIONS, REQUESTS, DETAILS]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
 }

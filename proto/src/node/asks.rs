@@ -3,7 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::feature::FeatureName;
+use super::heartbeat::Message;
+use super::logs::Logs;
 use super::output::JobOutput;
+use super::services::{Containers, Services};
+use super::updates::CheckUpdates;
 use crate::base::ids::RequestId;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{ASK_BODY_MAX, JSON_DEPTH_MAX};
@@ -53,6 +57,14 @@ macro_rules! asks {
 asks! {
     /// The state of a script and its output so far.
     ExecStatus = "exec-status";
+    /// Starts a check for package updates.
+    CheckUpdates = "check-updates";
+    /// Failed and running units, or one unit.
+    Services = "services";
+    /// The containers of the Docker engine.
+    Containers = "containers";
+    /// Lines of a unit's journal or of a container's log.
+    Logs = "logs";
 }
 
 /// An ask as it travels. The node checks each by itself, so one that it does not know costs no other.
@@ -76,6 +88,8 @@ pub struct AskAnswer {
     pub id: RequestId,
     /// Why the node refused.
     pub refused: Option<AskRefusal>,
+    /// With `failed`: what went wrong, and how to fix it.
+    pub message: Option<Message>,
     /// The answer of that kind, as JSON.
     pub body: Option<String>,
 }
@@ -88,12 +102,14 @@ pub struct AskAnswer {
 pub enum AskRefusal {
     /// The agent does not know the kind.
     Unknown,
-    /// The node's policy does not allow the kind.
+    /// The node's policy does not allow the kind, or this log.
     Forbidden,
     /// The members are invalid.
     Malformed,
     /// The node's identity is frozen.
     Frozen,
+    /// The read failed, for example because there is no such container.
+    Failed,
 }
 
 /// Body of `exec-status`, answered by an [`ExecProgress`].

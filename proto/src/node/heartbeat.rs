@@ -21,6 +21,8 @@ use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::node::feature::Features;
 use crate::node::report::{Purpose, Report};
+use crate::node::updates::UpdateDetail;
+use crate::node::usage::{DiskUsage, UsageDetail};
 use crate::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
 
 /// A sentence from a node about itself.
@@ -69,6 +71,8 @@ pub struct HeartbeatFields {
     pub storage_total_bytes: Option<u64>,
     /// What is free of it, in bytes.
     pub storage_available_bytes: Option<u64>,
+    /// Usage by disk and by interface; see [`DETAILS`](super::usage::DETAILS).
+    pub usage: Option<UsageDetail>,
     /// The container runtime.
     pub runtime: Option<Runtime>,
     /// Upgradable packages.
@@ -190,6 +194,7 @@ pub enum GpuVendor {
 /// The upgradable packages of a node.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Updates {
     /// What is going on.
@@ -205,12 +210,15 @@ pub struct Updates {
     pub packages: Vec<Package>,
     /// Whether the machine has to be restarted.
     pub restart_required: bool,
+    /// What else the check found; see [`DETAILS`](super::usage::DETAILS).
+    pub detail: Option<Box<UpdateDetail>>,
     /// What is going on or went wrong.
     pub message: Option<Message>,
 }
 
 /// What a node does about its updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub enum UpdateState {
     /// Nothing.
     Idle,
@@ -224,6 +232,7 @@ pub enum UpdateState {
 
 /// One upgradable package.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Package {
     /// Its name.
@@ -308,6 +317,8 @@ impl TryFrom<HeartbeatFields> for Heartbeat {
                 ensure(fields.chain.is_none(), "chain", "with startId only")?;
             }
         }
+        let mut disks = fields.usage.iter().flat_map(|usage| usage.disks.iter());
+        ensure(disks.all(DiskUsage::is_in_bounds), "usage.disks", "available at most the total, inodes 0 to 100")?;
         if let Some(runtime) = &fields.runtime {
             ensure(runtime.gpus.len() <= GPUS_MAX, "runtime.gpus", "at most 16")?;
             let memory = |gpu: &Gpu| gpu.memory_bytes <= MEMORY_BYTES_MAX;

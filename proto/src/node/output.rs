@@ -1,12 +1,10 @@
 //! What a job printed: the first and the last 16 KiB, stored raw and escaped when shown (threats.md E-4).
 
-use std::fmt::Write as _;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::bytes::Base64;
 use crate::base::limits::OUTPUT_PART_MAX;
-use crate::base::text::{counted, shown};
+use crate::base::text::{counted, shown_bytes};
 
 /// Standard output and standard error of a job, in the order they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,19 +44,10 @@ impl JobOutput {
         bytes
     }
 
-    /// [`JobOutput::raw`] as text that is safe to show. Line ends and tabs stay, other control characters become `\u{..}`,
-    /// and invalid UTF-8 becomes `\x..`.
+    /// [`JobOutput::raw`] as text that is safe to show.
     #[must_use]
     pub fn shown(&self) -> String {
-        let mut text = String::new();
-        for chunk in self.raw().utf8_chunks() {
-            for piece in chunk.valid().split_inclusive(['\n', '\t']) {
-                let (words, separator) = piece.split_at(piece.trim_end_matches(['\n', '\t']).len());
-                text.extend([&shown(words), separator]);
-            }
-            let _ = write!(text, "{}", chunk.invalid().escape_ascii());
-        }
-        text
+        shown_bytes(&self.raw())
     }
 }
 

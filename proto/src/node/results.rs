@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::asks::AskAnswer;
 use super::heartbeat::Message;
 use super::output::JobOutput;
+use super::updates::UpdatesResult;
 use crate::base::bounded::List;
 use crate::base::ids::StartId;
 use crate::base::limits::{ASKS_MAX, JOBS_RUNNING_MAX, RESULTS_PER_CALL_MAX};
@@ -28,6 +29,7 @@ pub struct ResultsBody {
 }
 
 /// The result of one order on one node.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -38,6 +40,8 @@ pub struct JobResult {
     pub summary: JobSummary,
     /// What it printed.
     pub output: JobOutput,
+    /// What `install-updates` changed.
+    pub updates: Option<Box<UpdatesResult>>,
 }
 
 /// How a job ended. It quotes nothing that the job printed.

@@ -39,6 +39,7 @@ mod restart_service;
 mod signed;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod verified;
 mod words;
 
@@ -73,6 +74,7 @@ pub use rename::RenameNode;
 pub use restart::Restart;
 pub use restart_service::{BadServiceName, RestartService, ServiceName};
 pub use signed::{Draft, DraftError, OrderSignature, ReadDraft, SignedOrder};
+pub use updates::{InstallUpdates, UpdateScope};
 pub use verified::VerifiedOrder;
 pub use words::words;
 
@@ -234,4 +236,6 @@ orders! {
     Restart: Restart;
     /// Nodes restart a systemd service.
     RestartService: RestartService;
+    /// Nodes upgrade their packages.
+    InstallUpdates: InstallUpdates;
 }

@@ -5,20 +5,16 @@ use serde::{Deserialize, Serialize};
 use super::body::{Actor, Flow, OrderBody};
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
+use crate::base::names::UnitName;
 use crate::checked_text;
 
 /// The agent's own unit and the units of its jobs.
-const AGENT_UNITS: [&str; 3] = ["lucia-node-agent.", "lucia-exec-", "lucia-restart-"];
+const AGENT_UNITS: [&str; 4] = ["lucia-install-updates-", "lucia-node-agent.", "lucia-exec-", "lucia-restart-"];
 
 checked_text! {
-    /// A service by the grammar of systemd.unit(5). It cannot be read as an option, a path, a pattern or a template.
+    /// The [`UnitName`] of a service.
     ServiceName, BadServiceName, "a service name such as nginx.service or getty@tty1.service",
-    |text| {
-        let is_part = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || br":-_.\".contains(&b));
-        text.len() <= 255
-            && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && text.strip_suffix(".service").is_some_and(|name| name.splitn(2, '@').all(is_part))
-    }
+    |text| text.ends_with(".service") && text.parse::<UnitName>().is_ok()
 }
 
 impl ServiceName {

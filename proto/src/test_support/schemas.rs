@@ -6,7 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Value, json};
 
 use crate::base::acts::Act;
-use crate::base::bounded::Text;
+use crate::base::bounded::{List, Text};
 use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::{BootId, NodeId, StartId, TaskId};
@@ -17,6 +17,7 @@ use crate::node::challenge::{ChallengeId, Nonce};
 use crate::node::feature::FeatureName;
 use crate::node::heartbeat::GpuUuid;
 use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
+use crate::node::logs::LogPosition;
 use crate::orders::lists::SignedNames;
 use crate::orders::owner::{CredentialId, OwnerId, OwnerName};
 use crate::orders::roster::SignedRoster;
@@ -59,6 +60,7 @@ schemas! {
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("What a state is about: of SSH keys their account.", "^[a-z_][a-z0-9._-]*$", 64),
     FeatureName => text("Something an agent can do, such as a kind of order.", "^[a-z][a-z0-9-]*$", 32),
+    LogPosition => text("Where an answer of a log ended.", "^[A-Za-z0-9=;]+$", 256),
     TaskId => text("One approved installation.", UUID, 36),
     BootId => text("One boot of a machine.", UUID, 36),
     Fingerprint => text("The SHA-256 of a public key's DER.", HEX_32, 64),
@@ -146,6 +148,20 @@ impl<const MAX: usize> JsonSchema for Base64<MAX> {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         Schema::try_from(base64(MAX)).unwrap_or_else(|_| unreachable!("a schema is an object"))
+    }
+}
+
+impl<T: JsonSchema, const MAX: usize> JsonSchema for List<T, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("ListOf{MAX}{}", T::schema_name()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": "array", "maxItems": MAX, "items": generator.subschema_for::<T>()})
     }
 }
 

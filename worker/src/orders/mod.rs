@@ -30,8 +30,11 @@ pub fn act(head: &OrderHead, body: &Body, facts: &Facts<'_>, now: UnixTime) -> R
         Body::CloneDecision(body) => body.act(head, facts, now),
         Body::RemoveIdentity(body) => body.act(head, facts, now),
         Body::Rename(body) => body.act(head, facts, now),
-        Body::SshKey(_) | Body::Exec(_) | Body::ExecStop(_) | Body::Restart(_) | Body::RestartService(_) => {
-            Err(Obstacle::Elsewhere)
-        }
+        Body::SshKey(_)
+        | Body::Exec(_)
+        | Body::ExecStop(_)
+        | Body::Restart(_)
+        | Body::RestartService(_)
+        | Body::InstallUpdates(_) => Err(Obstacle::Elsewhere),
     }
 }

@@ -22,6 +22,9 @@ const KEYS: &str = "/etc/ssh/lucia-authorized-keys";
 
 pub(super) fn well(asked: &FakeQuestion) -> Said {
     match asked {
+        FakeQuestion::Run(Program::ReadJournal(..) | Program::CheckUpdates { .. }) => {
+            panic!("{asked:?} was not scripted")
+        }
         FakeQuestion::Run(Program::ShowSshd) => Said::Ends(0, SHOWN),
         FakeQuestion::Run(Program::LookUpGroup(_)) => Said::Ends(0, "lucia-owners:*:20000:alice\n"),
         FakeQuestion::Run(Program::LookUpAccounts(names)) => Said::Says(

@@ -9,7 +9,7 @@ use crate::managed::heartbeat::heartbeat;
 
 fn sent(readings: &Readings) -> Result<Heartbeat, lucia_proto::base::bounded::OutOfBounds> {
     let node = "0".repeat(32).parse::<NodeId>().unwrap();
-    heartbeat(&node, &"n1".parse().unwrap(), readings, None, None, (None, Extensions::default()))
+    heartbeat(&node, &"n1".parse().unwrap(), (readings, true), None, None, (None, Extensions::default()))
 }
 
 // spec: AG-70
@@ -117,7 +117,7 @@ fn numbers_are_in_bounds_or_absent() {
         (u64::MAX, u64::MAX, 4096, None),
         (1, u64::MAX, 4096, Some((4096, 4096))),
     ] {
-        assert_eq!(bytes_of(blocks, available, size), want, "{blocks} {available} {size}");
+        assert_eq!(detail::bytes_of(blocks, available, size), want, "{blocks} {available} {size}");
     }
-    assert_eq!(storage(&Root::at(std::path::Path::new("/nowhere/at/all"))), None);
+    assert_eq!(detail::disk(&Root::system(), "/nowhere/at/all"), None);
 }

@@ -11,6 +11,7 @@ use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::results::JobSummary;
+use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderId;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +21,7 @@ use crate::host::state::StateError;
 
 /// Results that keep their output while they wait for the controller.
 pub const OUTPUTS_WAITING_MAX: usize = 64;
-const FILE_MAX: usize = 64 * 1024;
+const FILE_MAX: usize = 128 * 1024;
 const _: () = assert!(OUTPUTS_WAITING_MAX * FILE_MAX <= 8 << 20);
 const MODE: u32 = 0o600;
 
@@ -36,6 +37,9 @@ pub struct JobFile {
     pub output: JobOutput,
     /// Absent until it ends.
     pub summary: Option<JobSummary>,
+    /// What `install-updates` changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updates: Option<Box<UpdatesResult>>,
 }
 
 /// The start of a job.

@@ -1,14 +1,16 @@
-//! The process of a job: it records the start, runs one program, keeps its output within bounds, and records the end.
+//! The process of a job: it records the start, runs programs, keeps their output within bounds, and records the end.
 
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, Command};
+use std::io::{PipeReader, PipeWriter};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::Message;
-use lucia_proto::node::output::OutputBuffer;
+use lucia_proto::node::output::{JobOutput, OutputBuffer};
 use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::node::updates::UpdatesResult;
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGTERM};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
@@ -18,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
 use crate::host::boot;
+use crate::host::command::command;
 use crate::host::failed::{Failed, OrFailed as _, tolerate};
 use crate::host::root::Root;
 use crate::units::job::{Job, JobLimits};
@@ -44,16 +47,6 @@ pub trait Work {
     fn work(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failed>>;
 }
 
-/// A command with a clean environment and a process group of its own. Unlike the job, the OOM killer may take it.
-#[must_use]
-#[expect(clippy::disallowed_methods, reason = "the job is the named exception of design.md N1")]
-pub fn command(program: &'static str) -> Command {
-    let mut command = Command::new("/usr/bin/choom");
-    command.args(["-n", "0", "--", program]).process_group(0).env_clear();
-    command.envs([("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"), ("LANG", "C.UTF-8")]);
-    command
-}
-
 /// A job whose start is recorded.
 #[derive(Debug)]
 pub struct JobProcess {
@@ -64,6 +57,7 @@ pub struct JobProcess {
     cgroup: JobCgroup,
     files: JobFiles,
     file: JobFile,
+    output: OutputBuffer,
     stop: Signal,
 }
 
@@ -80,7 +74,7 @@ impl JobProcess {
         let (files, boot_id) = (JobFiles::open(root)?, boot::boot_id(root)?);
         let start = JobStart { unit: job.unit(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
         let file = files.claim(job.order, start)?;
-        Ok(Self { root: root.clone(), job, cgroup, files, file, stop })
+        Ok(Self { root: root.clone(), job, cgroup, files, file, output: OutputBuffer::default(), stop })
     }
 
     /// An end at this moment.
@@ -111,6 +105,24 @@ impl JobProcess {
         self.files.write(self.job.order, &self.file)
     }
 
+    /// Adds what an installation changed to the result.
+    pub fn record_updates(&mut self, updates: UpdatesResult) {
+        self.file.updates = Some(Box::new(updates));
+    }
+
+    /// Adds a line to the output.
+    pub fn say(&mut self, line: &str) {
+        self.output.push(format!("{line}\n").as_bytes());
+        self.save(self.output.output());
+    }
+
+    fn save(&mut self, output: JobOutput) {
+        if output != self.file.output {
+            self.file.output = output;
+            let _ = self.files.write(self.job.order, &self.file).or_else(tolerate);
+        }
+    }
+
     /// Waits for PID 1 to stop the unit.
     pub async fn is_stopped_within(&mut self, span: Duration) -> bool {
         timeout(span, self.stop.recv()).await.is_ok()
@@ -120,24 +132,56 @@ impl JobProcess {
     ///
     /// # Errors
     /// When the program did not start.
-    pub async fn run(&mut self, mut command: Command) -> Result<JobSummary, Failed> {
+    pub async fn run(&mut self, program: Command) -> Result<JobSummary, Failed> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
-        // A script that runs as another account must be able to open /dev/stderr.
-        nix::sys::stat::fchmod(&writer, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
-        let mut capture =
-            Capture { pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?), kept: OutputBuffer::default() };
-        let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn().or_failed("cannot start it")?;
-        // It holds the writing end, which would keep the pipe open.
-        drop(command);
-
+        let mut capture = self.capture(reader)?;
+        let mut child = spawn(program, writer)?;
         let interrupted = self.watch(&mut child, &mut exited, &mut capture).await;
         if interrupted.is_none() {
             let _ = timeout(FLUSH, capture.drain()).await;
         }
         let had_leftovers = self.end_others(&mut capture).await;
+        Ok(self.conclude(child, capture, interrupted, had_leftovers).await)
+    }
+
+    /// Runs a program until it exits, despite the time limit and any stop, and leaves alone what it started.
+    ///
+    /// # Errors
+    /// When the program did not start.
+    pub async fn run_to_its_end(&mut self, program: Command) -> Result<JobSummary, Failed> {
+        let mut exited = signal(SignalKind::child())?;
+        let ((to_relay, writer), (reader, from_relay)) = (std::io::pipe()?, std::io::pipe()?);
+        let mut capture = self.capture(reader)?;
+        // tee keeps reading once this process is gone, so neither dpkg nor a daemon that it started dies of SIGPIPE.
+        command("/usr/bin/tee")
+            .args(["-p", "/dev/null"])
+            .stdin(to_relay)
+            .stdout(from_relay)
+            .stderr(Stdio::null())
+            .spawn()?;
+        let mut child = spawn(program, writer)?;
+        while self.watch(&mut child, &mut exited, &mut capture).await.is_some() {}
+        Ok(self.conclude(child, capture, None, false).await)
+    }
+
+    fn capture(&mut self, reader: PipeReader) -> Result<Capture, Failed> {
+        Ok(Capture {
+            pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
+            kept: std::mem::take(&mut self.output),
+        })
+    }
+
+    async fn conclude(
+        &mut self,
+        mut child: Child,
+        mut capture: Capture,
+        interrupted: Option<JobEnd>,
+        had_leftovers: bool,
+    ) -> JobSummary {
         let _ = timeout(FLUSH, capture.drain()).await;
-        self.file.output = capture.kept.output();
+        self.output = capture.kept;
+        self.file.output = self.output.output();
 
         let status = child.try_wait().ok().flatten();
         let exit_code = status.and_then(|status| status.code()?.try_into().ok()).filter(|_| interrupted.is_none());
@@ -149,7 +193,7 @@ impl JobProcess {
             (had_leftovers && end == JobEnd::Done)
                 .then_some("its background processes were ended; use systemd-run to keep one")
         };
-        Ok(JobSummary { exit_code, signal, reason: reason.and_then(Message::fitted), ..self.summary(end) })
+        JobSummary { exit_code, signal, reason: reason.and_then(Message::fitted), ..self.summary(end) }
     }
 
     /// Collects output until the program exits, or returns what interrupted it.
@@ -162,11 +206,7 @@ impl JobProcess {
                 _ = self.stop.recv() => return Some(JobEnd::Stopped),
                 () = sleep_until(deadline) => return Some(JobEnd::TimedOut),
                 () = sleep_until(save) => {
-                    let output = capture.kept.output();
-                    if output != self.file.output {
-                        self.file.output = output;
-                        let _ = self.files.write(self.job.order, &self.file).or_else(tolerate);
-                    }
+                    self.save(capture.kept.output());
                     save = Instant::now() + SAVE_EVERY;
                 }
                 () = capture.drain(), if capture.pipe.is_some() => {}
@@ -186,6 +226,13 @@ impl JobProcess {
         }
         any
     }
+}
+
+/// Consumes the command, whose copy of the writing end would keep the pipe open.
+fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failed> {
+    // A script that runs as another account must be able to open /dev/stderr.
+    nix::sys::stat::fchmod(&output, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
+    program.stdout(output.try_clone()?).stderr(output).spawn().or_failed("cannot start it")
 }
 
 /// The pipe of a program's standard output and standard error, until it is closed.

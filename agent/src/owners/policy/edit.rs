@@ -32,6 +32,7 @@ const HEAD: &str = "\
 const ASKS_HEAD: &str = "
 [asks]
 # Reads that no owner signs: \"allow\" or \"forbid\". A stolen controller can read whatever is allowed here.
+# To show only some logs, list them: logs = [\"nginx.service\", \"container:web\"]
 ";
 
 const UNCHANGED: &str = "/etc/lucia/agent-policy.toml was not changed";
@@ -96,6 +97,7 @@ pub fn set_ask(root: &Root, ask: AskKind, allowed: bool) -> Result<(), EditError
     };
     set_line(root, (ask.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }), in_its_table, |mut file| {
         file.asks.retain(|other| *other != ask);
+        file.logs.retain(|_| ask != AskKind::Logs);
         file.asks.extend(allowed.then_some(ask));
         file
     })

@@ -1,0 +1,118 @@
+//! The update check, which PID 1 runs as `lucia-node-agent check-updates`.
+
+use std::time::Duration;
+
+use lucia_daemon::clock::SystemClock;
+use lucia_proto::base::limits::{UPDATE_COUNT_MAX, UPDATE_PACKAGES_MAX};
+use lucia_proto::base::time::{Clock as _, UnixTime};
+use lucia_proto::node::heartbeat::{Message, Package, UpdateState, Updates};
+use lucia_proto::node::updates::UpdateDetail;
+use lucia_proto::orders::{InstallUpdates, UpdateScope};
+use tokio::time::Instant;
+
+use super::machine::{self, APT_GET};
+use super::output::{AptSimulation, plain};
+use super::plan::{AptSurvey, query, services_to_restart, setting, write_private};
+use crate::host::chain;
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+
+const LISTS_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The loop tries again later, so a check does not wait long for another apt.
+const LOCK_WAIT: Duration = Duration::from_secs(20);
+const UNATTENDED_UPGRADES: &str = "unattended-upgrades";
+const UPGRADERS: [&str; 4] = [UNATTENDED_UPGRADES, "cron-apt", "apt-dater-host", "landscape-client"];
+
+/// The summary before the first check.
+pub const UNCHECKED: Updates = Updates {
+    state: UpdateState::Idle,
+    checked_at: None,
+    count: 0,
+    security_count: 0,
+    packages: Vec::new(),
+    restart_required: false,
+    detail: None,
+    message: None,
+};
+
+/// What a check prints: the summary, or why there is none.
+pub type UpdateFindings = Result<Updates, String>;
+
+/// Refreshes the lists if they are old or somebody asked, and counts.
+pub async fn run(root: &Root, asked: bool) -> UpdateFindings {
+    let waited = machine::wait_for_locks(root, Instant::now() + LOCK_WAIT).await;
+    waited.and_then(|()| check(root, asked)).map_err(|error| match machine::lock_holder(root) {
+        // While another apt is at work, dpkg only looks broken.
+        Some(holder) => format!("{holder} holds apt's lock; the node will check again"),
+        None => chain(&*error),
+    })
+}
+
+fn check(root: &Root, asked: bool) -> Result<Updates, Failed> {
+    let (lists_from, message) = refresh(root, asked);
+    let survey = AptSurvey::read(root)?;
+    let plan = |scope| survey.plan(root, &InstallUpdates { scope, held_too: false });
+    let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
+    let notes: Vec<_> = message.into_iter().chain(left_out(&survey.available, &security.simulation)).collect();
+    let is_on = |name| {
+        name != UNATTENDED_UPGRADES
+            || setting("APT::Periodic::Unattended-Upgrade").is_ok_and(|days| !matches!(days.as_str(), "" | "0"))
+    };
+    let upgraders = UPGRADERS.into_iter().filter(|name| survey.installed.contains_key(*name) && is_on(*name));
+    let detail = UpdateDetail {
+        lists_from,
+        kept_back: all.kept_back,
+        services_to_restart: services_to_restart(),
+        newer_kernel: machine::newer_kernel(root).as_deref().and_then(plain),
+        other_upgraders: upgraders.filter_map(plain).collect(),
+    };
+    Ok(Updates {
+        restart_required: machine::restart_required(root),
+        detail: Some(Box::new(detail)),
+        message: Message::fitted(&notes.join(". ")).filter(|_| !notes.is_empty()),
+        ..summary(&all.simulation, &security.simulation)
+    })
+}
+
+/// Names the security updates that the security count leaves out, which nobody would notice otherwise.
+fn left_out(available: &AptSimulation, security: &AptSimulation) -> Option<String> {
+    let left = available.upgrades().filter(|(name, new)| new.is_security && !security.installs.contains_key(*name));
+    let names: Vec<_> = left.map(|(name, _)| name.as_str()).collect();
+    let (first, more) = (names.chunks(3).next()?.join(", "), if names.len() > 3 { " and more" } else { "" });
+    Some(format!("--security skips the fixes for {first}{more}; install all updates, with --held-too for Docker"))
+}
+
+/// Returns how old the lists are afterwards, and why if they are still old.
+fn refresh(root: &Root, asked: bool) -> (Option<UnixTime>, Option<String>) {
+    let now = SystemClock.now();
+    let from = machine::lists_from(root, now);
+    if !asked && from.is_some_and(|from| now.since(from) < LISTS_AGE_MAX) {
+        return (from, None);
+    }
+    // By default, apt only warns about a source that it cannot reach.
+    let refreshed = query(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]);
+    match refreshed.and_then(|_| write_private(&machine::refresh_stamp(root), b"\n")) {
+        Ok(()) => (Some(now), None),
+        Err(error) => (
+            from,
+            Some(format!("cannot refresh the package lists: {error}; run `apt-get update` on the node for details")),
+        ),
+    }
+}
+
+/// The counts and the first packages, security updates first, always within a heartbeat's bounds.
+pub(super) fn summary(all: &AptSimulation, security: &AptSimulation) -> Updates {
+    let named = all.upgrades().filter_map(|(name, new)| {
+        let security = new.is_security || security.installs.contains_key(name);
+        Some(Package { name: plain(name)?, current: plain(new.from.as_ref()?)?, candidate: plain(&new.to)?, security })
+    });
+    let (urgent, others): (Vec<_>, Vec<_>) = named.partition(|package| package.security);
+    let counted = |plan: &AptSimulation, max: u32| plan.upgrades().count().try_into().unwrap_or(max).min(max);
+    let count = counted(all, UPDATE_COUNT_MAX);
+    Updates {
+        count,
+        security_count: counted(security, count),
+        packages: urgent.into_iter().chain(others).take(UPDATE_PACKAGES_MAX).collect(),
+        ..UNCHECKED
+    }
+}

@@ -1,0 +1,137 @@
+//! What the machine's files say about apt: locks, the age of the lists, disk space, and whether it needs a reboot.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use lucia_proto::base::text::bytes;
+use lucia_proto::base::time::UnixTime;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+use nix::sys::statvfs::statvfs;
+use tokio::time::{Instant, sleep};
+
+use super::output::InstalledPackages;
+use super::version;
+use crate::host::failed::Failed;
+use crate::host::read_text;
+use crate::host::root::Root;
+
+/// A machine without it reports no updates.
+pub const APT_GET: &str = "/usr/bin/apt-get";
+/// The files that apt and dpkg lock.
+pub const APT_LOCKS: [&str; 4] =
+    ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/cache/apt/archives/lock", "/var/lib/apt/lists/lock"];
+const LISTS: &str = "/var/lib/apt/lists";
+
+/// Fails on a machine without apt.
+pub fn require_apt(root: &Root) -> Result<(), Failed> {
+    if root.join(APT_GET).exists() { Ok(()) } else { Err(Failed::new("this node does not use apt")) }
+}
+
+fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
+    std::fs::read_dir(dir).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+}
+
+/// The program that holds one of apt's locks. Asking takes no lock.
+#[must_use]
+pub fn lock_holder(root: &Root) -> Option<String> {
+    APT_LOCKS.iter().find_map(|path| {
+        let mut lock =
+            libc::flock { l_type: libc::F_WRLCK.try_into().ok()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+        fcntl(File::open(root.join(path)).ok()?, FcntlArg::F_GETLK(&mut lock)).ok()?;
+        (i32::from(lock.l_type) != libc::F_UNLCK).then(|| {
+            let name = read_text(&root.join(&format!("proc/{}/comm", lock.l_pid)), 64);
+            format!("{} (process {})", name.as_deref().unwrap_or("another program").trim(), lock.l_pid)
+        })
+    })
+}
+
+/// Waits until apt is free. At the deadline it fails with the holder's name.
+pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failed> {
+    while let Some(holder) = lock_holder(root) {
+        if Instant::now() >= deadline {
+            return Err(Failed::new(format!("{holder} holds apt's lock; try again once it has finished")));
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// Fails, with the cure, if dpkg has unfinished work.
+pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(), Failed> {
+    let broken: Vec<_> =
+        packages.iter().filter(|(_, package)| !package.is_configured).map(|(name, _)| name.as_str()).take(4).collect();
+    let what = if !broken.is_empty() {
+        format!("dpkg has not finished configuring {}", broken.join(", "))
+    } else if names(&root.join("var/lib/dpkg/updates")).any(|name| name.parse::<u32>().is_ok()) {
+        "dpkg was interrupted".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failed::new(format!("{what}; run `dpkg --configure -a; apt-get --fix-broken install` on the node")))
+}
+
+/// Written after each complete refresh, of which apt itself keeps no record.
+#[must_use]
+pub fn refresh_stamp(root: &Root) -> PathBuf {
+    root.runtime().join("lists-refreshed")
+}
+
+/// When all lists were last known to be current: at our last refresh, or when the oldest of them was published.
+#[must_use]
+pub fn lists_from(root: &Root, now: UnixTime) -> Option<UnixTime> {
+    let modified = |path: PathBuf| {
+        Some(UnixTime::from_secs(path.metadata().ok()?.mtime().try_into().ok()?)).filter(|at| *at <= now)
+    };
+    let releases = names(&root.join(LISTS)).filter(|name| name.ends_with("Release"));
+    releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp(root)))
+}
+
+/// An installed kernel that is newer than the running one.
+#[must_use]
+pub fn newer_kernel(root: &Root) -> Option<String> {
+    let running = read_text(&root.join("proc/sys/kernel/osrelease"), 256).ok()?;
+    let files: Vec<_> = names(&root.join("boot")).collect();
+    version::newer_kernel(running.trim(), files.iter().filter_map(|name| name.strip_prefix("vmlinuz-")))
+        .map(str::to_owned)
+}
+
+/// Nothing of this is stored, so a reboot clears it.
+#[must_use]
+pub fn restart_required(root: &Root) -> bool {
+    root.join("run/reboot-required").exists() || newer_kernel(root).is_some()
+}
+
+/// What another kernel will take in `/boot`, judging by those that are there.
+#[must_use]
+pub fn kernel_bytes(root: &Root) -> u64 {
+    let boot = root.join("boot");
+    let largest = |prefix| {
+        names(&boot)
+            .filter(|name| name.starts_with(prefix))
+            .filter_map(|name| Some(boot.join(name).metadata().ok()?.len()))
+            .max()
+    };
+    ["vmlinuz-", "initrd.img-", "System.map-"].into_iter().filter_map(largest).fold(0, u64::saturating_add)
+}
+
+/// Fails, with the cure, unless each directory has so many bytes free. Needs on one file system add up.
+pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failed> {
+    let mut disks = BTreeMap::new();
+    for &(dir, need) in needs {
+        let (Ok(file), Ok(disk)) = (root.join(dir).metadata(), statvfs(&root.join(dir))) else { continue };
+        let (.., total) = disks.entry(file.dev()).or_insert((dir, disk, 0_u64));
+        *total = total.saturating_add(need);
+    }
+    disks.into_values().try_for_each(|(dir, disk, need)| {
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        if free >= need {
+            return Ok(());
+        }
+        let (free, need) = (bytes(free), bytes(need));
+        Err(Failed::new(format!("{dir} has {free} free and the updates need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
+    })
+}

@@ -1,0 +1,17 @@
+//! apt and dpkg, for the update check and for `install-updates`. Each runs in a unit of its own, never in the daemon.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`version`] | Debian's version order, and kernels |
+//! | [`output`] | what apt and dpkg print |
+//! | [`machine`] | locks, the age of the lists, disk space, reboots |
+//! | [`plan`] | the one resolver behind both the count and the installation |
+//! | [`check`] | the summary that heartbeats carry |
+
+pub mod check;
+pub mod machine;
+pub mod output;
+pub mod plan;
+#[cfg(test)]
+mod tests;
+pub mod version;

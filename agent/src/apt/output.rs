@@ -1,0 +1,135 @@
+//! Reads what apt-get (2.6 and 3.0), apt-cache and dpkg-query print in the C locale.
+
+use std::collections::BTreeMap;
+
+use lucia_proto::base::bounded::Text;
+use lucia_proto::node::updates::{PackageChange, UpdatesResult};
+
+use super::version::compare;
+
+/// The format in which [`packages`] expects dpkg's database.
+pub const PACKAGE_FORMAT: &str = "--showformat=${Package} ${Architecture} ${Status} ${Version} ${Installed-Size}\\n";
+
+/// Text that takes one byte of JSON for each character, so that bounds on characters also bound a report's size.
+#[must_use]
+pub fn plain<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
+    Text::fitted(&text.replace(|c| !(' '..='~').contains(&c) || c == '"' || c == '\\', "?"))
+}
+
+/// A package in dpkg's database.
+#[derive(Debug)]
+pub struct InstalledPackage {
+    /// Its version.
+    pub version: String,
+    /// Root has put it on hold.
+    pub is_held: bool,
+    /// dpkg has finished with it.
+    pub is_configured: bool,
+    /// Its size on disk.
+    pub kibibytes: u64,
+}
+
+/// By the name that apt uses, which includes the architecture only if that is foreign.
+pub type InstalledPackages = BTreeMap<String, InstalledPackage>;
+
+/// The packages that are at least partly installed.
+#[must_use]
+pub fn packages(output: &str, native: &str) -> InstalledPackages {
+    let package = |line: &str| {
+        let [name, architecture, wanted, flag, state, version, size] =
+            line.split(' ').collect::<Vec<_>>().try_into().ok()?;
+        let name =
+            if [native, "all"].contains(&architecture) { name.to_owned() } else { format!("{name}:{architecture}") };
+        let package = InstalledPackage {
+            version: version.to_owned(),
+            is_held: wanted == "hold",
+            is_configured: (flag, state) == ("ok", "installed"),
+            kibibytes: size.parse().unwrap_or(0),
+        };
+        (!matches!(state, "not-installed" | "config-files")).then_some((name, package))
+    };
+    output.lines().filter_map(package).collect()
+}
+
+/// What was upgraded and added. A package that failed to configure is neither.
+#[must_use]
+pub fn changes(before: &InstalledPackages, after: &InstalledPackages) -> UpdatesResult {
+    let changed = after.iter().filter_map(|(name, now)| {
+        let from = before.get(name).map(|package| package.version.as_str());
+        let change = PackageChange { name: plain(name)?, from: from.and_then(plain), to: plain(&now.version)? };
+        (now.is_configured && from != Some(&now.version)).then_some(change)
+    });
+    let (upgraded, added): (Vec<_>, Vec<_>) = changed.partition(|change| change.from.is_some());
+    UpdatesResult {
+        upgraded: upgraded.into_iter().collect(),
+        added: added.into_iter().collect(),
+        ..UpdatesResult::default()
+    }
+}
+
+/// A version that apt would install.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackageCandidate {
+    /// The installed version; absent for a new package.
+    pub from: Option<String>,
+    /// The new version.
+    pub to: String,
+    /// It comes from a security origin, or supersedes a missed version that does.
+    pub is_security: bool,
+}
+
+/// What `apt-get --simulate upgrade` would do.
+#[derive(Clone, Debug, Default)]
+pub struct AptSimulation {
+    /// By name.
+    pub installs: BTreeMap<String, PackageCandidate>,
+    /// Packages with a newer version that it would not install.
+    pub kept_back: Vec<String>,
+}
+
+impl AptSimulation {
+    /// Reads its output.
+    #[must_use]
+    pub fn parse(output: &str) -> Self {
+        let kept = output.lines().skip_while(|line| *line != "The following packages have been kept back:").skip(1);
+        let kept = kept.take_while(|line| line.starts_with(' ')).flat_map(str::split_whitespace);
+        Self { installs: output.lines().filter_map(candidate).collect(), kept_back: kept.map(str::to_owned).collect() }
+    }
+
+    /// The packages that are not new.
+    pub fn upgrades(&self) -> impl Iterator<Item = (&String, &PackageCandidate)> {
+        self.installs.iter().filter(|(_, candidate)| candidate.from.is_some())
+    }
+
+    /// Reads `apt-cache madison`: a point release must not hide a security update that the machine has missed.
+    pub fn mark_superseded_security(&mut self, madison: &str) {
+        for line in madison.lines().filter(|line| line.ends_with(" Packages")) {
+            if let [name, "|", version, "|", _, suite, ..] = *line.split_whitespace().collect::<Vec<_>>()
+                && let Some(PackageCandidate { from: Some(from), to, is_security }) = self.installs.get_mut(name)
+            {
+                *is_security |= names_security(suite) && compare(from, version).is_lt() && compare(version, to).is_le();
+            }
+        }
+    }
+}
+
+/// `Inst libc6 [2.36-9] (2.36-10 Debian:12.5/stable, Debian-Security:12/stable-security [amd64]) [libc6-dev:amd64 ]`
+fn candidate(line: &str) -> Option<(String, PackageCandidate)> {
+    let (package, rest) = line.strip_prefix("Inst ")?.split_once(" (")?;
+    let (name, from) = package.split_once(' ').map_or((package, None), |(name, from)| (name, Some(from)));
+    let (to, origins) = rest.split_once(' ')?;
+    let from = from.map(|from| from.trim_matches(['[', ']']).to_owned());
+    Some((
+        name.to_owned(),
+        PackageCandidate { from, to: to.to_owned(), is_security: names_security(origins.split('[').next()?) },
+    ))
+}
+
+fn names_security(origins: &str) -> bool {
+    origins.to_ascii_lowercase().split([' ', ',', ':', '/']).any(|word| word.ends_with("-security"))
+}
+
+/// The rest of each line that starts with `key`.
+pub fn values<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+    output.lines().filter_map(move |line| line.strip_prefix(key))
+}

@@ -1,0 +1,234 @@
+//! The one resolver behind both the count and the installation.
+//!
+//! Packages are excluded by pins in a temporary file that only our own apt reads. So the machine's holds and marks never
+//! change, and no package is ever named to `apt-get` (threats.md E-5).
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use lucia_proto::base::bounded::Counted;
+use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
+use lucia_proto::orders::{InstallUpdates, UpdateScope};
+
+use super::machine::{self, APT_GET};
+use super::output::{self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, plain, values};
+use super::version::compare;
+use crate::host::command::command;
+use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::root::Root;
+
+/// Docker and containerd, as Debian, Docker and Moby package them.
+const ENGINE: [&str; 10] = [
+    "containerd",
+    "containerd.io",
+    "docker-ce",
+    "docker-ce-cli",
+    "docker-ce-rootless-extras",
+    "docker-cli",
+    "docker.io",
+    "moby-cli",
+    "moby-containerd",
+    "moby-engine",
+];
+/// These override the machine's own settings.
+const UPGRADE: [&str; 11] = [
+    "upgrade",
+    "--with-new-pkgs",
+    "--no-remove",
+    "-oAPT::Get::AutomaticRemove=false",
+    "-oAPT::Ignore-Hold=false",
+    "-oAPT::Get::Show-Versions=false",
+    "-oAPT::Color=false",
+    "-oquiet=1",
+    "-oDpkg::Use-Pty=false",
+    "-oDpkg::Options::=--force-confdef",
+    "-oDpkg::Options::=--force-confold",
+];
+const UNATTENDED: [(&str, &str); 5] = [
+    ("DEBIAN_FRONTEND", "noninteractive"),
+    ("NEEDRESTART_MODE", "l"),
+    ("UCF_FORCE_CONFFOLD", "1"),
+    ("APT_LISTCHANGES_FRONTEND", "none"),
+    ("HOME", "/root"),
+];
+/// Room for dpkg's database, logs, and what maintainer scripts generate.
+const SPARE_BYTES: u64 = 64 << 20;
+
+/// The output of a program that installs nothing, and so may be killed after five minutes. Fails with its first error.
+pub fn query<'a>(program: &'static str, arguments: impl IntoIterator<Item = &'a str>) -> Result<String, Failed> {
+    let output = command("/usr/bin/timeout")
+        .args(["--kill-after=10", "300", program])
+        .args(arguments)
+        .envs(UNATTENDED)
+        .output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    match (output.status.code(), values(&errors, "E: ").chain(errors.lines()).next()) {
+        (Some(0), _) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        (Some(124), _) => Err(Failed::new(format!("{program} timed out"))),
+        (_, Some(error)) => Err(Failed::new(format!("{error:.300}"))),
+        (_, None) => Err(Failed::new(format!("{program} failed with {}", output.status))),
+    }
+}
+
+/// One of apt's settings; empty if it is not set.
+pub fn setting(key: &str) -> Result<String, Failed> {
+    Ok(query("/usr/bin/apt-config", ["shell", "V", key])?.trim().trim_start_matches("V=").trim_matches('\'').to_owned())
+}
+
+/// Reads dpkg's database.
+pub fn installed() -> Result<InstalledPackages, Failed> {
+    let native = query("/usr/bin/dpkg", ["--print-architecture"])?;
+    Ok(output::packages(&query("/usr/bin/dpkg-query", ["--show", PACKAGE_FORMAT])?, native.trim()))
+}
+
+/// Services that use old libraries, if needrestart is installed. It only lists them.
+#[must_use]
+pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
+    let output = query("/usr/sbin/needrestart", ["-b", "-l", "-r", "l"]).ok()?;
+    let is_our_job = |unit: &&str| unit.starts_with("lucia-install-updates-");
+    Some(values(&output, "NEEDRESTART-SVC: ").filter(|unit| !is_our_job(unit)).filter_map(plain).collect())
+}
+
+/// Writes a file in `/run`, which need not survive a crash.
+pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Failed> {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(bytes)).or_failed(format!("cannot write {}", path.display()))
+}
+
+fn simulate(pins: Option<&str>) -> Result<AptSimulation, Failed> {
+    let output = query(APT_GET, UPGRADE.into_iter().chain(pins).chain(["--simulate"]));
+    Ok(AptSimulation::parse(&output.or_failed("`apt-get --simulate upgrade` fails on the node")?))
+}
+
+/// The machine's packages, and what apt would do if nothing were excluded.
+#[derive(Debug)]
+pub struct AptSurvey {
+    /// dpkg's database.
+    pub installed: InstalledPackages,
+    /// Without exclusions.
+    pub available: AptSimulation,
+}
+
+impl AptSurvey {
+    /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair.
+    pub fn read(root: &Root) -> Result<Self, Failed> {
+        let installed = installed()?;
+        machine::require_configured(root, &installed)?;
+        let mut available = simulate(None)?;
+        if !available.installs.is_empty() {
+            let names = available.installs.keys().map(String::as_str);
+            available
+                .mark_superseded_security(&query("/usr/bin/apt-cache", ["madison", "--"].into_iter().chain(names))?);
+        }
+        Ok(Self { installed, available })
+    }
+
+    fn exclusion(&self, name: &str, order: &InstallUpdates) -> Option<KeptBackReason> {
+        // Root's own pins can ask for a downgrade, which is not an update.
+        let is_not_newer =
+            |new: &PackageCandidate| new.from.as_ref().is_some_and(|from| compare(from, &new.to).is_ge());
+        if self.installed.get(name).is_some_and(|package| package.is_held)
+            || self.available.installs.get(name).is_some_and(is_not_newer)
+        {
+            Some(KeptBackReason::Held)
+        } else {
+            (!order.held_too && ENGINE.contains(&name.split(':').next()?)).then_some(KeptBackReason::Engine)
+        }
+    }
+
+    /// What this order would install.
+    pub fn plan(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failed> {
+        let in_scope = self.available.upgrades().filter(|(_, candidate)| match order.scope {
+            UpdateScope::All => true,
+            UpdateScope::Security => candidate.is_security,
+        });
+        let wanted: BTreeSet<_> = in_scope.map(|(name, _)| name).collect();
+        let is_allowed = |name: &String| wanted.contains(name) && self.exclusion(name, order).is_none();
+        // Everything else is pinned, so that nothing slips in if another program refreshes the lists meanwhile.
+        let pins = PinFile::write(root, order.scope, self.installed.keys().filter(|name| !is_allowed(name)))?;
+        let simulation = if wanted.is_empty() { AptSimulation::default() } else { simulate(Some(&pins.option()))? };
+        let left =
+            wanted.into_iter().chain(&self.available.kept_back).filter(|name| !simulation.installs.contains_key(*name));
+        let explain = |name: &String| {
+            Some(KeptBack {
+                name: plain(name)?,
+                why: self.exclusion(name, order).unwrap_or(KeptBackReason::Dependencies),
+            })
+        };
+        let kept_back = left.collect::<BTreeSet<_>>().into_iter().filter_map(explain).collect();
+        Ok(UpgradePlan { simulation, kept_back, pins })
+    }
+}
+
+/// What one order would install.
+#[derive(Debug)]
+pub struct UpgradePlan {
+    /// With the order's exclusions.
+    pub simulation: AptSimulation,
+    /// What it leaves, and why.
+    pub kept_back: Counted<KeptBack, 16>,
+    pins: PinFile,
+}
+
+impl UpgradePlan {
+    /// The command that was simulated. It is valid while this plan exists.
+    #[must_use]
+    pub fn command(&self, options: &[&str]) -> Command {
+        let mut apt = command(APT_GET);
+        apt.args(UPGRADE).arg(self.pins.option()).arg("--yes").args(options).envs(UNATTENDED);
+        apt
+    }
+
+    /// Fails, with the cure, if a disk is too full for it.
+    pub fn require_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failed> {
+        let installs = &self.simulation.installs;
+        let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
+        let records =
+            query("/usr/bin/apt-cache", ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)))?;
+        let sizes = |key| values(&records, key).filter_map(|size| size.parse::<u64>().ok());
+        let sum = |key| sizes(key).fold(0, u64::saturating_add);
+        let replaced = installs.keys().filter_map(|name| Some(installed.get(name)?.kibibytes));
+        let growth = replaced.fold(sum("Installed-Size: "), u64::saturating_sub);
+        // dpkg unpacks each package beside its old files.
+        let peak = growth.saturating_add(sizes("Installed-Size: ").max().unwrap_or(0));
+        let has_kernel = installs.keys().any(|name| name.starts_with("linux-image-"));
+        let needs = [
+            ("/usr", peak.saturating_mul(1024)),
+            ("/var/lib/dpkg", SPARE_BYTES),
+            (&setting("Dir::Cache::Archives/d")?, sum("Size: ")),
+            ("/boot", if has_kernel { machine::kernel_bytes(root) } else { 0 }),
+        ];
+        machine::require_space(root, &needs)
+    }
+}
+
+/// Our pins, followed by the machine's `/etc/apt/preferences`. apt still reads `preferences.d`; the first match wins.
+#[derive(Debug)]
+struct PinFile(PathBuf);
+
+impl PinFile {
+    fn write<'a>(root: &Root, scope: UpdateScope, names: impl Iterator<Item = &'a String>) -> Result<Self, Failed> {
+        let pins: String =
+            names.map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n")).collect();
+        let own = match std::fs::read(setting("Dir::Etc::Preferences/f")?) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.or_failed("cannot read apt's preferences")?,
+        };
+        let file = Self(root.runtime().join(format!("pins-{scope}-{}", std::process::id())));
+        write_private(&file.0, &[pins.into_bytes(), own].concat()).map(|()| file)
+    }
+
+    fn option(&self) -> String {
+        format!("-oDir::Etc::Preferences={}", self.0.display())
+    }
+}
+
+impl Drop for PinFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}

@@ -1,0 +1,119 @@
+use std::cmp::Ordering::{Equal, Greater, Less};
+use std::fs::File;
+use std::time::{Duration, UNIX_EPOCH};
+
+use lucia_proto::base::json;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::updates::{KeptBack, KeptBackReason, UpdatesResult};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+use tokio::time::Instant;
+
+use super::output::{AptSimulation, changes, packages, plain};
+use super::version::{compare, newer_kernel};
+use super::{check, machine};
+use crate::host::scratch::Scratch;
+
+// spec: UP-4
+#[test]
+fn versions_and_kernels_are_in_debians_order() {
+    let rising =
+        "1~~ 1~~a 1~ 1 1-1~bpo1 1-1 1-1+deb12u9 1-1+deb12u10 1-2 1a 1+b 1.0 1.9 1.10 99999999999999999999999 1:0";
+    for (place, older) in rising.split(' ').enumerate() {
+        for newer in rising.split(' ').skip(place + 1) {
+            assert_eq!((compare(older, newer), compare(newer, older)), (Less, Greater), "{older} {newer}");
+        }
+    }
+    assert_eq!(compare("0:1.01-0", "1.1"), Equal);
+    for (running, installed, expected) in [
+        ("6.1.0-9-amd64", "6.1.0-10-amd64 6.1.0-9-amd64", Some("6.1.0-10-amd64")),
+        ("6.1.0-10-amd64", "6.1.0-9-amd64 6.1.0-10-amd64 6.1.0-11-rt-amd64 6.1.0-11-amd64.dpkg-new", None),
+        ("6.1.0-40-amd64", "6.12.9+bpo-amd64", Some("6.12.9+bpo-amd64")),
+        ("6.12.43+deb13-amd64", "6.12.43+deb13+1-amd64 6.12.43-amd64", Some("6.12.43+deb13+1-amd64")),
+        ("6.13-amd64", "6.13~rc7-amd64 6.13-rc7-amd64", None),
+        ("6.13-rc7-amd64", "6.13-amd64", Some("6.13-amd64")),
+    ] {
+        assert_eq!(newer_kernel(running, installed.split(' ')), expected, "{running}");
+    }
+}
+
+// spec: UP-3
+#[test]
+fn origins_decide_what_is_a_security_update() {
+    let madison = "  a | 2 | http://m bookworm-security/main amd64 Packages\n  a | 4 | http://my-security bookworm/main amd64 Packages";
+    for (line, expected) in [
+        ("a:i386 [5] (1:6 Debian:12.5/stable, Debian-Security:12/stable-security [i386]) []", true),
+        ("a [5] (6 Ubuntu:24.04/noble-security [all])", true),
+        ("mod-security [5] (6 Debian:12.5/stable [amd64]) [lib-security:amd64 ]", false),
+        ("a [1] (4 Debian:12.5/stable [amd64])", true),
+        ("a [2] (4 Debian:12.5/stable [amd64])", false),
+        ("a [1] (1.5  [amd64])", false),
+    ] {
+        let mut simulation = AptSimulation::parse(&format!("Inst new (1 x [all])\nInst {line}\nConf b (1 x [all])"));
+        simulation.mark_superseded_security(madison);
+        assert_eq!(simulation.upgrades().map(|(_, new)| new.is_security).collect::<Vec<_>>(), [expected], "{line}");
+    }
+}
+
+// spec: UP-5
+#[test]
+fn summaries_and_results_are_bounded_whatever_apt_prints() {
+    let long = "\"\\\u{1b}語".repeat(70);
+    let simulation = |range: std::ops::Range<u32>| {
+        AptSimulation::parse(&range.map(|n| format!("Inst {n}{long} [{long}] ({long} x [all])\n")).collect::<String>())
+    };
+    let summary = check::summary(&simulation(0..100), &simulation(99..300));
+    assert_eq!((summary.count, summary.security_count, summary.packages.len()), (100, 100, 50));
+    assert!(summary.packages[0].security && json::to_string(&summary).unwrap().len() < 18 * 1024);
+
+    let database = |count| {
+        packages(
+            &(0..count).map(|n| format!("{n}{long} all install ok installed {count}{long} \n")).collect::<String>(),
+            "amd64",
+        )
+    };
+    let result = UpdatesResult {
+        kept_back: (0..20)
+            .map(|_| KeptBack { name: plain(&long).unwrap(), why: KeptBackReason::Dependencies })
+            .collect(),
+        config_files: (0..20).filter_map(|_| plain(&long)).collect(),
+        services_to_restart: Some((0..20).filter_map(|_| plain(&long)).collect()),
+        ..changes(&database(120), &database(150))
+    };
+    assert_eq!((result.upgraded.count, result.added.count), (120, 30));
+    // With 44 KiB of output, this fits both a job's file and a `results` call, which escapes it again.
+    assert!(json::to_string(&json::to_string(&result).unwrap()).unwrap().len() < 48 * 1024);
+}
+
+// spec: UP-2
+#[test]
+fn lists_are_as_old_as_the_oldest_unless_they_were_refreshed() {
+    let scratch = Scratch::new();
+    let stamp = "run/lucia/agent/lists-refreshed";
+    for (file, at, expected) in [
+        (stamp, 5, None),
+        ("var/lib/apt/lists/a_InRelease", 30, Some(30)),
+        ("var/lib/apt/lists/b_Release", 10, Some(10)),
+        (stamp, 50, Some(50)),
+        (stamp, 101, Some(10)),
+    ] {
+        scratch.put(file, "");
+        File::open(scratch.root().join(file)).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(at)).unwrap();
+        assert_eq!(machine::lists_from(&scratch.root(), UnixTime::from_secs(100)).map(UnixTime::secs), expected);
+    }
+}
+
+// spec: UP-13
+#[tokio::test(start_paused = true)]
+async fn waiting_for_a_lock_ends_and_names_its_holder() {
+    let (scratch, deadline) = (Scratch::new(), Instant::now() + Duration::from_secs(600));
+    scratch.put("var/lib/dpkg/lock", "");
+    // Only this kind of lock is visible to the process that holds it, and its process id reads as -1.
+    scratch.put("proc/-1/comm", "aptitude\n");
+    let (root, file) = (scratch.root(), File::open(scratch.root().join("var/lib/dpkg/lock")).unwrap());
+    fcntl(&file, FcntlArg::F_OFD_SETLK(&libc::flock { l_type: 0, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 }))
+        .unwrap();
+    assert!(machine::wait_for_locks(&root, deadline).await.unwrap_err().to_string().contains("aptitude"));
+    assert_eq!(Instant::now(), deadline);
+    assert!(check::run(&root, false).await.unwrap_err().contains("aptitude") && deadline.elapsed().as_secs() == 20);
+}

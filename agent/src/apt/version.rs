@@ -1,0 +1,58 @@
+//! Debian's version order (deb-version(7)).
+
+use std::cmp::Ordering;
+
+/// Compares as `dpkg --compare-versions` does.
+#[must_use]
+pub fn compare(left: &str, right: &str) -> Ordering {
+    parts(left)
+        .into_iter()
+        .zip(parts(right))
+        .fold(Ordering::Equal, |order, (left, right)| order.then_with(|| compare_part(left, right)))
+}
+
+/// Epoch, upstream version and revision.
+fn parts(version: &str) -> [&str; 3] {
+    let (epoch, rest) = version.split_once(':').unwrap_or(("", version));
+    let (upstream, revision) = rest.rsplit_once('-').unwrap_or((rest, ""));
+    [epoch, upstream, revision]
+}
+
+fn compare_part(mut left: &str, mut right: &str) -> Ordering {
+    let mut order = Ordering::Equal;
+    while order.is_eq() && !(left.is_empty() && right.is_empty()) {
+        order = next_key(&mut left).cmp(&next_key(&mut right));
+    }
+    order
+}
+
+/// Takes the next non-digits and the number after them, which may be of any length.
+fn next_key<'a>(text: &mut &'a str) -> (Vec<i32>, usize, &'a str) {
+    let (letters, rest) = text.split_at(text.find(|c: char| c.is_ascii_digit()).unwrap_or(text.len()));
+    let (digits, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+    *text = rest;
+    let weight = |byte: u8| match byte {
+        b'~' => -1,
+        _ if byte.is_ascii_alphabetic() => i32::from(byte),
+        _ => i32::from(byte) + 256,
+    };
+    let digits = digits.trim_start_matches('0');
+    (letters.bytes().map(weight).chain([0]).collect(), digits.len(), digits)
+}
+
+/// The newest installed kernel of the running one's flavor, if it is newer. No reboot would switch to another flavor.
+pub fn newer_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let (version, flavor) = kernel(running);
+    let same_flavor = installed.filter(|release| kernel(release).1 == flavor);
+    same_flavor
+        .max_by(|left, right| compare(&kernel(left).0, &kernel(right).0))
+        .filter(|newest| compare(&kernel(newest).0, &version).is_gt())
+}
+
+/// Splits `6.1.0-18-cloud-amd64` into `6.1.0-18` and `cloud-amd64`.
+fn kernel(release: &str) -> (String, String) {
+    let release = release.replace("-rc", "~rc");
+    let (version, flavor): (Vec<_>, Vec<_>) =
+        release.split('-').partition(|part| part.starts_with(|c: char| c.is_ascii_digit()));
+    (version.join("-"), flavor.join("-"))
+}

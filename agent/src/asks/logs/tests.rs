@@ -1,0 +1,134 @@
+use lucia_proto::node::asks::{AskBody, AskKind};
+use serde_json::{Value, json};
+
+use super::container::LogReader;
+use super::*;
+
+fn ask(members: &Value) -> Option<Logs> {
+    let mut body = json!({"source": "a.service", "lines": 5000});
+    body.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
+    let Ok(AskBody::Logs(ask)) = AskBody::parse(AskKind::Logs, &body.to_string()) else { return None };
+    Some(ask)
+}
+
+fn texts(page: &LogPage) -> Vec<String> {
+    page.lines().into_iter().map(|line| line.text).collect()
+}
+
+/// One answer from a log of (stream, nanosecond, text), which arrives in odd pieces.
+fn page(members: &Value, id: &str, tty: bool, log: &[(u8, u32, String)]) -> LogPage {
+    let (ask, mut bytes) = (ask(members).unwrap(), Vec::new());
+    for (stream, nanos, text) in log {
+        let entry = format!("2026-12-25T10:00:00.{nanos:09}Z {text}");
+        let head = [[*stream, 0, 0, 0], u32::try_from(entry.len()).unwrap().to_be_bytes()].concat();
+        bytes.extend(head.into_iter().filter(|_| !tty).chain(entry.bytes()));
+    }
+    let mut reader = LogReader::new(&ask, id, tty);
+    bytes.chunks(4999).for_each(|chunk| reader.feed(chunk).unwrap());
+    reader.finish(true).unwrap()
+}
+
+// spec: LG-1
+#[test]
+fn an_ask_for_logs_has_bounds_and_fixed_arguments() {
+    for source in [
+        "container:-f",
+        "container:;id",
+        "container:a/../b",
+        "container:a?x",
+        "*.service",
+        "-.slice",
+        "system.slice",
+        "a",
+    ] {
+        assert_eq!(ask(&json!({"source": source})), None, "{source}");
+    }
+    for members in [
+        json!({"lines": -1}),
+        json!({"lines": 0}),
+        json!({"lines": 5001}),
+        json!({"position": "a --root=/"}),
+        json!({"tail": 1}),
+    ] {
+        assert_eq!(ask(&members), None, "{members}");
+    }
+    for (members, range) in [
+        (json!({"lines": 1}), "--reverse --lines=1"),
+        (json!({"until": "1970-01-01T00:00:09Z"}), "--reverse --lines=5000 --until=@9.999999"),
+        (json!({"position": "s=1;i=2"}), "--cursor=s=1;i=2"),
+        (json!({"position": "empty"}), "--since=@0"),
+    ] {
+        let run = journal::program(&"a.service".parse().unwrap(), &ask(&members).unwrap()).invocation();
+        assert_eq!(
+            run.arguments.join(" "),
+            format!("--quiet --output=export --output-fields=MESSAGE --unit=a.service {range}")
+        );
+    }
+}
+
+// spec: LG-2
+#[test]
+fn following_a_container_yields_each_line_once_whatever_its_time() {
+    let times = [1, 2].into_iter().chain([5; 50]).chain([4, 5, 9, 7, 8, 9, 10]);
+    let log: Vec<_> = times.enumerate().map(|(number, nanos)| (1, nanos, format!("{number}\n"))).collect();
+    for (tty, lines, known) in [(false, 1, 1), (true, 7, 20), (false, 53, 1), (false, 2, 56)] {
+        let mut last = page(&json!({"lines": 1}), "a", tty, &log[..known]);
+        let mut seen = texts(&last);
+        for _ in 0..log.len() {
+            last = page(&json!({"lines": lines, "position": last.position}), "a", tty, &log);
+            seen.extend(texts(&last));
+            assert_eq!((last.restarted, last.more), (false, known - 1 + seen.len() < log.len()));
+        }
+        assert_eq!(seen, (known - 1..log.len()).map(|number| number.to_string()).collect::<Vec<_>>());
+    }
+    let next = json!({"position": page(&json!({}), "a", false, &log[..2]).position});
+    for (id, log) in [("recreated", &log[..]), ("a", &log[10..])] {
+        let page = page(&next, id, false, log);
+        assert_eq!((page.restarted, page.lines().len()), (true, log.len()));
+    }
+}
+
+// spec: LG-3
+#[test]
+fn split_lines_are_joined_and_an_answer_has_at_most_96_kib() {
+    let part = |nanos| (1, nanos, "x".repeat(16_384));
+    for tty in [false, true] {
+        let log =
+            [vec![part(1), (1, 1, "y\r\n".into())], vec![part(2); 5], vec![(1, 2, "\n".into()), part(3)]].concat();
+        let expected = ["x".repeat(16_384) + "y", "x".repeat(65_536) + " [16384 bytes left out]"];
+        assert!(texts(&page(&json!({}), "a", tty, &log)) == expected, "{tty}");
+    }
+    assert_eq!(
+        texts(&page(&json!({}), "a", false, &[(1, 1, "a".into()), (2, 2, "e\n".into()), (1, 1, "b\n".into())])),
+        ["e", "ab"]
+    );
+    for (width, expected) in [(4, (5000, false)), (98, (982, true))] {
+        let page = page(
+            &json!({}),
+            "a",
+            false,
+            &(0..6000).map(|number| (1, number, format!("{number:width$}\n"))).collect::<Vec<_>>(),
+        );
+        assert_eq!((page.lines().len(), page.more), expected);
+        assert!(texts(&page).pop().unwrap().ends_with("5999"));
+    }
+}
+
+// spec: LG-4
+#[test]
+fn a_journal_message_cannot_pose_as_another_entry() {
+    let export = b"__CURSOR=s=1\n__REALTIME_TIMESTAMP=1000000\nMESSAGE=one\n\n\
+        __CURSOR=s=2\n__REALTIME_TIMESTAMP=2000000\nMESSAGE\n\x0f\0\0\0\0\0\0\0\xff\x1b\n__CURSOR=s=9\n\n";
+    for (members, lines, position, restarted) in [
+        (json!({"position": "s=1"}), r"\xff\u{1b}|__CURSOR=s=9", "s=2", false),
+        (json!({"position": "s=0", "lines": 1}), "one", "s=1", true),
+        (json!({"position": "empty", "until": "1970-01-01T00:00:01Z"}), "one", "s=1", false),
+        (json!({"position": "empty", "since": "1970-01-01T00:00:03Z"}), "", "s=2", false),
+    ] {
+        let page = journal::page(&ask(&members).unwrap(), export).unwrap();
+        assert_eq!(
+            (texts(&page).join("|").as_str(), page.position.as_str(), page.restarted),
+            (lines, position, restarted)
+        );
+    }
+}

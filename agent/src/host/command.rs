@@ -1,0 +1,14 @@
+//! How a job or an update check starts a program. The daemon never does (design.md N1).
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+/// A command with a clean environment and a process group of its own. Unlike the job, the OOM killer may take it.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "jobs and update checks are the named exceptions of design.md N1")]
+pub fn command(program: &'static str) -> Command {
+    let mut command = Command::new("/usr/bin/choom");
+    command.args(["-n", "0", "--", program]).process_group(0).env_clear();
+    command.envs([("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"), ("LANG", "C.UTF-8")]);
+    command
+}

@@ -1,0 +1,168 @@
+//! The updates loop: has PID 1 run the check, and hands its summary to the heartbeat.
+
+use std::time::Duration;
+
+use lucia_proto::base::json;
+use lucia_proto::base::limits::REPORT_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, Message, UpdateState, Updates};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::apt::check::{UNCHECKED, UpdateFindings};
+use crate::apt::machine::{require_apt, restart_required};
+use crate::asks::updates::SharedUpdates;
+use crate::client::retry::{Backoff, Pace};
+use crate::host::chain;
+use crate::host::root::Root;
+use crate::units::{Program, Runner};
+
+const FIRST_CHECK: Duration = Duration::from_secs(120);
+const CHECK_EVERY: Duration = Duration::from_secs(6 * 3600);
+const AFTER_FAILURE: Pace = Pace { base: Duration::from_secs(300), cap: CHECK_EVERY, jitter: false };
+
+pub(super) async fn run(
+    runner: &impl Runner,
+    root: &Root,
+    mut backoff: Backoff,
+    shared: &SharedUpdates,
+    now: impl Fn() -> UnixTime,
+    heartbeat: &Notify,
+) -> String {
+    if require_apt(root).is_err() {
+        return std::future::pending().await;
+    }
+    let last = || shared.summary.borrow().clone().unwrap_or(UNCHECKED);
+    let publish = |summary| {
+        shared.summary.send_replace(Some(summary));
+        heartbeat.notify_one();
+    };
+    let (mut installing, mut pause) = (shared.installing.subscribe(), FIRST_CHECK);
+    loop {
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = shared.check.notified() => {}
+            _ = installing.wait_for(|installing| *installing) => {}
+        }
+        if *installing.borrow() {
+            publish(Updates { state: UpdateState::Installing, ..last() });
+            drop(installing.wait_for(|installing| !installing).await);
+            // One check serves the job's end and any ask that came meanwhile.
+            let _ = timeout(Duration::ZERO, shared.check.notified()).await;
+        }
+        publish(Updates { state: UpdateState::Checking, ..last() });
+        let found = check(runner, shared.refresh.send_replace(false)).await;
+        if *installing.borrow() {
+            continue;
+        }
+        // Whoever asked waits for a later time, even within one second.
+        let (at, second) = (now(), Duration::from_secs(1));
+        let just_now = last().checked_at.filter(|last| (at..at.plus(FIRST_CHECK)).contains(last));
+        let checked_at = Some(just_now.map_or(at, |last| last.plus(second)));
+        match found {
+            Ok(summary) => {
+                publish(Updates { checked_at, ..summary });
+                backoff.reset();
+                pause = backoff.around(CHECK_EVERY);
+            }
+            Err(why) => {
+                let (message, restart_required) = (Message::fitted(&why), restart_required(root));
+                publish(Updates { state: UpdateState::Failed, checked_at, message, restart_required, ..last() });
+                pause = backoff.next(AFTER_FAILURE, None);
+            }
+        }
+    }
+}
+
+async fn check(runner: &impl Runner, refresh: bool) -> UpdateFindings {
+    let ended = runner.run(&Program::CheckUpdates { refresh }).await.map_err(|error| chain(&error))?;
+    serde_json::from_str(&ended.output)
+        .map_err(|_| "the check ended without a result; run `lucia-node-agent check-updates` on the node to see why")?
+}
+
+/// Adds as much of the summary as the controller takes and the report has room for. It never costs a heartbeat.
+pub(super) fn with_updates(report: Heartbeat, updates: Option<Updates>, details: bool) -> Heartbeat {
+    let Some(mut updates) = updates else { return report };
+    updates.detail = updates.detail.filter(|_| details);
+    let attach = |updates| {
+        let full = Heartbeat::try_from(HeartbeatFields { updates: Some(updates), ..(*report).clone() }).ok()?;
+        (json::to_string(&full).ok()?.len() <= REPORT_MAX).then_some(full)
+    };
+    let counts = Updates { packages: Vec::new(), detail: None, ..updates.clone() };
+    [updates, counts].into_iter().find_map(attach).unwrap_or(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::node::heartbeat::Package;
+
+    use super::*;
+    use crate::asks::updates::read;
+    use crate::host::scratch::Scratch;
+    use crate::units::fake::{FakeQuestion, FakeRunner, Said};
+
+    // spec: UP-1
+    #[tokio::test(start_paused = true)]
+    async fn checks_follow_the_clock_asks_and_installations() {
+        let (scratch, shared, wake, mut count) = (Scratch::new(), SharedUpdates::default(), Notify::new(), 0);
+        let runner = FakeRunner::new(move |asked| {
+            count += 1;
+            assert_eq!(*asked, FakeQuestion::Run(Program::CheckUpdates { refresh: (3..=6).contains(&count) }));
+            let found: UpdateFindings = Ok(Updates { count, ..UNCHECKED });
+            if count == 6 { Said::Ends(1, "killed") } else { Said::Says(json::to_string(&found).unwrap()) }
+        });
+        let root = scratch.root();
+        let start = || run(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake);
+        assert!(timeout(CHECK_EVERY, start()).await.is_err() && read(&root, &shared).is_err());
+        assert_eq!(*shared.summary.borrow(), None, "without apt");
+
+        scratch.put("usr/bin/apt-get", "");
+        let mut running = Box::pin(start());
+        for (event, seconds, expected) in [
+            ("", 119, "Idle 0"),
+            ("", 2, "Idle 1"),
+            ("", 5 * 3600, "Idle 1"),
+            ("", 2 * 3600, "Idle 2"),
+            ("ask", 599, "Idle 3"),
+            ("early ask", 1, "Idle 3"),
+            ("ask", 600, "Idle 4"),
+            ("install", 1, "Installing 4"),
+            ("ask", 9 * 3600, "Installing 4"),
+            ("end", 1, "Idle 5"),
+            ("ask", 1, "Failed 5"),
+            ("", 300, "Idle 7"),
+        ] {
+            match event {
+                "ask" | "early ask" => assert_eq!(read(&root, &shared).unwrap().started, event == "ask"),
+                _ => drop(shared.installing.send_replace(event == "install")),
+            }
+            assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
+            let summary = shared.summary.borrow().clone().unwrap_or(UNCHECKED);
+            assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
+        }
+        assert_eq!(read(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
+    }
+
+    // spec: UP-5
+    #[test]
+    fn no_summary_costs_a_heartbeat() {
+        let report = serde_json::json!({"nodeId": "0".repeat(32), "purpose": "heartbeat", "hostname": "n1", "osVersion": "x",
+            "uptimeSeconds": 1, "memoryTotalBytes": 1, "memoryAvailableBytes": 1});
+        let report: Heartbeat = serde_json::from_value(report).unwrap();
+        for (letter, count, details, expected) in [
+            ("a", 50, true, Some((50, true))),
+            ("a", 50, false, Some((50, false))),
+            ("語", 50, true, Some((0, false))),
+            ("a", u32::MAX, true, None),
+        ] {
+            let text = || letter.repeat(100).parse().unwrap();
+            let packages = vec![Package { name: text(), current: text(), candidate: text(), security: false }; 50];
+            let sent = with_updates(
+                report.clone(),
+                Some(Updates { count, packages, detail: Some(Box::default()), ..UNCHECKED }),
+                details,
+            );
+            assert_eq!(sent.updates.as_ref().map(|sent| (sent.packages.len(), sent.detail.is_some())), expected);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Usage by disk and by network interface.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use lucia_proto::base::bounded::Text;
+use lucia_proto::base::limits::DISK_BYTES_MAX;
+use lucia_proto::node::usage::{DiskUsage, InterfaceUsage};
+use nix::sys::statvfs::statvfs;
+
+use crate::host::root::Root;
+use crate::inventory::read;
+
+const FILE_MAX: u64 = 1 << 20;
+/// Only these are asked for their size: a network file system can hang, and an image is always full.
+const LOCAL: [&str; 11] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "vfat", "exfat", "ntfs3"];
+/// Interfaces of containers and guests, whose traffic is counted elsewhere too.
+const VIRTUAL: [&str; 6] = ["veth", "docker", "br-", "tap", "vnet", "fw"];
+
+/// Each local file system once, by its shortest mount point.
+fn mounts(mountinfo: &str) -> Vec<String> {
+    let mut found: Vec<_> = mountinfo
+        .lines()
+        .filter_map(|line| {
+            let mut fields = line.split(' ');
+            let (device, point) = (fields.nth(2)?, fields.nth(1)?);
+            let kind = fields.skip_while(|field| *field != "-").nth(1)?;
+            (point == "/" || LOCAL.contains(&kind)).then_some((point.len(), point, device))
+        })
+        .collect();
+    found.sort_unstable();
+    found.dedup_by_key(|(_, point, _)| *point);
+    let mut devices = BTreeSet::new();
+    found
+        .into_iter()
+        .filter(|(.., device)| devices.insert(*device))
+        .map(|(_, point, _)| point.replace("\\040", " "))
+        .collect()
+}
+
+pub(super) fn disk(root: &Root, mount: &str) -> Option<DiskUsage> {
+    let stat = statvfs(&root.join(mount)).ok()?;
+    let (total_bytes, available_bytes) = bytes_of(stat.blocks(), stat.blocks_available(), stat.fragment_size())?;
+    let inodes = stat.files().saturating_sub(stat.files_free()).saturating_mul(100).checked_div(stat.files());
+    let inodes_percent = inodes.and_then(|percent| percent.try_into().ok());
+    Some(DiskUsage { mount: Text::fitted(mount)?, total_bytes, available_bytes, inodes_percent })
+}
+
+pub(super) fn bytes_of(blocks: u64, available: u64, size: u64) -> Option<(u64, u64)> {
+    let total = blocks.checked_mul(size).filter(|total| (1..=DISK_BYTES_MAX).contains(total))?;
+    Some((total, available.saturating_mul(size).min(total)))
+}
+
+/// The fullest first.
+pub(super) fn disks(root: &Root) -> Vec<DiskUsage> {
+    let mountinfo = read::text(&root.join("proc/self/mountinfo"), FILE_MAX).unwrap_or_default();
+    let mut disks: Vec<_> = mounts(&mountinfo).iter().filter_map(|mount| disk(root, mount)).collect();
+    disks.sort_by_key(|disk| {
+        (disk.available_bytes * 100 / disk.total_bytes).min(100 - u64::from(disk.inodes_percent.unwrap_or(0)))
+    });
+    disks
+}
+
+/// The byte counters of the interfaces at one uptime.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    uptime: u64,
+    counters: BTreeMap<String, (u64, u64)>,
+}
+
+impl Traffic {
+    /// Reads them again and returns the rates since, the busiest first. An interface whose counter fell is left out once.
+    pub(super) fn rates(&mut self, root: &Root, uptime: u64) -> Vec<InterfaceUsage> {
+        let text = read::text(&root.join("proc/net/dev"), FILE_MAX).unwrap_or_default();
+        let counters = text.lines().filter_map(|line| {
+            let (name, numbers) = line.trim().split_once(':')?;
+            let mut numbers = numbers.split_ascii_whitespace().map(|number| number.parse().ok());
+            let (received, sent) = (numbers.next()??, numbers.nth(7)??);
+            let counts =
+                name != "lo" && (received, sent) != (0, 0) && !VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
+            counts.then(|| (name.to_owned(), (received, sent)))
+        });
+        let before = std::mem::replace(self, Self { uptime, counters: counters.collect() });
+        let rate = |now: u64, then| {
+            now.checked_sub(then)?.checked_div(uptime.checked_sub(before.uptime)?).filter(|rate| *rate < DISK_BYTES_MAX)
+        };
+        let mut rates: Vec<_> = self
+            .counters
+            .iter()
+            .filter_map(|(name, now)| {
+                let then = before.counters.get(name)?;
+                Some(InterfaceUsage {
+                    name: Text::fitted(name)?,
+                    received_per_second: rate(now.0, then.0)?,
+                    sent_per_second: rate(now.1, then.1)?,
+                })
+            })
+            .collect();
+        rates.sort_by_key(|one| Reverse(one.received_per_second + one.sent_per_second));
+        rates
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::scratch::Scratch;
+
+    // spec: LG-20
+    #[test]
+    fn each_local_disk_counts_once_and_traffic_is_a_rate() {
+        let mountinfo = "1 0 8:1 /usr/lib /usr/lib ro - ext4 /dev/sda1 rw\n2 0 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n\
+            3 2 8:2 / /srv/my\\040data ro - xfs /dev/sda2 rw\n4 2 0:9 / /nfs ro - nfs4 a:/b rw\n5 2 7:0 / /snap ro - squashfs /dev/loop0 ro\n";
+        assert_eq!(mounts(mountinfo), ["/", "/srv/my data"]);
+        let (scratch, mut traffic) = (Scratch::new(), Traffic::default());
+        for (uptime, received, expected) in
+            [(10, 100, vec![]), (40, 400, vec![(10, 20)]), (40, 500, vec![]), (70, 5, vec![])]
+        {
+            let line = |name| format!("  {name}: {received} 0 0 0 0 0 0 0 {} 0\n", 2 * received);
+            scratch.put("proc/net/dev", &["lo", "eth0", "veth1"].map(line).concat());
+            let rates = traffic.rates(&scratch.root(), uptime);
+            assert_eq!(
+                rates.iter().map(|one| (one.received_per_second, one.sent_per_second)).collect::<Vec<_>>(),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The ask `logs`: lines of a unit's journal or of a container's log (wire-facts 3.7).
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
+use thiserror::Error;
+
+use crate::base::bounded::{OutOfBounds, ensure};
+use crate::base::bytes::Base64;
+use crate::base::names::{ContainerName, UnitName};
+use crate::base::text::shown_bytes;
+use crate::base::time::UnixTime;
+use crate::checked_text;
+
+/// Lines in one answer.
+pub const LOG_LINES_MAX: usize = 5000;
+/// Bytes of one answer.
+pub const LOG_BYTES_MAX: usize = 96 * 1024;
+
+/// Whose log: `nginx.service` or `container:web`. A node's policy lists them in the same form.
+#[derive(Clone, Debug, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
+pub enum LogSource {
+    /// A unit's journal.
+    Unit(UnitName),
+    /// A container's log.
+    Container(ContainerName),
+}
+
+/// The text names no log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a unit such as nginx.service, or a container such as container:web")]
+pub struct BadLogSource;
+
+impl FromStr for LogSource {
+    type Err = BadLogSource;
+    fn from_str(text: &str) -> Result<Self, BadLogSource> {
+        match text.strip_prefix("container:") {
+            Some(name) => name.parse().map(Self::Container).map_err(|_| BadLogSource),
+            None => text.parse().map(Self::Unit).map_err(|_| BadLogSource),
+        }
+    }
+}
+
+impl fmt::Display for LogSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unit(name) => name.fmt(f),
+            Self::Container(name) => write!(f, "container:{name}"),
+        }
+    }
+}
+
+checked_text! {
+    /// Where an answer ended. Only the agent reads it, and it needs no memory to go on from there.
+    LogPosition, BadLogPosition, "the position of an earlier answer",
+    |text| (1..=256).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"=;".contains(&b))
+}
+
+/// 1 to 5,000.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "usize")]
+pub struct LineCount(usize);
+
+impl TryFrom<usize> for LineCount {
+    type Error = OutOfBounds;
+    fn try_from(lines: usize) -> Result<Self, OutOfBounds> {
+        ensure((1..=LOG_LINES_MAX).contains(&lines), "lines", "1 to 5000").map(|()| Self(lines))
+    }
+}
+
+impl LineCount {
+    /// The number.
+    #[must_use]
+    pub const fn get(self) -> usize {
+        self.0
+    }
+}
+
+/// Body of `logs`. Without a position it asks for the last lines, and with one for the next.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Logs {
+    /// Whose log.
+    pub source: LogSource,
+    /// At most so many lines.
+    pub lines: LineCount,
+    /// None before this time, by the node's clock. Repeat it when following.
+    pub since: Option<UnixTime>,
+    /// None after this time.
+    pub until: Option<UnixTime>,
+    /// The position of the answer before.
+    pub position: Option<LogPosition>,
+}
+
+/// Answer to `logs`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LogPage {
+    /// Raw lines, oldest first. Each is its Unix time (left out if it is that of the line before), a space, and its bytes.
+    pub text: Base64<LOG_BYTES_MAX>,
+    /// Where to go on.
+    pub position: LogPosition,
+    /// With a position: more lines wait, so ask again at once. Without: 96 KiB had no room for all that were asked for.
+    pub more: bool,
+    /// The position no longer exists, because the container was recreated or the log was rotated. Lines may be missing.
+    pub restarted: bool,
+}
+
+/// A line that is safe to show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LogLine {
+    /// When it was written.
+    pub at: UnixTime,
+    /// Its text, with control characters other than tabs and invalid UTF-8 escaped.
+    pub text: String,
+}
+
+impl LogPage {
+    /// The lines, escaped.
+    #[must_use]
+    pub fn lines(&self) -> Vec<LogLine> {
+        let mut at = UnixTime::EPOCH;
+        let line = |line: &[u8]| {
+            let mut parts = line.splitn(2, |byte| *byte == b' ');
+            at = str::from_utf8(parts.next()?).ok()?.parse().map_or(at, UnixTime::from_secs);
+            Some(LogLine { at, text: shown_bytes(parts.next()?) })
+        };
+        self.text.split(|byte| *byte == b'\n').filter_map(line).take(LOG_LINES_MAX).collect()
+    }
+}

@@ -1,0 +1,86 @@
+//! The asks `services` and `containers`: what runs on a node, and how it is doing.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bounded::{Counted, Text};
+use crate::base::names::UnitName;
+use crate::base::time::UnixTime;
+
+/// Units or containers in one answer.
+pub const LISTED_MAX: usize = 160;
+
+/// A state in the word of systemd or Docker.
+pub type StateWord = Text<1, 32>;
+
+/// Body of `services`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Services {
+    /// One unit. If absent: every failed unit, then every service that is running or trying to.
+    pub unit: Option<UnitName>,
+}
+
+/// Answer to `services`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UnitList {
+    /// The units.
+    pub units: Counted<UnitState, LISTED_MAX>,
+}
+
+/// One unit of systemd.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UnitState {
+    /// Its name.
+    pub name: Text<1, 255>,
+    /// `active`, `inactive`, `failed`, `activating`, ...
+    pub active: StateWord,
+    /// `running`, `exited`, `dead`, `auto-restart`, ...
+    pub sub: StateWord,
+    /// When its state last changed.
+    pub since: Option<UnixTime>,
+    /// How often systemd has restarted it.
+    pub restarts: Option<u32>,
+    /// The memory that it uses.
+    pub memory_bytes: Option<u64>,
+}
+
+/// Body of `containers`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Containers {}
+
+/// Answer to `containers`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ContainerList {
+    /// By name; absent if the node has no Docker engine.
+    pub containers: Option<Counted<ContainerState, LISTED_MAX>>,
+}
+
+/// One container. Its environment, command and mounts are never reported.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ContainerState {
+    /// Its name.
+    pub name: Text<1, 128>,
+    /// Its image.
+    pub image: Text<0, 160>,
+    /// `running`, `exited`, `restarting`, ...
+    pub state: StateWord,
+    /// `healthy`, `unhealthy` or `starting`, if it has a health check.
+    pub health: Option<StateWord>,
+    /// How often the engine has restarted it.
+    pub restarts: u32,
+    /// Its Compose project.
+    pub project: Option<Text<1, 64>>,
+}

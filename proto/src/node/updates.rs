@@ -1,0 +1,103 @@
+//! Package updates: what a heartbeat adds to the reference's summary, the ask `check-updates`, and an installation's result.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bounded::{Counted, List, Text};
+use crate::base::time::UnixTime;
+
+/// The name of a package or service, or a version.
+pub type PackageText = Text<1, 100>;
+
+/// What the last check found beside the packages that would be upgraded.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UpdateDetail {
+    /// When the package lists were last refreshed. If that is over a day ago, the summary's message says why.
+    pub lists_from: Option<UnixTime>,
+    /// Packages that have a newer version and are not in the count.
+    pub kept_back: Counted<KeptBack, 16>,
+    /// Services that use old libraries; absent without needrestart.
+    pub services_to_restart: Option<Counted<PackageText, 16>>,
+    /// An installed kernel that is newer than the running one.
+    pub newer_kernel: Option<PackageText>,
+    /// Other programs that upgrade this machine, such as `unattended-upgrades`.
+    pub other_upgraders: List<PackageText, 4>,
+}
+
+/// A package that is not upgraded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct KeptBack {
+    /// Its name.
+    pub name: PackageText,
+    /// Why not.
+    pub why: KeptBackReason,
+}
+
+/// Why a package is not upgraded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum KeptBackReason {
+    /// Root has put it on hold.
+    Held,
+    /// It is Docker or containerd, which need `heldToo`.
+    Engine,
+    /// It needs a package to be removed, or one that cannot be installed.
+    Dependencies,
+}
+
+/// Body of `check-updates`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct CheckUpdates {}
+
+/// Answer to `check-updates`. What the check finds follows in a heartbeat, with a later `checkedAt`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UpdateCheck {
+    /// False if a check was asked for within the last 10 minutes.
+    pub started: bool,
+    /// The `checkedAt` before this ask.
+    pub checked_at: Option<UnixTime>,
+}
+
+/// What `install-updates` changed, by dpkg's own records before and after.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UpdatesResult {
+    /// Packages that were upgraded; these are what the summary counts.
+    pub upgraded: Counted<PackageChange, 100>,
+    /// New packages that they needed, such as a kernel.
+    pub added: Counted<PackageChange, 16>,
+    /// Packages that were not upgraded.
+    pub kept_back: Counted<KeptBack, 16>,
+    /// New `.dpkg-dist` files: the package's version of a configuration file that was edited.
+    pub config_files: Counted<Text<1, 256>, 16>,
+    /// Services that use old libraries; absent without needrestart.
+    pub services_to_restart: Option<Counted<PackageText, 16>>,
+    /// Whether the machine needs a reboot.
+    pub restart_required: bool,
+}
+
+/// One package before and after.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct PackageChange {
+    /// Its name.
+    pub name: PackageText,
+    /// The version before; absent if it is new.
+    pub from: Option<PackageText>,
+    /// The version now.
+    pub to: PackageText,
+}

@@ -1,0 +1,55 @@
+//! Disks and network interfaces, as optional members of the heartbeat.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bounded::{List, Text};
+
+/// The feature of an agent that can send the heartbeat's `usage` and `updates.detail`. An older controller refuses those, so
+/// the agent sends them only while the last reply's `extensions` had a member of this name.
+pub const DETAILS: &str = "details";
+
+/// Usage by disk and by interface.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UsageDetail {
+    /// Local file systems, the fullest first.
+    pub disks: List<DiskUsage, 12>,
+    /// Interfaces, without loopback and those of containers, the busiest first.
+    pub network: List<InterfaceUsage, 8>,
+}
+
+/// One file system.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct DiskUsage {
+    /// Where it is mounted.
+    pub mount: Text<1, 128>,
+    /// Its size.
+    pub total_bytes: u64,
+    /// What programs other than root's can still write.
+    pub available_bytes: u64,
+    /// Inodes in use, 0 to 100; absent where the file system has no fixed number.
+    pub inodes_percent: Option<u8>,
+}
+
+impl DiskUsage {
+    pub(super) fn is_in_bounds(&self) -> bool {
+        self.total_bytes > 0 && self.available_bytes <= self.total_bytes && self.inodes_percent <= Some(100)
+    }
+}
+
+/// The traffic of one interface since the reading before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct InterfaceUsage {
+    /// Its name.
+    pub name: Text<1, 15>,
+    /// Bytes received each second.
+    pub received_per_second: u64,
+    /// Bytes sent each second.
+    pub sent_per_second: u64,
+}
