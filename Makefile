@@ -15,7 +15,7 @@ help: ## list the commands
 setup: ## for developers: install the tools of the tests and make the file systems of test nodes; safe to repeat
 	@qualification/setup.sh
 
-demo: ## the README's first block on real nodes, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and ends
+demo: ## the README's first block on real nodes, updates, a log, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and ends
 	@qualification/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(CARGO) build --workspace --bins
 	@$(QUALIFICATION) quickstart --servers 2

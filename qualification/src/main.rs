@@ -140,8 +140,10 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<
     screen.say(Who::Demo, &format!("Preparing packages and bare {suite:?} machines for the README's first block."));
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
-    let figures = Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen))
-        .and_then(|mut fleet| fleet.show_jobs(&screen).map(|_| fleet.figures));
+    let figures =
+        Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen)).and_then(|mut fleet| {
+            fleet.show_updates(&screen).and_then(|_| fleet.show_jobs(&screen)).map(|_| fleet.figures)
+        });
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
     screen.plain(&format!(

@@ -22,6 +22,8 @@ pub const URL: &str = "https://controller.example.org:8443";
 const OWNER: &str = "alice";
 /// The passphrase of the owner's key.
 pub const PASSPHRASE: &str = "correct horse battery";
+/// Shell functions that make an apt repository on a node.
+pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
 const ASKS_PASSPHRASE: &str = "Passphrase of ";
 const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
 const ASKS_REPLACE: &str = "Type replace to replace ";
@@ -188,30 +190,53 @@ impl Quickstart {
 
     /// Runs a script on all servers, stops another, and restarts `web-1`. Returns the time from signature to results.
     pub fn show_jobs(&mut self, screen: &Screen) -> io::Result<Duration> {
-        let sign = |fleet: &Self, line: &str| {
-            let mut terminal = fleet.as_owner(line)?;
-            terminal.until(ASKS_YES)?;
-            terminal.answer("yes").map(|()| terminal)
-        };
         let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.say(Who::Person, text));
         let nodes: String = self.servers.keys().map(|name| format!(" --node {name}")).collect();
-        let long = show(sign(self, &format!("luciactl exec{nodes} --no-wait -c 'echo started; exec sleep 600'"))?)?;
+        let long = show(self.sign(&format!("luciactl exec{nodes} --no-wait -c 'echo started; exec sleep 600'"))?)?;
         let code = long.split_whitespace().find(|word| word.parse::<VerificationCode>().is_ok()).unwrap_or_default();
         for server in self.servers.values() {
             Terminal::open(server, "root", "until pgrep -fx 'sleep 600'; do sleep 0.1; done")?.finish()?;
         }
 
-        let (terminal, signed) = (sign(self, &format!("luciactl exec{nodes} -c 'hostname; uptime'"))?, now());
+        let (terminal, signed) = (self.sign(&format!("luciactl exec{nodes} -c 'hostname; uptime'"))?, now());
         show(terminal)?;
         let took = signed.elapsed();
         screen.say(Who::Demo, &format!("All results were there {took:.2?} after the signature."));
 
-        show(sign(self, &format!("luciactl stop {code}"))?)?;
+        show(self.sign(&format!("luciactl stop {code}"))?)?;
         show(self.as_owner(&format!("luciactl result {code} --wait; test $? = 1"))?)?;
 
-        let restart = sign(self, "luciactl restart --node web-1")?;
+        let restart = self.sign("luciactl restart --node web-1")?;
         self.servers.get_mut("web-1").map(Node::follow_reboot).transpose().map_err(io::Error::other)?;
         show(restart).map(|_| took)
+    }
+
+    /// Checks `web-1` for updates, installs two, and follows a unit's log. Returns what the owner saw.
+    pub fn show_updates(&self, screen: &Screen) -> io::Result<String> {
+        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.say(Who::Person, text));
+        let server = self.servers.get("web-1").ok_or(io::ErrorKind::NotFound)?;
+        let prepare = "have shop libcart; echo 'port 8080' >>/etc/shop.conf; sample shop 2; SUITE=stable-security sample libcart 1.1; \
+            publish; mkfifo /run/shop; systemd-run -u shop sh -c 'echo listening on port 8080; exec cat <>/run/shop'";
+        Terminal::open(server, "root", &format!("{SAMPLE_PACKAGES}{prepare}"))?.finish()?;
+        screen.say(Who::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
+        let check = show(self.as_owner("luciactl updates check --node web-1")?)?;
+        let install = show(self.sign("luciactl updates install --node web-1")?)?;
+
+        let mut log = self.as_owner("luciactl logs web-1 shop.service --follow")?;
+        log.until("listening on")?;
+        for request in ["GET /cart 200", "POST /checkout 201"] {
+            Terminal::open(server, "root", &format!("echo {request} >/run/shop"))?.finish()?;
+            log.until(request)?;
+        }
+        let log = log.interrupt()?;
+        screen.say(Who::Person, &log);
+        Ok([check, install, log].join("\n"))
+    }
+
+    fn sign(&self, line: &str) -> io::Result<Terminal> {
+        let mut terminal = self.as_owner(line)?;
+        terminal.until(ASKS_YES)?;
+        terminal.answer("yes").map(|()| terminal)
     }
 
     /// Types a `luciactl` line on the owner's computer, and her passphrase.

@@ -25,7 +25,9 @@ pub struct Terminal {
 impl Terminal {
     /// Types `line` into a shell of `user`.
     pub fn open(node: &Node, user: &str, line: &str) -> io::Result<Self> {
-        let mut command = node.command(&["runuser", "-u", user, "--", "script", "-qefc", line, "/dev/null"]);
+        // A shell's background job inherits an ignored SIGINT, and Ctrl-C would do nothing.
+        let mut command = node.command(&["env", "--default-signal=INT", "runuser", "-u", user, "--"]);
+        command.args(["script", "-qefc", line, "/dev/null"]);
         command.env("TERM", "dumb").env("NO_COLOR", "1");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut shown = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -82,6 +84,12 @@ impl Terminal {
         self.until_any(&[])?;
         let status = self.child.wait()?;
         if status.success() { Ok(self.transcript()) } else { Err(self.failure(&status.to_string())) }
+    }
+
+    /// Presses Ctrl-C, waits for the line to end, and returns its whole screen.
+    pub fn interrupt(mut self) -> io::Result<String> {
+        self.answer("\u{3}")?;
+        self.until_any(&[]).map(|_| self.transcript())
     }
 
     /// The screen without what a carriage return overwrote.

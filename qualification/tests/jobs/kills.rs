@@ -12,16 +12,16 @@ use crate::owner::{end, on_both_suites, order, results};
 
 const SERVERS: u8 = 8;
 const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
-const AGENT: &str = "lucia-node-agent managed-run$";
+pub(crate) const AGENT: &str = "lucia-node-agent managed-run$";
 const JOB: &str = "lucia-node-agent job [0-9a-f]*$";
-const CONTROLLER: &str = "^/usr/.*/lucia-controller";
+pub(crate) const CONTROLLER: &str = "^/usr/.*/lucia-controller";
 
 fn random(below: u64) -> u64 {
     RandomState::new().hash_one(0) % below
 }
 
 /// Waits for up to so many milliseconds, then kills a process if there is one.
-fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'static str> {
+pub(crate) fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'static str> {
     let line = format!("sleep {}e-3; pkill -9 -n -f '{process}'", random(millis));
     node.exec(&["sh", "-c", &line]).unwrap().status.success().then_some(process)
 }
@@ -58,13 +58,18 @@ fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static
     [by_server.concat(), controller].concat()
 }
 
-fn hundred_kills(fleet: &mut Quickstart) {
+/// Has systemd restart agents and the controller at once.
+pub(crate) fn restart_fast(fleet: &Quickstart) {
     let units = fleet.servers.values().map(|server| (server, "lucia-node-agent"));
     for (node, unit) in units.chain([(&fleet.site, "lucia-controller")]) {
         let dir = format!("/run/systemd/system/{unit}.service.d");
         let text = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=50ms";
         sh(node, &format!("mkdir -p {dir} && echo '{text}' >{dir}/fast.conf && systemctl daemon-reload"));
     }
+}
+
+fn hundred_kills(fleet: &mut Quickstart) {
+    restart_fast(fleet);
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::new());
     for _ in 0..20 {
         if killed.len() < 100 {

@@ -12,6 +12,8 @@ mod common;
 #[path = "../common/fleet.rs"]
 mod fleet;
 mod kills;
+mod logs;
 mod owner;
 mod restarts;
 mod scripts;
+mod updates;

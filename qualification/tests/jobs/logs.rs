@@ -1,0 +1,121 @@
+//! Logs and services of a real systemd, and containers of a real dockerd, read with the real `luciactl`.
+
+use std::fs;
+
+use lucia_qualification::node::Node;
+use lucia_qualification::quickstart::Quickstart;
+use lucia_qualification::skip;
+use lucia_qualification::terminal::Terminal;
+
+use crate::fleet::{eventually, ok, sh};
+use crate::owner::on_both_suites;
+
+/// What `make setup` unpacks for each suite.
+const DOCKER: [&str; 6] = ["dockerd", "docker", "containerd", "containerd-shim-runc-v2", "runc", "busybox"];
+const RUN: &str = "docker run -d --network none --stop-timeout 0";
+
+/// What `luciactl` prints on the site's host, whether or not it succeeds.
+fn shown(fleet: &Quickstart, line: &str) -> String {
+    sh(&fleet.site, &format!("luciactl {line} || true"))
+}
+
+#[track_caller]
+fn shows(fleet: &Quickstart, line: &str, parts: &[&str]) {
+    let text = shown(fleet, line);
+    assert!(parts.iter().all(|part| text.contains(part)), "{line} lacks one of {parts:.80?}: {text:.2000}");
+}
+
+/// The number of each `#N;` in a text.
+fn numbers(text: &str) -> Vec<u32> {
+    text.split('#').filter_map(|rest| rest.split_once(';')?.0.parse().ok()).collect()
+}
+
+/// Reads on until the last of these lines, and checks that exactly they came.
+#[track_caller]
+fn follows(terminal: &mut Terminal, lines: std::ops::RangeInclusive<u32>) -> String {
+    let text = ok(terminal.until(&format!("#{};", lines.end())));
+    assert!(numbers(&text).into_iter().eq(lines.clone()), "not {lines:?}: {text:.2000}");
+    text
+}
+
+fn journal(fleet: &Quickstart, server: &Node) {
+    let print = |unit: &str, script: &str| {
+        fs::write(server.root().join("run/print"), format!("{script}\nsleep 0.2")).unwrap();
+        sh(server, &format!("systemd-run --wait -u {unit} -p LogRateLimitIntervalSec=0 sh /run/print; journalctl --sync"));
+    };
+    let mut terminal = ok(Terminal::open(&fleet.site, "root", "luciactl logs web-1 app --follow"));
+    print("app", "seq -f '#%g;' 3");
+    follows(&mut terminal, 1..=3);
+    sh(server, "systemctl stop lucia-node-agent; journalctl --rotate");
+    print("app", "seq -f '#%g;' 4 6000");
+    sh(server, "systemctl start lucia-node-agent");
+    follows(&mut terminal, 4..=6000);
+    let huge = "import socket, os; f = os.memfd_create('m', os.MFD_ALLOW_SEALING); os.write(f, b'MESSAGE=' + b'h' * 20000000 + b'\\n'); \
+        import fcntl, time; fcntl.fcntl(f, fcntl.F_ADD_SEALS, 15); s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); \
+        s.connect('/run/systemd/journal/socket'); socket.send_fds(s, [b''], [f]); os.system('journalctl --sync')";
+    assert!(numbers(&shown(fleet, "logs web-1 app -n 5000")).len() > 4990);
+    print("app", &format!("python3 -c \"{huge}\"; echo '#6001;'"));
+    assert_eq!(follows(&mut terminal, 6001..=6001).matches("bytes left out]").count(), 1);
+    drop(terminal);
+
+    print("odd", r#"printf '{"a":1}\n<b>x</b>\n\033[31mred\377\n'; exit 3"#);
+    shows(fleet, "logs web-1 odd", &["{\"a\":1}", "<b>x</b>", r"\u{1b}[31mred\xff"]);
+    for (range, found) in [("--until 2020-01-01T00:00:00Z", false), ("--since 2099-01-01T00:00:00Z", false), ("--since 2020-01-01T00:00:00Z --until 2099-01-01T00:00:00Z", true)] {
+        assert_eq!(shown(fleet, &format!("logs web-1 odd {range}")).contains("<b>"), found, "{range}");
+    }
+    shows(fleet, "services web-1", &["odd.service", "failed", "dbus.service"]);
+    shows(fleet, "services web-1 lucia-node-agent --json", &["running", "restarts", "memoryBytes"]);
+    shows(fleet, "services web-1 nosuch", &["no unit named"]);
+    assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "reading a log writes none");
+    eventually(&fleet.site, "luciactl node web-1 --json | grep eth0");
+}
+
+fn containers(fleet: &Quickstart, server: &Node) {
+    assert!(!shown(fleet, "services web-1").to_lowercase().contains("container"));
+    let unpacked = sh(server, ". /etc/os-release; printf target/docker-$VERSION_CODENAME");
+    for program in DOCKER {
+        let places = ["bin", "usr/bin", "usr/sbin"].map(|dir| skip::workspace().join(&unpacked).join(dir).join(program));
+        let Some(path) = places.iter().find(|path| path.is_file()) else {
+            return skip::note("container-logs", "Docker is missing; run make setup").unwrap();
+        };
+        fs::copy(path, server.root().join("usr/bin").join(program)).unwrap();
+    }
+    sh(server, "systemd-run -u docker -p Delegate=yes dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false");
+    eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny");
+    let run = |options: &str, script: &str| sh(server, &format!("{RUN} {options} tiny /bin/busybox sh -c '{script}'"));
+
+    let busy = r##"for i in $(seq $(cat /n || echo 1) $(cat /m || echo 3)); do echo "#$i;"; done; echo 4 >/n; echo 9000 >/m; sleep 600"##;
+    let id = run("--name web -l com.docker.compose.project=shop --health-cmd true --health-interval 1h", busy);
+    let mut terminal = ok(Terminal::open(&fleet.site, "root", "luciactl logs web-1 container:web --follow"));
+    follows(&mut terminal, 1..=3);
+    shows(fleet, &format!("logs web-1 container:{id:.6}"), &["no container named"]);
+    sh(server, "docker restart web; systemctl restart lucia-node-agent");
+    follows(&mut terminal, 4..=9000);
+    shows(fleet, "services web-1", &["web", "tiny", "shop", "starting"]);
+    // Fifty lines of one nanosecond, in two halves with an answer between them.
+    let time = sh(server, "docker stop web >/dev/null; date -u +%FT%T.%NZ");
+    for half in [9001..=9025, 9026..=9050] {
+        let entry = format!(r##"{{"log":"#%g;\n","stream":"stdout","time":"{}"}}"##, time.trim());
+        sh(server, &format!("seq -f '{entry}' {} {} >>$(docker inspect -f '{{{{.LogPath}}}}' web)", half.start(), half.end()));
+        follows(&mut terminal, half);
+    }
+    sh(server, "docker rm web");
+    run("--name web", r##"echo "#1;"; head -c 20000000 /dev/zero | tr "\0" x; echo; echo "#2;""##);
+    let text = follows(&mut terminal, 1..=2);
+    assert!(text.contains("recreated") && text.matches("[19934464 bytes left out]").count() == 1);
+
+    for (name, options) in [("framed", ""), ("tty", "-t")] {
+        run(&format!("--name {name} {options}"), r#"echo "<$(head -c 40000 /dev/zero | tr "\0" y)>"; printf "\033[1mno end""#);
+        sh(server, &format!("docker wait {name}"));
+        shows(fleet, &format!("logs web-1 container:{name}"), &[&format!("<{}>\n", "y".repeat(40_000)), r"\u{1b}[1mno end"]);
+    }
+}
+
+// spec: LG-10, LG-11, LG-12
+#[test]
+fn logs_arrive_once_and_in_order_across_restarts() {
+    on_both_suites("logs", 1, |fleet| {
+        journal(fleet, &fleet.servers["web-1"]);
+        containers(fleet, &fleet.servers["web-1"]);
+    });
+}

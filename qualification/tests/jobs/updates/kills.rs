@@ -1,0 +1,54 @@
+//! `kill -9` of the agent and the controller at random moments of installations.
+
+use std::io::Write as _;
+
+use lucia_qualification::quickstart::Quickstart;
+
+use super::{AUDIT, agrees, check, install, listed, offer};
+use crate::fleet::{eventually, sh};
+use crate::kills::{AGENT, CONTROLLER, kill, restart_fast};
+use crate::owner::{ends, on_both_suites};
+
+/// Kills both in turn, from the moment that the job starts until just after it has ended.
+fn install_under_fire(fleet: &Quickstart, version: u32, millis: u64, killed: &mut Vec<&str>) -> String {
+    let (server, code) = (&fleet.servers["web-1"], install(fleet, ""));
+    let (runs, installed) =
+        ("pgrep -f 'lucia-node-agent job [0-9a-f]*$'", format!("grep -x 'version {version}' /etc/slow.conf"));
+    eventually(server, &format!("{runs} || {installed}"));
+    loop {
+        killed.extend(kill(server, millis, AGENT).into_iter().chain(kill(&fleet.site, millis, CONTROLLER)));
+        if !server.exec(&["sh", "-c", runs]).unwrap().status.success() {
+            eventually(&fleet.site, "luciactl status");
+            return code;
+        }
+    }
+}
+
+fn hundred_kills(fleet: &mut Quickstart) {
+    let (server, mut killed, mut version) = (&fleet.servers["web-1"], Vec::new(), 2);
+    restart_fast(fleet);
+    offer(server, "have slow; POSTINST='sleep 60' sample slow 2");
+    let summary = check(fleet);
+    agrees(fleet, &summary, &install_under_fire(fleet, version, 2000, &mut killed), "Setting up slow");
+    // Short runs put the other kills into planning, unpacking and reporting.
+    while killed.len() < 100 {
+        version += 1;
+        assert!(version < 50, "only {} kills", killed.len());
+        offer(server, &format!("sample slow {version}"));
+        let result = ends(fleet, &install_under_fire(fleet, version, 300, &mut killed), "done 0", "Setting up slow");
+        assert_eq!(
+            listed(&result["updates"]["upgraded"]["first"], &["from", "to"]),
+            format!("{} {version}", version - 1)
+        );
+        sh(server, AUDIT);
+    }
+    let counts = [AGENT, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
+    writeln!(std::io::stderr(), "kills of agent, controller: {counts:?} in {} installations", version - 1).unwrap();
+    assert!(counts.iter().all(|count| *count >= 25));
+}
+
+// spec: UP-20
+#[test]
+fn two_hundred_kills_lose_no_result_and_break_no_package() {
+    on_both_suites("update-kills", 1, hundred_kills);
+}
