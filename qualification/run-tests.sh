@@ -20,8 +20,8 @@ run() { timeout --foreground 50m $cargo test --workspace --no-fail-fast "$@" 2>&
 # Tests on container nodes mostly wait for heartbeats, so they run beside the others. `--test` alone lists the names.
 on_nodes=() others=(--lib --bins)
 for name in $($cargo test --workspace --color never --test 2>&1 | sed -n 's/^    //p' | sort -u); do
-  if [ "$name" = packages-slow ]; then
-    continue # make check-packages
+  if [ "$name" = packages-slow ] || [ "$name" = jobs ]; then
+    continue # for make check-packages; in a lane of its own
   elif [ -e "qualification/tests/$name.rs" ] || [ -d "qualification/tests/$name" ]; then
     on_nodes+=(--test "$name")
   else
@@ -35,10 +35,10 @@ waiting() {
   run --test it -- $story || failed=$?
   run "${on_nodes[@]}" && return $failed
 }
-# A pipeline, so that Ctrl-C reaches both.
-{ waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story </dev/null; } | tee "$log" || status=$?
+# A pipeline, so that Ctrl-C reaches every lane.
+{ run --test jobs >"$log.jobs"; } | { waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story </dev/null; } | tee "$log" || status=$?
 run --doc | tee -a "$log" || status=$?
-tee -a "$log" <"$log.nodes"
+cat "$log.nodes" "$log.jobs" | tee -a "$log"
 if [ "$status" = 124 ]; then
   echo 'the tests did not end within 50 minutes; the last lines of target/test.log tell which one hung' >&2
 fi

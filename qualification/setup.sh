@@ -170,6 +170,16 @@ exporter() {
   say 'unpacked prometheus-node-exporter in target/tools, for make bench; nothing of it was started'
 }
 
+# A suite's Docker engine and a tiny image's content, which tests start inside a node. Unpacked, so nothing runs on this machine.
+docker_engine() {
+  local dir=target/docker-$1
+  [ -d "$dir" ] && return 0
+  rm -rf --one-file-system "$dir.new"
+  # shellcheck disable=SC2046  # an empty mirror is no argument
+  mmdebstrap --variant=extract --format=directory --include="$2,busybox-static" "$1" "$dir.new" $(debian_mirror) >>target/setup.log 2>&1 &&
+    mv "$dir.new" "$dir"
+}
+
 # step-ca is packaged nowhere: built from its module where Go is, at this version, for the worker's tests.
 STEP_CA=v0.30.2
 step_ca() {
@@ -268,6 +278,8 @@ directory || directory=no
 # Only a test calls it: a demo does not wait for it.
 [ "$goal" = demo ] || schemathesis || say 'schemathesis cannot be had (it takes python3-venv and PyPI): its test of the API is skipped'
 [ "$goal" = demo ] || axe || say 'axe-core cannot be had (it takes npm and its registry): its test of the page is skipped'
+[ "$goal" = demo ] || { docker_engine bookworm docker.io && docker_engine trixie docker.io,docker-cli; } ||
+  say 'cannot download Docker: tests of container logs are skipped'
 page=yes
 page || page=no
 callers target/setup.log 2>/dev/null || true

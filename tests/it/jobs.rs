@@ -191,3 +191,23 @@ async fn a_frozen_node_starts_no_queued_job() {
     machine.run(5 * MINUTE).await;
     assert_eq!(machine.init.ran.borrow().len(), 4);
 }
+
+// spec: LG-21
+#[tokio::test(start_paused = true)]
+async fn usage_is_read_every_30_seconds_however_often_the_node_beats() {
+    let (world, mut machine) = waiting().await;
+    let mut reported = Vec::new();
+    for second in 0..=90_u8 {
+        std::fs::write(machine.root().join("proc/uptime"), format!("{second}.0 0.0\n")).unwrap();
+        world.order(
+            &alice(),
+            &world.once(&alice(), &machine.id(), &Body::ExecStop(ExecStop { order: OrderId::of("") }), second),
+        );
+        machine.run(SECOND).await;
+        let report: serde_json::Value =
+            world.last_report(Endpoint::Heartbeat, &machine.id()).to_string().parse().unwrap();
+        reported.push(report["uptimeSeconds"].as_u64().unwrap());
+    }
+    reported.dedup();
+    assert_eq!(reported[2] - reported[1], 30, "{reported:?}");
+}

@@ -21,6 +21,8 @@ async fn a_lapsed_node_renews_and_does_nothing_else_and_comes_back_by_itself() {
         let mut machine = Machine::new(&world, 1);
         machine.join().await;
         let (id, key) = (machine.id(), machine.file("node.key"));
+        // Its first call is held by now, not on its way.
+        machine.run(Duration::from_secs(15)).await;
         world.stop_worker();
         world.sleep_through(8 * DAY).await;
         world.forget_seen();

@@ -77,7 +77,8 @@ fn hundred_kills(fleet: &mut Quickstart) {
         }
     }
     let counts = [AGENT, JOB, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
-    writeln!(std::io::stderr(), "kills of agent, job, controller: {counts:?}; ends: {ends:?}").unwrap();
+    // Unlike eprintln, this is shown when the test passes.
+    let _ = writeln!(std::io::stderr(), "kills of agent, job, controller: {counts:?}; ends: {ends:?}");
     assert!(killed.len() >= 100 && !counts.contains(&0));
 }
 

@@ -41,7 +41,10 @@ fn follows(terminal: &mut Terminal, lines: std::ops::RangeInclusive<u32>) -> Str
 fn journal(fleet: &Quickstart, server: &Node) {
     let print = |unit: &str, script: &str| {
         fs::write(server.root().join("run/print"), format!("{script}\nsleep 0.2")).unwrap();
-        sh(server, &format!("systemd-run --wait -u {unit} -p LogRateLimitIntervalSec=0 sh /run/print; journalctl --sync"));
+        sh(
+            server,
+            &format!("systemd-run --wait -u {unit} -p LogRateLimitIntervalSec=0 sh /run/print; journalctl --sync"),
+        );
     };
     let mut terminal = ok(Terminal::open(&fleet.site, "root", "luciactl logs web-1 app --follow"));
     print("app", "seq -f '#%g;' 3");
@@ -60,7 +63,11 @@ fn journal(fleet: &Quickstart, server: &Node) {
 
     print("odd", r#"printf '{"a":1}\n<b>x</b>\n\033[31mred\377\n'; exit 3"#);
     shows(fleet, "logs web-1 odd", &["{\"a\":1}", "<b>x</b>", r"\u{1b}[31mred\xff"]);
-    for (range, found) in [("--until 2020-01-01T00:00:00Z", false), ("--since 2099-01-01T00:00:00Z", false), ("--since 2020-01-01T00:00:00Z --until 2099-01-01T00:00:00Z", true)] {
+    for (range, found) in [
+        ("--until 2020-01-01T00:00:00Z", false),
+        ("--since 2099-01-01T00:00:00Z", false),
+        ("--since 2020-01-01T00:00:00Z --until 2099-01-01T00:00:00Z", true),
+    ] {
         assert_eq!(shown(fleet, &format!("logs web-1 odd {range}")).contains("<b>"), found, "{range}");
     }
     shows(fleet, "services web-1", &["odd.service", "failed", "dbus.service"]);
@@ -74,13 +81,17 @@ fn containers(fleet: &Quickstart, server: &Node) {
     assert!(!shown(fleet, "services web-1").to_lowercase().contains("container"));
     let unpacked = sh(server, ". /etc/os-release; printf target/docker-$VERSION_CODENAME");
     for program in DOCKER {
-        let places = ["bin", "usr/bin", "usr/sbin"].map(|dir| skip::workspace().join(&unpacked).join(dir).join(program));
+        let places =
+            ["bin", "usr/bin", "usr/sbin"].map(|dir| skip::workspace().join(&unpacked).join(dir).join(program));
         let Some(path) = places.iter().find(|path| path.is_file()) else {
             return skip::note("container-logs", "Docker is missing; run make setup").unwrap();
         };
         fs::copy(path, server.root().join("usr/bin").join(program)).unwrap();
     }
-    sh(server, "systemd-run -u docker -p Delegate=yes dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false");
+    sh(
+        server,
+        "systemd-run -u docker -p Delegate=yes dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false",
+    );
     eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny");
     let run = |options: &str, script: &str| sh(server, &format!("{RUN} {options} tiny /bin/busybox sh -c '{script}'"));
 
@@ -96,7 +107,10 @@ fn containers(fleet: &Quickstart, server: &Node) {
     let time = sh(server, "docker stop web >/dev/null; date -u +%FT%T.%NZ");
     for half in [9001..=9025, 9026..=9050] {
         let entry = format!(r##"{{"log":"#%g;\n","stream":"stdout","time":"{}"}}"##, time.trim());
-        sh(server, &format!("seq -f '{entry}' {} {} >>$(docker inspect -f '{{{{.LogPath}}}}' web)", half.start(), half.end()));
+        sh(
+            server,
+            &format!("seq -f '{entry}' {} {} >>$(docker inspect -f '{{{{.LogPath}}}}' web)", half.start(), half.end()),
+        );
         follows(&mut terminal, half);
     }
     sh(server, "docker rm web");
@@ -105,9 +119,16 @@ fn containers(fleet: &Quickstart, server: &Node) {
     assert!(text.contains("recreated") && text.matches("[19934464 bytes left out]").count() == 1);
 
     for (name, options) in [("framed", ""), ("tty", "-t")] {
-        run(&format!("--name {name} {options}"), r#"echo "<$(head -c 40000 /dev/zero | tr "\0" y)>"; printf "\033[1mno end""#);
+        run(
+            &format!("--name {name} {options}"),
+            r#"echo "<$(head -c 40000 /dev/zero | tr "\0" y)>"; printf "\033[1mno end""#,
+        );
         sh(server, &format!("docker wait {name}"));
-        shows(fleet, &format!("logs web-1 container:{name}"), &[&format!("<{}>\n", "y".repeat(40_000)), r"\u{1b}[1mno end"]);
+        shows(
+            fleet,
+            &format!("logs web-1 container:{name}"),
+            &[&format!("<{}>\n", "y".repeat(40_000)), r"\u{1b}[1mno end"],
+        );
     }
 }
 

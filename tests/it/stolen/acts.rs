@@ -154,7 +154,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
             let script = Script::new(b"echo ran >>/etc/ran").unwrap();
             Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None })
         }
-        OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService => {
+        OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService | OrderKind::InstallUpdates => {
             Body::sample(kind, &OrderSample { hostname, fingerprint, now })
         }
     }
@@ -176,9 +176,12 @@ pub(super) fn control(kind: OrderKind) -> (u8, Seen) {
         OrderKind::ReleaseLapse => (LAPSED, Seen::Certificate),
         OrderKind::CloneDecision => (COPIED, Seen::Ledger(is_barred)),
         OrderKind::RemoveIdentity => (LEAVING, Seen::Ledger(is_barred)),
-        OrderKind::SshKey | OrderKind::Exec | OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService => {
-            (LEAVING, Seen::Elsewhere)
-        }
+        OrderKind::SshKey
+        | OrderKind::Exec
+        | OrderKind::ExecStop
+        | OrderKind::Restart
+        | OrderKind::RestartService
+        | OrderKind::InstallUpdates => (LEAVING, Seen::Elsewhere),
         OrderKind::Rename => (LAPSED, Seen::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
     }
 }

@@ -186,7 +186,7 @@ impl JobProcess {
         let status = child.try_wait().ok().flatten();
         let exit_code = status.and_then(|status| status.code()?.try_into().ok()).filter(|_| interrupted.is_none());
         let signal = status.and_then(|status| status.signal()?.try_into().ok());
-        let end = interrupted.unwrap_or(if exit_code.is_some() { JobEnd::Done } else { JobEnd::Killed });
+        let end = interrupted.unwrap_or_else(|| if exit_code.is_some() { JobEnd::Done } else { JobEnd::Killed });
         let reason = if self.cgroup.ran_out_of_memory() {
             Some("the kernel killed a process that ran out of memory")
         } else {

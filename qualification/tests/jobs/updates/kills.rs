@@ -43,7 +43,8 @@ fn hundred_kills(fleet: &mut Quickstart) {
         sh(server, AUDIT);
     }
     let counts = [AGENT, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
-    writeln!(std::io::stderr(), "kills of agent, controller: {counts:?} in {} installations", version - 1).unwrap();
+    // Unlike eprintln, this is shown when the test passes.
+    let _ = writeln!(std::io::stderr(), "kills of agent, controller: {counts:?} in {} installations", version - 1);
     assert!(counts.iter().all(|count| *count >= 25));
 }
 

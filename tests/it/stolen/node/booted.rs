@@ -4,6 +4,7 @@ use std::fs::File;
 
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::node::asks::{AskAnswer, AskKind, AskRefusal};
+use lucia_proto::node::logs::LogPage;
 use lucia_proto::orders::Exec;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
@@ -92,12 +93,43 @@ impl<'a> BootedMachine<'a> {
         }
     }
 
+    /// With one log listed, no other can be read by any spelling or with a position taken from it.
+    fn shows_only_listed_logs(&self) {
+        self.sh("sed -i 's/^logs = .*/logs = [\"open\", \"container:open\"]/' /etc/lucia/agent-policy.toml \
+            && systemd-run --wait -u closed echo secret && systemd-run --wait -u open echo public && journalctl --sync");
+        for source in [
+            "closed.service",
+            "*.service",
+            "open.service closed.service",
+            "open.socket",
+            "system.slice",
+            "container:open.service",
+            "container:ope",
+            "container:open/../closed",
+        ] {
+            let answer = self.ask("logs", &json!({"source": source, "lines": 9}));
+            assert_eq!((answer.refused, answer.body), (Some(AskRefusal::Forbidden), None), "{source}");
+        }
+        let cursor = self.sh("journalctl -u closed -o export | sed -n '1s/__CURSOR=//p'");
+        let answer = self.ask("logs", &json!({"source": "open.service", "lines": 99, "position": cursor.trim()}));
+        let lines = format!("{:?}", serde_json::from_str::<LogPage>(&answer.body.unwrap()).unwrap().lines());
+        assert!(lines.contains("public") && !lines.contains("secret"), "{lines}");
+    }
+
     fn refuses_asks(&self, done: &SignedOrder) {
         for (kind, body, refused) in [
             ("exec-status", json!({"order": done.id()}), None),
             ("exec-status", json!({"order": "../node.key"}), Some(AskRefusal::Malformed)),
             ("exec-status", json!({"order": done.id(), "command": "id"}), Some(AskRefusal::Malformed)),
             ("exec", json!({"interpreter": "sh", "script": "aWQ=", "timeoutSeconds": 1}), Some(AskRefusal::Unknown)),
+            ("install-updates", json!({"scope": "all", "heldToo": true}), Some(AskRefusal::Unknown)),
+            ("check-updates", json!({"packages": ["-oDPkg::Pre-Invoke::=id"]}), Some(AskRefusal::Malformed)),
+            ("services", json!({}), None),
+            ("services", json!({"unit": "*"}), Some(AskRefusal::Malformed)),
+            ("containers", json!({}), None),
+            ("containers", json!({"path": "/containers/a/kill"}), Some(AskRefusal::Malformed)),
+            ("logs", json!({"source": "ssh.service", "lines": 9}), None),
+            ("logs", json!({"source": "ssh.service", "lines": 5001}), Some(AskRefusal::Malformed)),
             ("restart", json!({"anyway": true}), Some(AskRefusal::Unknown)),
         ] {
             let answer = self.ask(kind, &body);
@@ -138,14 +170,21 @@ fn story(suite: Suite) {
     booted.refuses_asks(&done);
     let after = booted.sh(FIND);
     assert!(after == files, "{:?}", after.lines().zip(files.lines()).find(|(after, before)| after != before));
-    for kind in AskKind::ALL.iter().map(|kind| kind.as_str()) {
-        booted.sh(&format!("lucia-node-agent policy forbid {kind}"));
-        assert_eq!(booted.ask(kind, &json!({"order": done.id()})).refused, Some(AskRefusal::Forbidden));
+    booted.shows_only_listed_logs();
+    for kind in AskKind::ALL {
+        let body = match kind {
+            AskKind::ExecStatus => json!({"order": done.id()}),
+            AskKind::Logs => json!({"source": "open.service", "lines": 9}),
+            AskKind::CheckUpdates | AskKind::Services | AskKind::Containers => json!({}),
+        };
+        booted.sh(&format!("lucia-node-agent policy forbid {}", kind.as_str()));
+        let answer = booted.ask(kind.as_str(), &body);
+        assert_eq!((answer.refused, answer.body), (Some(AskRefusal::Forbidden), None), "{kind:?}");
     }
     assert_eq!(booted.sh(UNITS), format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().code()));
 }
 
-// spec: JB-31
+// spec: JB-31, LG-13
 #[test]
 fn a_hostile_controller_leaves_no_file_and_no_unit() {
     std::thread::scope(|scope| drop([Suite::Bookworm, Suite::Trixie].map(|suite| scope.spawn(move || story(suite)))));
