@@ -194,7 +194,8 @@ impl RawConnections {
     fn for_fleet(&self, devices: usize) -> Connections {
         const PEOPLE: usize = 256;
         const STRANGERS: usize = 1536;
-        let known = CONNECTIONS_PER_NODE * devices + PEOPLE;
+        // Never fewer than version 0.2 allowed, so that its settings stay valid.
+        let known = CONNECTIONS_PER_NODE * devices.max(DEVICES_DEFAULT) + PEOPLE;
         let max = self.max.unwrap_or(known + STRANGERS);
         let room = max.saturating_sub(STRANGERS).max(max / 4);
         Connections {

@@ -340,7 +340,7 @@ async fn across_versions(mut story: Story, name: &str) {
     let phase = story.phase(false).await;
     phase.a_key_reaches_the_node(2, name);
     let (exit, said) = phase.exec(name);
-    assert!(exit > Some(0) && said.contains("version"), "{said}");
+    assert!(exit > Some(0) && said.contains("upgrade lucia-controller"), "{said}");
     drop(phase);
 
     let phase = story.phase(true).await;

@@ -55,7 +55,7 @@ pub(super) async fn run(
         if *installing.borrow() {
             continue;
         }
-        // Whoever asked waits for a later time, even within one second.
+        // The caller waits for a later time, even within one second.
         let (at, second) = (now(), Duration::from_secs(1));
         let just_now = last().checked_at.filter(|last| (at..at.plus(FIRST_CHECK)).contains(last));
         let checked_at = Some(just_now.map_or(at, |last| last.plus(second)));

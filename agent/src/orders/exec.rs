@@ -45,7 +45,8 @@ impl Work for Exec {
         std::fs::write(&script, self.script.as_str())
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
-        let mut command = command("/usr/bin/setpriv");
+        let mut command = command("/usr/bin/nice");
+        command.args(["-n", "20", "/usr/bin/setpriv"]);
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args(["--init-groups", "--", interpreter]);
         command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);
         command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });

@@ -22,6 +22,8 @@ const LOCK_WAIT: Duration = Duration::from_secs(600);
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const DOWNLOAD_FAILED: &str =
     "the download failed and nothing was installed; run `apt-get update` on the node and try again";
+const NOTHING_LISTED: &str =
+    "its package lists offer nothing to install; they can be a day old, and `luciactl updates check` refreshes them";
 
 impl Work for InstallUpdates {
     fn limits(&self) -> JobLimits {
@@ -43,7 +45,7 @@ impl Work for InstallUpdates {
         let (plan, old_files) = (survey.plan(&root, self)?, dist_files());
         let mut summary = if plan.simulation.installs.is_empty() {
             process.say("There are no updates to install.");
-            JobSummary { exit_code: Some(0), ..process.summary(JobEnd::Done) }
+            JobSummary { exit_code: Some(0), reason: Message::fitted(NOTHING_LISTED), ..process.summary(JobEnd::Done) }
         } else {
             plan.require_space(&root, &survey.installed)?;
             install(&plan, lock_wait, process).await?

@@ -50,6 +50,8 @@ impl Sandbox {
                 ("CPUWeight", 20_u64.into()),
                 ("IOWeight", 20_u64.into()),
                 ("UMask", 0o077_u32.into()),
+                // Within the cgroup, so that a fork bomb cannot starve the job that must end it. The script runs at 0.
+                ("Nice", (-20_i32).into()),
                 ("MemorySwapMax", 0_u64.into()),
                 ("PrivateTmp", true.into()),
                 ("ProtectKernelLogs", true.into()),

@@ -39,7 +39,7 @@ const OFFLINE_MAX: Duration = Duration::from_secs(15 * 60);
 problems! {
     /// Why a job does not count as a success.
     enum FollowError {
-        Failed(nodes: String) = "job_failed", FAILED, ["the job failed on {nodes}"];
+        Failed(nodes: String) = "job_failed", FAILED, ["the job did not succeed on {nodes}"];
         Stopped(why: String) = "rollout_stopped", FAILED, ["not all waves were started. {why}"];
         NotDone(nodes: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"];
         Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],

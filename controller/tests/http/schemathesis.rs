@@ -244,7 +244,8 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         .args(["--checks", "response_headers_conformance,response_schema_conformance,negative_data_rejection"])
         .args(["--phases", "examples,coverage,fuzzing", "--max-examples", EXAMPLES, "--seed", "20261130"])
         .args(["--generation-with-security-parameters", "false", "--generation-database", "none"])
-        .args(["--workers", "2", "--suppress-health-check", "all", "--request-timeout", "30"])
+        // With two threads, the `ast` module of Python 3.11 fails now and then.
+        .args(["--workers", "1", "--suppress-health-check", "all", "--request-timeout", "30"])
         .current_dir(dir.path())
         .stdin(Stdio::null())
         .stdout(file.try_clone().unwrap())

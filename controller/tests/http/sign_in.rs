@@ -1,5 +1,7 @@
 //! Signing in over the wire: the cookie, what a session may, and what it never may.
 
+use std::io::Write as _;
+
 use lucia_people::audit::{AuditVia, AuditView};
 use lucia_people::calls::PeopleCall;
 use lucia_people::sign_in::{self, PasskeyAsked, PasskeyForm, PasskeysView, SessionsView, SignIn, SignedIn};
@@ -10,7 +12,7 @@ use lucia_proto::orders::owner::{CredentialId, PageOrigin};
 use lucia_proto::test_support::{TestOwner, assertion, key};
 
 use crate::owners::{call, challenge, owned, publish};
-use crate::site::{Answer, NAME, Site, request};
+use crate::site::{Answer, NAME, Site, answer, request};
 use crate::slow::wait_until;
 
 /// The page of this site.
@@ -157,7 +159,12 @@ fn changes_in_a_session_are_counted_and_looks_are_not() {
     let alices = cookie(&enter(&site, 71));
     let end = PeopleCall::EndSession.path_for(&"1a2b-3c4d-5e6f");
     wait_until("a change too many", || {
-        (0..40).any(|_| within(&site, &alices, "DELETE", &end, "").code() == "too_many_requests")
+        // Connected first and sent at once, so that a slow machine exceeds the rate too.
+        let change = request("DELETE", &end, &[("Cookie", &alices), ("Origin", origin(&site).as_str())], "");
+        let mut streams: Vec<_> = (0..80).map(|_| site.tls()).collect();
+        streams.iter_mut().for_each(|stream| stream.write_all(&change).and_then(|()| stream.flush()).unwrap());
+        let codes: Vec<_> = streams.iter_mut().filter_map(answer).map(|answer| answer.code()).collect();
+        codes.iter().any(|code| code == "too_many_requests")
     });
     for _ in 0..40 {
         assert_eq!(within(&site, &alices, "GET", "/api/host/sessions", "").status, 200);

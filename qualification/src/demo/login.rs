@@ -164,9 +164,13 @@ fn told(site: &mut Site, managed: &Managed, what: &'static str, wanted: fn(bool)
 
 /// The same key for somebody who is in the directory and not in the group.
 fn not_an_owner(site: &Site, node: &Node, screen: &Screen) -> Result<(), DemoError> {
+    // The agent would remove a file that no owner ordered.
+    let signal = |name| on(node, &["systemctl", "kill", "--signal", name, "lucia-node-agent"]);
+    signal("STOP")?;
     on(node, &["cp", KEYS, "/etc/ssh/lucia-authorized-keys/bob"])?;
     let said = refused(site, "bob", "an account outside of lucia-owners");
     on(node, &["rm", "/etc/ssh/lucia-authorized-keys/bob"])?;
+    signal("CONT")?;
     said?;
     screen.say(Who::Person, "ssh bob@demo-1, with the same key\nrefused: bob is in the directory, not in lucia-owners");
     Ok(())

@@ -8,7 +8,7 @@ use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 
 use crate::fleet::{eventually, sh};
-use crate::owner::{end, on_both_suites, order, results};
+use crate::owner::{end, luciactl, on_both_suites, order, results};
 
 const SERVERS: u8 = 8;
 const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
@@ -20,19 +20,19 @@ fn random(below: u64) -> u64 {
     RandomState::new().hash_one(0) % below
 }
 
-/// Waits for up to so many milliseconds, then kills a process if there is one.
+/// Waits for up to so many milliseconds, then kills a unit's main process if there is one.
 pub(crate) fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'static str> {
-    let line = format!("sleep {}e-3; pkill -9 -n -f '{process}'", random(millis));
+    let line = format!("sleep {}e-3; pkill -9 --parent 1 -n -f '{process}'", random(millis));
     node.exec(&["sh", "-c", &line]).unwrap().status.success().then_some(process)
 }
 
 /// Six scripts for every server, so that some are queued. Returns what was killed.
 fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static str> {
-    let exec = format!("exec{}", fleet.servers.keys().map(|name| format!(" --node {name}")).collect::<String>());
+    let exec = "exec --label role=victim";
     // Every agent is ready, and holds still until all orders are signed.
-    results(fleet, &order(fleet, &exec, &["-c", "true"]));
+    results(fleet, &order(fleet, exec, &["-c", "true"]));
     fleet.servers.values().for_each(|server| drop(sh(server, &format!("pkill -STOP -f '{AGENT}'"))));
-    let codes = [(); 6].map(|()| order(fleet, &exec, &["-c", SCRIPT]));
+    let codes = [(); 6].map(|()| order(fleet, exec, &["-c", SCRIPT]));
     let (by_server, controller): (Vec<Vec<_>>, Vec<_>) = std::thread::scope(|scope| {
         let victims = |server| {
             sh(server, &format!("pkill -CONT -f '{AGENT}'"));
@@ -70,6 +70,8 @@ pub(crate) fn restart_fast(fleet: &Quickstart) {
 
 fn hundred_kills(fleet: &mut Quickstart) {
     restart_fast(fleet);
+    // One object for each node, so this is not one JSON text.
+    let _ = luciactl(fleet, "label", &[&fleet.servers.keys().cloned().collect::<Vec<_>>().join(","), "role=victim"]);
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::new());
     for _ in 0..20 {
         if killed.len() < 100 {

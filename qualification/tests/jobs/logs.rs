@@ -90,9 +90,9 @@ fn containers(fleet: &Quickstart, server: &Node) {
     }
     sh(
         server,
-        "systemd-run -u docker -p Delegate=yes dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false",
+        "systemd-run -u docker -p Delegate=yes -p Restart=on-failure -p RestartSec=3 dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false",
     );
-    eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny");
+    eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny || ! journalctl -u docker -n 20");
     let run = |options: &str, script: &str| sh(server, &format!("{RUN} {options} tiny /bin/busybox sh -c '{script}'"));
 
     let busy = r##"for i in $(seq $(cat /n || echo 1) $(cat /m || echo 3)); do echo "#$i;"; done; echo 4 >/n; echo 9000 >/m; sleep 600"##;

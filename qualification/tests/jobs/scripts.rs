@@ -22,7 +22,7 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
         "HOME LANG LOGNAME PATH PWD USER\n/root\n0077\n",
     ),
     ("", "echo /proc/self/fd/*", "done 0", "/proc/self/fd/2 /proc/self/fd/3\n"),
-    ("", "echo score $(cat /proc/self/oom_score_adj)", "done 0", "score 0\n"),
+    ("", "echo score $(cat /proc/self/oom_score_adj) $(nice)", "done 0", "score 0 0\n"),
     ("", "setsid nohup sleep 600 >/dev/null 2>&1 & echo detached", "done 0", "background processes"),
     ("", "kill -9 0", "killed 9", ""),
     ("", "exec tail /dev/zero", "killed 9", "out of memory"),

@@ -40,7 +40,9 @@ fn mounts(mountinfo: &str) -> Vec<String> {
 
 pub(super) fn disk(root: &Root, mount: &str) -> Option<DiskUsage> {
     let stat = statvfs(&root.join(mount)).ok()?;
-    let (total_bytes, available_bytes) = bytes_of(stat.blocks(), stat.blocks_available(), stat.fragment_size())?;
+    // Without root's reserve, so that the share in use is the one that df shows.
+    let usable = stat.blocks().saturating_sub(stat.blocks_free()).saturating_add(stat.blocks_available());
+    let (total_bytes, available_bytes) = bytes_of(usable, stat.blocks_available(), stat.fragment_size())?;
     let inodes = stat.files().saturating_sub(stat.files_free()).saturating_mul(100).checked_div(stat.files());
     let inodes_percent = inodes.and_then(|percent| percent.try_into().ok());
     Some(DiskUsage { mount: Text::fitted(mount)?, total_bytes, available_bytes, inodes_percent })

@@ -15,10 +15,10 @@ use crate::tell::note;
 /// Labels help you choose nodes in exec, restart, keys and nodes. They authorise nothing: an order still names each node.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  luciactl label web-1 rack=b role=web\n  luciactl label web-1 rack-\n  luciactl label web-1"
+    after_help = "Examples:\n  luciactl label web-1,web-2 rack=b role=web\n  luciactl label web-1 rack-\n  luciactl label web-1"
 )]
 pub(crate) struct LabelArgs {
-    /// The node's hostname, id or verification code.
+    /// The node's hostname, id or verification code. Separate several with commas.
     node: String,
     /// KEY=VALUE sets a label, and KEY- removes it. Other labels stay.
     #[arg(value_name = "CHANGE")]
@@ -27,28 +27,36 @@ pub(crate) struct LabelArgs {
 
 pub(super) async fn label(session: &Session, asked: LabelArgs) -> Result<(), Failure> {
     let (client, form) = (&session.client, form(&asked.changes).map_err(ChoiceError::Invalid)?);
-    let meant = by_name(&client.nodes().await?.nodes, &asked.node)?;
-    if asked.changes.is_empty() {
-        return say(session, &client.labels().await?.remove(&meant.node).unwrap_or_default());
-    }
-    let changed: NodeLabels = client.post(PeopleCall::SetLabels, &meant.node, &form).await?;
-    if let Some(me) = client.me() {
-        let verified = meant.is_verified(client, me).await.unwrap_or(false);
-        // Only what was typed counts: the controller could add labels to its answer.
-        Confirmed::update(me, |confirmed| {
-            let labels = confirmed.labels.entry(meant.node).or_default();
-            labels.retain(|key, _| !form.remove.contains(key) && !form.set.contains_key(key));
-            if verified {
-                labels.extend((*form.set).clone());
-            }
-        });
-        if !verified {
-            note(
-                "Warning: the worker has not confirmed this node's name. Check the node when you first use the label.",
-            );
+    let nodes = client.nodes().await?.nodes;
+    let names: Vec<_> = asked.node.split(',').collect();
+    // A wrong name changes nothing.
+    names.iter().try_for_each(|name| by_name(&nodes, name).map(drop))?;
+    for name in names {
+        let meant = by_name(&nodes, name)?;
+        if asked.changes.is_empty() {
+            say(session, &client.labels().await?.remove(&meant.node).unwrap_or_default())?;
+            continue;
         }
+        let changed: NodeLabels = client.post(PeopleCall::SetLabels, &meant.node, &form).await?;
+        if let Some(me) = client.me() {
+            let verified = meant.is_verified(client, me).await.unwrap_or(false);
+            // Only what was typed counts: the controller could add labels to its answer.
+            Confirmed::update(me, |confirmed| {
+                let labels = confirmed.labels.entry(meant.node).or_default();
+                labels.retain(|key, _| !form.remove.contains(key) && !form.set.contains_key(key));
+                if verified {
+                    labels.extend((*form.set).clone());
+                }
+            });
+            if !verified {
+                note(
+                    "Warning: the worker has not confirmed this node's name. Check the node when you first use the label.",
+                );
+            }
+        }
+        say(session, &changed.labels)?;
     }
-    say(session, &changed.labels)
+    Ok(())
 }
 
 fn say(session: &Session, labels: &Labels) -> Result<(), Failure> {

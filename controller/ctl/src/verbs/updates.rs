@@ -200,8 +200,14 @@ fn fleet(view: &UpdatesView, screen: Screen) -> String {
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
     let message = |line: &UpdatesLine| Some(format!("{}: {}\n", line.hostname, shown(line.message.as_ref()?.as_str())));
+    let is_unchecked = view.nodes.iter().all(|line| line.checked_at.is_none());
+    let next = if is_unchecked {
+        "To check now: luciactl updates check --all"
+    } else {
+        "To see a node's packages: luciactl updates --node NODE"
+    };
     format!(
-        "{}\n{}{}\nTo see a node's packages: luciactl updates --node NODE\n",
+        "{}\n{}{}\n{next}\n",
         table(&["HOSTNAME", "SECURITY", "UPDATES", "REBOOT", "CHECKED", "NOTES"], &rows, screen),
         view.nodes.iter().filter_map(message).collect::<String>(),
         totals(&view.nodes),
@@ -251,7 +257,9 @@ async fn check(session: &Session, asked: &UpdateNodes) -> Result<(), Failure> {
         note(&format!("Checking {}...", counted((open.len() - recent.len()) as u64, "node")));
     }
     if let Some(names) = some_of(recent, false) {
-        note(&format!("Already checked within the last 10 minutes: {names}."));
+        note(&format!(
+            "Not checked again: {names}. A node accepts one check in 10 minutes, so this is its earlier result."
+        ));
     }
     let deadline = view.server_time.plus(CHECK_WAIT_MAX);
     let has_failed = |line: &UpdatesLine| line.activity == Some(UpdateState::Failed);

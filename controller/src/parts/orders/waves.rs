@@ -206,7 +206,9 @@ impl Orders {
                         format!("Paused until {until}, but the order expires before then.")
                     }
                     WaveGate::Paused(until) => format!("Paused until {until}."),
-                    WaveGate::Unheard(nodes) => format!("Waiting for a heartbeat from {}.", names(&nodes)),
+                    WaveGate::Unheard(nodes) => {
+                        format!("Checking that updated nodes are still online; not confirmed yet: {}.", names(&nodes))
+                    }
                     WaveGate::Start => "Starting.".to_owned(),
                     WaveGate::Stop(why) => self.stop_words(&why),
                 };
