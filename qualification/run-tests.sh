@@ -30,13 +30,16 @@ for name in $($cargo test --workspace --color never --test 2>&1 | sed -n 's/^   
 done
 # So does the story of two versions.
 story=versions::programs_of_two_versions
+# This one gives heartbeats a deadline, so it has the machine to itself.
+flood=flood::a_flood_of_bodies
 waiting() {
   local failed=0
   run --test it -- $story || failed=$?
   run "${on_nodes[@]}" && return $failed
 }
 # A pipeline, so that Ctrl-C reaches every lane.
-{ run --test jobs >"$log.jobs"; } | { waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story </dev/null; } | tee "$log" || status=$?
+{ run --test jobs >"$log.jobs"; } | { waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story --skip $flood </dev/null; } | tee "$log" || status=$?
+run --test faults -- $flood | tee -a "$log" || status=$?
 run --doc | tee -a "$log" || status=$?
 cat "$log.nodes" "$log.jobs" | tee -a "$log"
 if [ "$status" = 124 ]; then

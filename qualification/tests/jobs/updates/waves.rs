@@ -18,7 +18,7 @@ fn a_rollout_stops_after_the_wave_in_which_a_node_breaks() {
         );
         let shown = ok(ok(fleet.as_owner(&line)).finish());
         println!("{shown}");
-        assert!(shown.lines().any(|line| line.to_lowercase().contains("stopped") && line.contains("web-2")));
+        assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-2")));
         assert!(shown.contains("dpkg --configure -a"));
         let states: Vec<_> = fleet
             .servers
