@@ -90,7 +90,7 @@ fn containers(fleet: &Quickstart, server: &Node) {
     }
     sh(
         server,
-        "systemd-run -u docker -p Delegate=yes -p Restart=on-failure -p RestartSec=3 dockerd --storage-driver vfs --bridge none --iptables=false --ip-forward=false",
+        "systemd-run -u docker -p Delegate=yes -p Restart=on-failure -p RestartSec=3 dockerd --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false",
     );
     eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny || ! journalctl -u docker -n 20");
     let run = |options: &str, script: &str| sh(server, &format!("{RUN} {options} tiny /bin/busybox sh -c '{script}'"));
