@@ -77,19 +77,19 @@ fn an_export_that_was_cut_or_rewritten_before_the_last_anchor_is_refused() {
     site.run(&["audit", "accept", "--lines", "5"]).exit(0);
     assert_eq!(site.ledger_kinds("auditAccepted"), 0);
     // Put back to an older one: nothing of it counts before somebody here says so.
-    let (_, older) = audit(3, 0);
+    let (older_lines, older) = audit(3, 0);
     site.says(older);
     site.run(&["once"]).expect(0, "audit accept");
     site.run(&["status"]).expect(0, "audit accept");
     site.run(&["audit", "accept", "--lines", "5"]).exit(1);
     assert_eq!(site.ledger_kinds("auditAccepted"), 0);
-    site.run(&["audit", "verify", &site.export(&audit(3, 0).0)]).expect(1, "line 3");
+    site.run(&["audit", "verify", &site.export(&older_lines)]).expect(1, "line 3");
     site.run(&["audit", "accept", "--lines", "3"]).exit(0);
     assert_eq!(site.ledger_kinds("auditAccepted"), 1);
     let accepted = site.run(&["audit", "anchors"]).exit(0).out.clone();
     let views = [none, first, accepted].join("\n");
     expect_file!["snapshots/audit-anchors.txt"].assert_eq(&site.plain(&views));
-    let ran = site.run(&["audit", "verify", &site.export(&audit(3, 0).0), "--json"]);
+    let ran = site.run(&["audit", "verify", &site.export(&older_lines), "--json"]);
     ran.expect(0, "\"anchors\": 1").expect(0, "\"proven\": 3");
     site.run(&["audit", "verify", "/nowhere"]).expect(1, "/nowhere");
 }

@@ -148,14 +148,21 @@ fn what_is_signed_is_what_was_shown() {
         // `--yes` signs a script only after another owner has.
         let signatures = Vec::from_iter((*kind == OrderKind::Exec).then(|| world.bob.sign(&draft)));
         let sent = DraftView { draft: draft.clone(), signatures };
-        let look = || get(format!("GET /api/host/orders/{code}"), &sent);
+        let look = || {
+            let mut steps = vec![who(&world), get(format!("GET /api/host/orders/{code}"), &sent)];
+            if *kind == OrderKind::InstallUpdates {
+                let call = format!("GET /api/host/rollouts/{code}");
+                steps.push(step(call, By::Alice, |_, _| (404, refusal("draft_not_found"))));
+            }
+            steps
+        };
         let kept: Arc<Mutex<Option<OrderSignature>>> = Arc::default();
         let keep = Arc::clone(&kept);
         let sign = step(format!("POST /api/host/orders/{code}/signatures"), By::Alice, move |_, asked| {
             *keep.lock().unwrap() = Some(json::from_str(&asked.body, HOST_BODY_MAX, 8).unwrap());
             (200, "{}".to_owned())
         });
-        let server = Server::new(world.clone(), vec![who(&world), look(), sign]);
+        let server = Server::new(world.clone(), look().into_iter().chain([sign]).collect());
         let site = Site::alice(&world, server.port);
         let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes"]);
         ended(&output, 0, kind.as_str());
@@ -167,7 +174,7 @@ fn what_is_signed_is_what_was_shown() {
         taken(&world, &world.signed(&draft, vec![signature]), *kind);
 
         // Nobody to ask: everything is shown, nothing is signed.
-        let server = Server::new(world.clone(), vec![who(&world), look()]);
+        let server = Server::new(world.clone(), look());
         let output = Site::alice(&world, server.port).run(&["sign", code.as_str()]);
         ended(&output, 64, "--yes");
         for line in draft.read().unwrap().words() {
