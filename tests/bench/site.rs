@@ -209,6 +209,10 @@ impl Fleet {
             };
             let mut node = SimNode::connect(&target, number).await?;
             node.certificate_pem = Some(certificate);
+            if layout == Layout::OwnAddresses {
+                // Until its first proof a connection counts against the small share of strangers.
+                node.heartbeat().await?;
+            }
             fleet.nodes.push(node);
         }
         Ok(fleet)
