@@ -88,7 +88,7 @@ pub(crate) struct Order<'a> {
     here: Option<SignHere>,
     two: bool,
     job: Option<JobFacts>,
-    /// How whoever looks may sign a stop on this page.
+    /// How the current user may sign a stop on this page.
     stop_here: Option<SignHere>,
 }
 

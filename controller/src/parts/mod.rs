@@ -1,6 +1,6 @@
 //! What the controller decides, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
 //! `lobby`, `orders`, `jobs`, `labels`, `scripts`, `history`. Each owns its locks and its files and calls only parts before it, so
-//! whoever holds a lock of one takes at most those of parts before it.
+//! a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that move the journal or ask the enrollment queue wait for the disk, so they are called where blocking is
 //! allowed. What needs a part above another is made of what each answers, with no lock held ([`view`], [`readings`]).

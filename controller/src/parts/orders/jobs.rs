@@ -59,7 +59,7 @@ impl Orders {
         lock(&self.unwritten).extend(notes.iter().cloned());
         let mut book = lock(&self.book);
         let others = std::mem::take(&mut *lock(&self.unwritten));
-        // Our own notes once more, because whoever took them from the queue may have failed.
+        // Our own notes once more, because the caller that took them from the queue may have failed.
         let mut by_order: BTreeMap<OrderId, Vec<JobNote>> = BTreeMap::new();
         notes.into_iter().chain(others).for_each(|note| by_order.entry(note.order).or_default().push(note));
         by_order.iter().try_for_each(|(order, notes)| self.write_jobs(&mut book, *order, notes))

@@ -62,7 +62,7 @@ pub struct Orders {
     /// Orders that lie in the worker's queue.
     asked: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
-    /// Starts and ends whose callers wait for the book; whoever gets it first writes them all. Held for itself alone.
+    /// Starts and ends whose callers wait for the book; the first caller writes them all. Held for itself alone.
     unwritten: Mutex<Vec<JobNote>>,
     changes: watch::Receiver<u64>,
 }
