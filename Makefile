@@ -6,8 +6,10 @@ DESTDIR ?=
 TARGET = $(or $(CARGO_TARGET_DIR),target)
 BUILT = $(TARGET)$(CARGO_BUILD_TARGET:%=/%)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
+# There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
+BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
 
-.PHONY: help setup demo test lint build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
+.PHONY: help setup demo quick test soak lint build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -17,20 +19,26 @@ setup: ## for developers: install the test tools and create the test nodes' file
 
 demo: ## run the README's first block on real nodes, then updates, a log, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and exits
 	@qualification/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
-	$(CARGO) build --workspace --bins
+	$(BUILD_DEBUG)
 	@$(QUALIFICATION) quickstart --servers 2
 	@$(QUALIFICATION) demo $(if $(filter-out 0,$(ONCE)),--once)
 
 pictures: ## renew the screenshots in docs/pictures, light and dark, from the demo and a simulated fleet
 	@qualification/setup.sh demo once
-	$(CARGO) build --workspace --bins
+	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo --once
 	install -m 0644 -t docs/pictures $(foreach name,server waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
 	$(CARGO) test --quiet --workspace --test http a_laptop_screen
 	install -m 0644 -t docs/pictures target/page/fleet.png target/page/fleet-dark.png
 
-test: setup ## run every test, including container nodes; ends with `N passed, N failed`
-	@qualification/run-tests.sh
+quick: ## run the unit tests and tests/tidy; needs no root and no setup; FILTER=name picks tests
+	@qualification/run-tests.sh quick "$(FILTER)"
+
+test: setup ## run every test, including container nodes; ends with `N passed, N failed`; FILTER=name picks tests
+	@qualification/run-tests.sh test "$(FILTER)"
+
+soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
+	@qualification/run-tests.sh soak "$(FILTER)"
 
 lint: ## check formatting, and run clippy, shellcheck and tests/tidy
 	$(CARGO) fmt --all --check

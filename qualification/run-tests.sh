@@ -1,70 +1,88 @@
 #!/usr/bin/env bash
-# make test: builds the binaries, runs every test, and ends with one line that counts them all.
+# Usage: run-tests.sh quick|test|soak [FILTER]. Runs the tests whose name contains FILTER, and ends with one line that
+# counts them all. .config/nextest.toml says which tests run together.
 # A test that cannot run on this machine leaves a note in target/test-skips and is counted as skipped;
 # under CI=true a skipped test is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-notes=target/test-skips
-log=target/test.log
-rm -rf "$notes"
-mkdir -p "$notes"
-
+mode=${1:-test}
+filter=${2:-}
 cargo=qualification/cargo.sh
-$cargo build --workspace --bins
-qualification/before.sh || true # if it cannot be built, its test is counted as skipped
-$cargo test --workspace --no-run --quiet || true # compile errors are reported and counted below
-status=0
-# With a timeout, a hanging test becomes a failure that the log can name.
-run() { timeout --foreground 50m $cargo test --workspace --no-fail-fast "$@" 2>&1; }
-# Tests on container nodes mostly wait for heartbeats, so they run beside the others. `--test` alone lists the names.
-on_nodes=() others=(--lib --bins)
-for name in $($cargo test --workspace --color never --test 2>&1 | sed -n 's/^    //p' | sort -u); do
-  if [ "$name" = packages-slow ] || [ "$name" = jobs ]; then
-    continue # for make check-packages; in a lane of its own
-  elif [ -e "qualification/tests/$name.rs" ] || [ -d "qualification/tests/$name" ]; then
-    on_nodes+=(--test "$name")
-  else
-    others+=(--test "$name")
-  fi
-done
-# So does the story of two versions.
-story=versions::programs_of_two_versions
-# This one gives heartbeats a deadline, so it has the machine to itself.
-flood=flood::a_flood_of_bodies
-waiting() {
-  local failed=0
-  run --test it -- $story || failed=$?
-  run "${on_nodes[@]}" && return $failed
-}
-# A pipeline, so that Ctrl-C reaches every lane.
-{ run --test jobs >"$log.jobs"; } | { waiting >"$log.nodes"; } | { run "${others[@]}" -- --skip $story --skip $flood </dev/null; } | tee "$log" || status=$?
-run --test faults -- $flood | tee -a "$log" || status=$?
-run --doc | tee -a "$log" || status=$?
-cat "$log.nodes" "$log.jobs" | tee -a "$log"
-if [ "$status" = 124 ]; then
-  echo 'the tests timed out after 50 min; the end of target/test.log shows which one hung' >&2
+notes=target/test-skips
+log=target/$mode.log
+# Always the whole workspace: with fewer packages, dependencies get other features and are compiled again.
+targets=(--workspace)
+profile=default
+case $mode in
+  quick) targets+=(--lib --bins --test tidy) ;;
+  test) ;;
+  soak) export LUCIA_SOAK=1 && profile=soak ;;
+  *) echo 'usage: run-tests.sh quick|test|soak [FILTER]' >&2 && exit 64 ;;
+esac
+
+# This also builds the programs that the tests start.
+if ! $cargo test "${targets[@]}" --no-run 2>&1 | sed -u '/^ *Executable /d'; then
+  echo '0 passed, 1 failed'
+  exit 1
+fi
+rm -f "$log" # after sudo, it belongs to root
+if [ "$mode" != quick ]; then
+  rm -rf "$notes"
+  mkdir -p "$notes"
+  qualification/before.sh || true # if it cannot be built, its test is counted as skipped
 fi
 
-# "test result: ok. 12 passed; 0 failed; 0 ignored; ..." once for each test binary
-count() { awk -v word="$1" '/^test result:/ {for (i = 2; i <= NF; i++) if ($i ~ "^" word) n += $(i - 1)} END {print n + 0}' "$log"; }
+status=0
+# tee outlives Ctrl-C, so that nextest can stop the tests and name them.
+run() { $cargo "$@" --color never ${filter:+"$filter"} 2>&1 </dev/null | tee -ia "$log" || status=$?; }
+if [ "$mode" = quick ] && ! [ -x target/tools/bin/cargo-nextest ]; then
+  run test "${targets[@]}" --no-fail-fast --quiet
+else
+  run nextest run "${targets[@]}" --profile $profile --cargo-quiet --no-tests pass --status-level pass
+fi
+# nextest cannot run doc tests. A filtered run leaves them out.
+if [ "$mode" != quick ] && [ -z "$filter" ]; then
+  run test --workspace --doc --no-fail-fast --quiet
+fi
+
+# nextest: "Summary [ 1.2s] 14 tests run: 12 passed (1 slow), 1 failed, 1 timed out, 3 skipped"
+# cargo test, once for each binary: "test result: ok. 12 passed; 0 failed; 0 ignored; ..."
+# nextest indents what a test prints, which includes such a line too.
+count() {
+  awk -v words="^($1)" '/^test result:/ || /^ +Summary \[/ {for (i = 2; i <= NF; i++) if ($i ~ words) n += $(i - 1)} END {print n + 0}' "$log"
+}
 passed=$(count passed)
-failed=$(count failed)
-skipped=$(find "$notes" -type f | wc -l)
-skipped_by_harness=$(count ignored)
-passed=$((passed - skipped))
-skipped=$((skipped + skipped_by_harness))
+failed=$(count 'failed|timed|exec')
+skip_notes=
+[ "$mode" = quick ] || skip_notes=$(find "$notes" -type f -exec sed 's/^/skipped: /' {} +)
+skipped=0
+[ "$mode" = quick ] || skipped=$(find "$notes" -type f | wc -l)
+passed=$((passed > skipped ? passed - skipped : 0))
+# nextest's "skipped" are the tests with #[ignore], and those that a filter leaves out.
+[ -n "$filter" ] || skipped=$((skipped + $(count 'ignored|skipped')))
+
+slowest=$(sed -nE 's/^ +(PASS|LEAK) \[ *([0-9]+)\.([0-9])[0-9]*s\] (\([^)]*\) )?/\2.\3 s  /p' "$log" | sort -rn | sed -n '1,10s/^/  /p')
+[ -z "$slowest" ] || printf '\nThe slowest tests:\n%s\n' "$slowest"
 
 # Repeat the failures at the end, because CI systems often truncate long logs.
-awk '/^---- .* stdout ----$/ {n = 12; print ""} n > 0 && lines++ < 200 {print; n--} / panicked at / && n < 5 {n = 5}' "$log"
+awk '/^ +Summary \[/ {summary = 1}
+  /^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT)[A-Z +]* \[/ {if (summary) names = names "\n" $0; else n = 1}
+  /^---- .* stdout ----$/ || /^ *seed: / {n = 1}
+  / panicked at / {n = 8}
+  /^ +(PASS|LEAK|SLOW) \[/ || summary && /^ +Summary/ {n = 0}
+  n > 0 && lines++ < 200 {print substr($0, 1, 2000); n--}
+  END {print names}' "$log"
 
-# A binary that did not compile or died has no result line of its own.
+if [ "$status$passed$failed$skipped" = 0000 ]; then
+  echo "no test has '$filter' in its name" >&2
+  status=1
+fi
+# A run that died has no result line of its own.
 if [ "$status" != 0 ] && [ "$failed" = 0 ]; then
   failed=1
 fi
-if [ "$skipped" != 0 ]; then
-  find "$notes" -type f -exec cat {} + | sed 's/^/skipped: /'
-fi
+[ -z "$skip_notes" ] || echo "$skip_notes"
 if [ "$skipped" = 0 ]; then
   echo "$passed passed, $failed failed"
 else

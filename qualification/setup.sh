@@ -169,8 +169,29 @@ exporter() {
     rm -rf $dir
     return 1
   fi
-  dpkg-deb -x $dir/deb/*.deb $dir && rm -rf $dir/deb target/tools && mv $dir target/tools
+  dpkg-deb -x $dir/deb/*.deb target/tools || return 1
+  rm -rf $dir
   say 'unpacked prometheus-node-exporter in target/tools, for make bench; it was not started'
+}
+
+# cargo_tool NAME VERSION installs a cargo subcommand in target/tools/bin. conda-forge's build takes seconds; compiling takes minutes.
+cargo_tool() {
+  local name=$1 version=$2 program=target/tools/bin/$1 prefix=target/tools/conda/$1
+  is_installed() { [[ "$("$program" --version 2>/dev/null | sed -n 1p) " == "$name $version "* ]]; }
+  is_installed && return 0
+  rm -rf "$program" "$prefix"
+  mkdir -p target/tools/bin
+  callers target/tools target/tools/bin
+  if command -v micromamba >/dev/null &&
+    micromamba create -y -q -p "$PWD/$prefix" -c conda-forge "$name==$version" >>target/setup.log 2>&1; then
+    ln -s "../conda/$name/bin/$name" "$program"
+  fi
+  if ! is_installed; then
+    say "building $name $version (several minutes, first time only)"
+    rm -f "$program"
+    qualification/cargo.sh install --locked --force --root target/tools "$name@$version" >>target/setup.log 2>&1 || return 1
+  fi
+  say "installed $name $version in target/tools/bin"
 }
 
 # A suite's Docker engine and a tiny image's content, which tests start inside a node. Unpacked, so nothing runs on this machine.
@@ -264,7 +285,11 @@ if [ ${#packages[@]} -gt 0 ]; then
   install_packages "${packages[@]}" || nodes=no
 fi
 exporter || say 'prometheus-node-exporter is unavailable: make bench skips the comparison with it'
-# After the exporter, which replaces target/tools. It compiles while the rest downloads and unpacks; the demo does not need it.
+if [ "$goal" != demo ]; then
+  cargo_tool cargo-nextest 0.9.132 || { say 'make test needs cargo-nextest (see target/setup.log); make quick does not' && exit 1; }
+  cargo_tool cargo-deny 0.19.0 || say 'cargo-deny is unavailable (see target/setup.log): make lint will not run'
+fi
+# It compiles while the rest downloads and unpacks; the demo does not need it.
 [ "$goal" = demo ] || step_ca || say 'step-ca is unavailable (it needs Go and its module): tests of it are skipped' &
 node_root trixie target/node-root || nodes=no
 node_root bookworm target/node-root-bookworm || nodes=no

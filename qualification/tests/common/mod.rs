@@ -62,7 +62,7 @@ pub(crate) fn page_skipped(test: &str) -> bool {
     true
 }
 
-/// A program of the workspace, which `cargo build --workspace --bins` puts beside the helper.
+/// A program of the workspace, which `cargo test --workspace` builds beside the helper.
 #[allow(dead_code, reason = "not every test file drives one")]
 pub(crate) fn built(program: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_lucia-qualification")).with_file_name(program);

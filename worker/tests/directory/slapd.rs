@@ -30,7 +30,7 @@ const NOBODY: u32 = 65534;
 const DATABASE_MAX: u32 = 1 << 20;
 pub(crate) const ADMIN_PASSWORD: &str = "a password of the administrator";
 /// Held while a server runs. Several at once on a small machine would exceed the worker's timeouts and race for free
-/// ports.
+/// ports. Under nextest, the group `slapd` does this.
 static ALONE: Mutex<()> = Mutex::new(());
 /// Start attempts; one fails if another process takes its port first.
 const STARTS: usize = 5;
