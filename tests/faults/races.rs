@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use lucia_agent::host::root::Root;
 use lucia_agent::keys::files::Files;
 use lucia_agent::keys::passwd::Local;
+use lucia_proto::test_support::soak::rounds;
 
 use crate::disks::onto_small;
 use crate::real::{on_memory, snapshot};
@@ -18,7 +19,7 @@ const TURNS: usize = 2_000;
 /// Rounds of the agent against it.
 const ROUNDS: usize = 30_000;
 
-/// On a real disk, run fewer rounds by this factor.
+/// In `make test`, and on a real disk, run fewer rounds by this factor.
 const SLOW: usize = 10;
 
 /// Runs `work` while another thread runs `swap` in a tight loop. Returns the number of swaps.
@@ -92,7 +93,7 @@ async fn queue(fast: bool) {
         let _ = fs::set_permissions(&request, fs::Permissions::from_mode(0o640));
     };
     let swaps = against(swap, || {
-        for _ in 0..if fast { TURNS } else { TURNS / SLOW } {
+        for _ in 0..rounds(TURNS / SLOW, if fast { TURNS } else { TURNS / SLOW }) {
             world.worker_turn(world.now());
         }
     });
@@ -144,7 +145,7 @@ async fn etc(fast: bool) {
     let ordered = crate::ordered(&["ada", "bob"]);
     let mut done = 0;
     let swaps = against(swap, || {
-        for _ in 0..if fast { ROUNDS } else { ROUNDS / SLOW } {
+        for _ in 0..rounds(ROUNDS / SLOW, if fast { ROUNDS } else { ROUNDS / SLOW }) {
             let Ok(files) = Files::open(&root) else { continue };
             let Ok(mut brought) = files.bring(&ordered, Some(&Local::default()), true) else { continue };
             for account in std::mem::take(&mut brought.new) {

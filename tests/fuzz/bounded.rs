@@ -5,10 +5,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use lucia_proto::test_support::soak::{self, rounds};
 use lucia_tests::fuzz::{FuzzTarget, TARGETS, mutate};
 
 /// Mutations of all seeds of a target together.
 const MUTATIONS: usize = 2000;
+/// `make soak` runs this many, and others each time.
+const SOAK_MUTATIONS: usize = 100_000;
 
 fn bounded(name: &str) {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -18,10 +21,11 @@ fn bounded(name: &str) {
     let words = mutate::words(&std::fs::read_to_string(tests.join("fuzz/dictionary")).unwrap());
     assert!(words.len() > 50, "{} words", words.len());
     let all: Vec<&[u8]> = seeds.iter().map(|(_, bytes)| bytes.as_slice()).collect();
+    let first = soak::seed_or(0);
     for (seed, bytes) in &seeds {
         survive(target, bytes, seed);
-        for number in 0..MUTATIONS / seeds.len() {
-            let number = u64::try_from(number).unwrap();
+        for number in 0..rounds(MUTATIONS, SOAK_MUTATIONS) / seeds.len() {
+            let number = first.wrapping_add(u64::try_from(number).unwrap());
             let mutation = mutate::mutate(bytes, number, &all, &words);
             survive(target, &mutation, &format!("{seed}, mutation {number}"));
         }

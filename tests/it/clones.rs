@@ -7,6 +7,7 @@ use lucia_durable::crash_point::crash_at;
 use lucia_proto::base::acts::Act;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Endpoint;
+use lucia_proto::test_support::soak::rounds;
 
 use crate::world::{Machine, SEEDS, Tamper, World};
 
@@ -165,7 +166,7 @@ async fn a_thousand_honest_faults_freeze_nobody() {
         (z ^ (z >> 31)) % below
     };
     let small = |number: u64| u8::try_from(number).unwrap();
-    for fault in 0..1000 {
+    for fault in 0..rounds(100, 1000) {
         world.forget_seen();
         let mut once = Some(match draw(6) {
             0 => Tamper::AgentDies,

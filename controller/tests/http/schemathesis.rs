@@ -20,6 +20,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::test_support::OrderWorld;
+use lucia_proto::test_support::soak::{rounds, seed_or};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
@@ -28,6 +29,7 @@ use crate::site::{NAME, RawResponse, Scratch, Site, answer};
 
 /// Cases per phase and call. Together with the boundary cases, the run takes about a minute.
 const EXAMPLES: &str = "8";
+const SOAK_EXAMPLES: &str = "80";
 /// The run's timeout.
 const PATIENCE: Duration = Duration::from_secs(480);
 /// An owner's calls are rate-limited, so calls that come sooner go over the socket, which is not.
@@ -240,7 +242,8 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         .args(["--exclude-operation-id", "Stream"])
         .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance"])
         .args(["--checks", "response_headers_conformance,response_schema_conformance,negative_data_rejection"])
-        .args(["--phases", "examples,coverage,fuzzing", "--max-examples", EXAMPLES, "--seed", "20261130"])
+        .args(["--phases", "examples,coverage,fuzzing", "--max-examples", rounds(EXAMPLES, SOAK_EXAMPLES)])
+        .args(["--seed", &seed_or(20_261_130).to_string()])
         .args(["--generation-with-security-parameters", "false", "--generation-database", "none"])
         // With two threads, the `ast` module of Python 3.11 fails now and then.
         .args(["--workers", "1", "--suppress-health-check", "all", "--request-timeout", "30"])
@@ -250,7 +253,7 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         .stderr(file)
         .spawn()
         .unwrap();
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + PATIENCE * rounds(1, 10);
     let status = loop {
         if let Some(status) = child.try_wait().unwrap() {
             break status.code();

@@ -16,6 +16,7 @@ mod order_vectors;
 mod orders;
 #[cfg(feature = "test-support")]
 pub mod schemas;
+pub mod soak;
 mod spec;
 #[cfg(test)]
 mod vectors;

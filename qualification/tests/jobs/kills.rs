@@ -1,28 +1,22 @@
 //! `kill -9` of agents, jobs and the controller at random moments, while scripts are delivered, run and reported.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::io::Write as _;
 
+use lucia_proto::test_support::soak::{random_below, rounds};
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 
 use crate::fleet::{eventually, sh};
 use crate::owner::{end, luciactl, on_both_suites, order, results};
 
-const SERVERS: u8 = 8;
 const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
 pub(crate) const AGENT: &str = "lucia-node-agent managed-run$";
 const JOB: &str = "lucia-node-agent job [0-9a-f]*$";
 pub(crate) const CONTROLLER: &str = "^/usr/.*/lucia-controller";
 
-fn random(below: u64) -> u64 {
-    RandomState::new().hash_one(0) % below
-}
-
 /// Waits for up to so many milliseconds, then kills a unit's main process if there is one.
 pub(crate) fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'static str> {
-    let line = format!("sleep {}e-3; pkill -9 --parent 1 -n -f '{process}'", random(millis));
+    let line = format!("sleep {}e-3; pkill -9 --parent 1 -n -f '{process}'", random_below(millis));
     node.exec(&["sh", "-c", &line]).unwrap().status.success().then_some(process)
 }
 
@@ -36,7 +30,7 @@ fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static
     let (by_server, controller): (Vec<Vec<_>>, Vec<_>) = std::thread::scope(|scope| {
         let victims = |server| {
             sh(server, &format!("pkill -CONT -f '{AGENT}'"));
-            (0..4).filter_map(|_| kill(server, 1500, if random(2) == 0 { AGENT } else { JOB })).collect()
+            (0..4).filter_map(|_| kill(server, 1500, if random_below(2) == 0 { AGENT } else { JOB })).collect()
         };
         let killers: Vec<_> = fleet.servers.values().map(|server| scope.spawn(move || victims(server))).collect();
         let controller = (0..3).filter_map(|_| kill(&fleet.site, 4000, CONTROLLER)).collect();
@@ -73,19 +67,21 @@ fn hundred_kills(fleet: &mut Quickstart) {
     // The output has one object per node, so it is not a single JSON value.
     let _ = luciactl(fleet, "label", &[&fleet.servers.keys().cloned().collect::<Vec<_>>().join(","), "role=victim"]);
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::new());
+    let is_enough = |killed: &[&str]| {
+        killed.len() >= rounds(10, 100) && [AGENT, JOB, CONTROLLER].iter().all(|process| killed.contains(process))
+    };
     for _ in 0..20 {
-        if killed.len() < 100 {
+        if !is_enough(&killed) {
             killed.extend(round(fleet, &mut ends));
         }
     }
     let counts = [AGENT, JOB, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
-    // Unlike eprintln, this is shown when the test passes.
-    let _ = writeln!(std::io::stderr(), "kills of agent, job, controller: {counts:?}; ends: {ends:?}");
-    assert!(killed.len() >= 100 && !counts.contains(&0));
+    eprintln!("kills of agent, job, controller: {counts:?}; ends: {ends:?}");
+    assert!(is_enough(&killed));
 }
 
 // spec: JB-44
 #[test]
 fn two_hundred_kills_lose_no_end_and_start_nothing_twice() {
-    on_both_suites("kills", SERVERS, hundred_kills);
+    on_both_suites("kills", rounds(2, 8), hundred_kills);
 }

@@ -1,15 +1,16 @@
 //! The owner of a fleet, who orders jobs and reads their results as JSON.
 
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
 use serde_json::Value;
 
 use crate::fleet::after_the_readme;
 
-/// Runs a story in a fleet of each suite, in parallel, since stories mostly wait.
+/// Runs a story in a fleet of trixie. `make soak` adds one of bookworm, in parallel, since stories mostly wait.
 pub(crate) fn on_both_suites(name: &str, servers: u8, story: fn(&mut Quickstart)) {
     std::thread::scope(|scope| {
-        for suite in [Suite::Bookworm, Suite::Trixie] {
+        for suite in rounds(vec![Suite::Trixie], vec![Suite::Bookworm, Suite::Trixie]) {
             scope
                 .spawn(move || after_the_readme(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| story(fleet)));
         }

@@ -1,7 +1,6 @@
 //! `kill -9` of the agent and the controller at random moments of installations.
 
-use std::io::Write as _;
-
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::quickstart::Quickstart;
 
 use super::{AUDIT, agrees, check, install, listed, offer};
@@ -27,11 +26,12 @@ fn install_under_fire(fleet: &Quickstart, version: u32, millis: u64, killed: &mu
 fn hundred_kills(fleet: &mut Quickstart) {
     let (server, mut killed, mut version) = (&fleet.servers["web-1"], Vec::new(), 2);
     restart_fast(fleet);
-    offer(server, "have slow; POSTINST='sleep 60' sample slow 2");
+    let kills = rounds(10, 100);
+    offer(server, &format!("have slow; POSTINST='sleep {}' sample slow 2", rounds(6, 60)));
     let summary = check(fleet);
     agrees(fleet, &summary, &install_under_fire(fleet, version, 2000, &mut killed), "Setting up slow");
     // Short runs put the other kills into planning, unpacking and reporting.
-    while killed.len() < 100 {
+    while killed.len() < kills || version == 2 {
         version += 1;
         assert!(version < 50, "only {} kills", killed.len());
         offer(server, &format!("sample slow {version}"));
@@ -43,9 +43,8 @@ fn hundred_kills(fleet: &mut Quickstart) {
         sh(server, AUDIT);
     }
     let counts = [AGENT, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());
-    // Unlike eprintln, this is shown when the test passes.
-    let _ = writeln!(std::io::stderr(), "kills of agent, controller: {counts:?} in {} installations", version - 1);
-    assert!(counts.iter().all(|count| *count >= 25));
+    eprintln!("kills of agent, controller: {counts:?} in {} installations", version - 1);
+    assert!(counts.iter().all(|count| *count >= kills / 4));
 }
 
 // spec: UP-20

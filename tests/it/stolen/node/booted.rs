@@ -6,6 +6,7 @@ use lucia_proto::base::ids::RequestId;
 use lucia_proto::node::asks::{AskAnswer, AskKind, AskRefusal};
 use lucia_proto::node::logs::LogPage;
 use lucia_proto::orders::Exec;
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::quickstart::Lab;
@@ -187,5 +188,9 @@ fn story(suite: Suite) {
 // spec: JB-31, LG-13
 #[test]
 fn a_hostile_controller_leaves_no_file_and_no_unit() {
-    std::thread::scope(|scope| drop([Suite::Bookworm, Suite::Trixie].map(|suite| scope.spawn(move || story(suite)))));
+    std::thread::scope(|scope| {
+        for suite in rounds(vec![Suite::Trixie], vec![Suite::Bookworm, Suite::Trixie]) {
+            scope.spawn(move || story(suite));
+        }
+    });
 }
