@@ -15,16 +15,16 @@ help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## for developers: install the test tools and create the test nodes' file systems; safe to repeat
-	@qualification/setup.sh
+	@tests/setup.sh
 
 demo: ## run the README's first block on real nodes, then updates, a log, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and exits
-	@qualification/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
+	@tests/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) quickstart --servers 2
 	@$(QUALIFICATION) demo $(if $(filter-out 0,$(ONCE)),--once)
 
 pictures: ## renew the screenshots in docs/pictures, light and dark, from the demo and a simulated fleet
-	@qualification/setup.sh demo once
+	@tests/setup.sh demo once
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo --once
 	install -m 0644 -t docs/pictures $(foreach name,server waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
@@ -32,19 +32,19 @@ pictures: ## renew the screenshots in docs/pictures, light and dark, from the de
 	install -m 0644 -t docs/pictures target/page/fleet.png target/page/fleet-dark.png
 
 quick: ## run the unit tests and tests/tidy; needs no root and no setup; FILTER=name picks tests
-	@qualification/run-tests.sh quick "$(FILTER)"
+	@tests/run-tests.sh quick "$(FILTER)"
 
 test: setup ## run every test, including container nodes; ends with `N passed, N failed`; FILTER=name picks tests
-	@qualification/run-tests.sh test "$(FILTER)"
+	@tests/run-tests.sh test "$(FILTER)"
 
 soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
-	@qualification/run-tests.sh soak "$(FILTER)"
+	@tests/run-tests.sh soak "$(FILTER)"
 
 lint: ## check formatting, and run clippy, shellcheck and tests/tidy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --workspace --test packages-slow -- -D warnings
-	shellcheck qualification/*.sh docs/examples/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(CARGO) test --quiet -p lucia-tests --test tidy
 
 bench: build ## run the benchmarks and compare each with its goal; ONLY=waiting,agent picks groups
@@ -57,13 +57,13 @@ fuzz: ## run libFuzzer on one target, starting from its seeds: TARGET=csr SECOND
 	@tests/fuzz/run.sh "$(TARGET)" "$(or $(SECONDS),60)"
 
 invert: ## disable each check in tests/inversions.txt, in a copy, and expect a test to fail
-	@qualification/mutants.sh
+	@tests/mutants.sh
 
 mutants: ## run mutation tests on some files: FILES="proto/src/csr.rs worker/src/decide.rs"
-	@qualification/mutants.sh $(or $(FILES),$(error name the files: make mutants FILES="proto/src/csr.rs"))
+	@tests/mutants.sh $(or $(FILES),$(error name the files: make mutants FILES="proto/src/csr.rs"))
 
 lines: ## count the programs' lines of code, by crate
-	@qualification/lines.sh
+	@tests/lines.sh
 
 build: ## build the four programs for release, into target/programs; needs only Rust and a C compiler
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl
@@ -71,18 +71,18 @@ build: ## build the four programs for release, into target/programs; needs only 
 	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl) "$(BUILT)/agent/lucia-node-agent"
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
-	@qualification/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"
+	@debian/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"
 	@echo 'Next: systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload'
 	@echo 'On a node also: $(PREFIX)/lib/lucia/package/lucia-node-agent adopt $(PREFIX)/lib/lucia/package && systemctl enable lucia-node-agent'
 
 uninstall: ## undo `make install`, keeping settings and state
-	@qualification/uninstall.sh "$(DESTDIR)" "$(PREFIX)"
+	@debian/uninstall.sh "$(DESTDIR)" "$(PREFIX)"
 
 packages: ## build Debian packages and a signed apt repository, into target/packages; ARCH="amd64 arm64" builds both, KEY=ID signs with your GnuPG key
-	@KEY="$(KEY)" qualification/packages.sh release $(ARCH)
+	@KEY="$(KEY)" debian/packages.sh release $(ARCH)
 
 image: ## the controller's container image, from target/packages into target/lucia-controller.tar
-	@qualification/image.sh target/packages target/lucia-controller.tar
+	@debian/image.sh target/packages target/lucia-controller.tar
 
 check-packages: setup ## run the slow checks on target/packages; CHECKS="size copyright lintian arm64 lifecycle power rebuild" picks some
-	@qualification/packages-check.sh $(CHECKS)
+	@debian/packages-check.sh $(CHECKS)

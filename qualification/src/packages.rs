@@ -21,7 +21,7 @@ pub const REPOSITORY: &str = "/srv/lucia";
 pub const PACKAGES: [&str; 4] = ["lucia-node-agent", "lucia-controller", "lucia-enrollment-worker", "luciactl"];
 
 /// The inputs of a package, besides its program.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 9] = [
     "debian",
     "systemd",
     "docs",
@@ -31,10 +31,6 @@ const SOURCES: [&str; 13] = [
     "controller/controller.toml",
     "controller/ctl/luciactl.toml",
     "worker/worker.toml",
-    "qualification/completion.sh",
-    "qualification/install.sh",
-    "qualification/packages.sh",
-    "qualification/settings-manual.awk",
 ];
 
 /// How long an outdated repository stays, since another test may still use it.
@@ -106,7 +102,7 @@ fn cached(programs: &Path, version: Option<&str>) -> io::Result<PathBuf> {
     }
     let out = cache.join(format!("{:016x}", stamp.finish()));
     if !out.exists() {
-        let mut script = Program::Built(workspace().join("qualification/packages.sh")).command();
+        let mut script = Program::Built(workspace().join("debian/packages.sh")).command();
         let output = script.arg("from").args([&programs, &out]).args(version).output()?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);

@@ -41,7 +41,7 @@ fn shows(node: &Node, line: &str, word: &str) -> String {
 /// Writes the host's files as `make install` does.
 fn lay_host(root: &Path) {
     let bin = built("lucia-controller");
-    let installed = Program::Built(workspace().join("qualification/install.sh"))
+    let installed = Program::Built(workspace().join("debian/install.sh"))
         .command()
         .args([bin.parent().unwrap(), root, Path::new("/usr")])
         .output()

@@ -49,7 +49,7 @@ fn the_compose_file_runs_the_controller_beside_a_worker_on_the_host() {
     }
     let (scratch, repository) = (Scratch::new(test), ok(packages::repository(helper.parent().unwrap())));
     let image = scratch.0.join("image.tar");
-    let mut script = Program::Built(workspace().join("qualification/image.sh")).command();
+    let mut script = Program::Built(workspace().join("debian/image.sh")).command();
     let made = script.args([&repository, &image, &base]).output().unwrap();
     assert!(made.status.success(), "{made:?}");
     assert!(image.metadata().unwrap().len() <= 120_000_000, "even with an unoptimized program");

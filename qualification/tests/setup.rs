@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 const SCRIPT: &str = r#"#!/usr/bin/env -S --default-signal=INT,HUP,TERM bash
 set -euo pipefail
 say() { printf '%s\n' "$*"; }
-. "$1/qualification/without-daemons.sh"
+. "$1/tests/without-daemons.sh"
 no_leftover "$2"
 install() { "$@"; }
 without_daemons "$2" install "${@:3}" || exit

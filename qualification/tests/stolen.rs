@@ -120,7 +120,7 @@ fn a_stolen_controller_does_not_stop_the_worker() {
     let spec = scratch.spec("stolen");
     let bin = built("lucia-controller");
     let root = spec.upper.join("root");
-    let install = Program::Built(workspace().join("qualification/install.sh"));
+    let install = Program::Built(workspace().join("debian/install.sh"));
     let installed = install.command().args([bin.parent().unwrap(), &root, Path::new("/usr")]).output().unwrap();
     assert!(installed.status.success(), "{installed:?}");
     let settings = root.join("etc/lucia/worker.toml");

@@ -58,7 +58,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
         for deb in "$1"/*.deb; do dpkg-deb -x "$deb" packaged; done
         mkdir programs
         cp packaged/usr/bin/lucia{ctl,-controller,-enrollment-worker} packaged/usr/lib/lucia/package/lucia-node-agent programs
-        "$source/qualification/install.sh" "$PWD/programs" "$PWD/made" /usr
+        "$source/debian/install.sh" "$PWD/programs" "$PWD/made" /usr
         # What Debian policy adds.
         rm packaged/usr/share/doc/*/{copyright,changelog.gz,CHANGELOG.md}
         rmdir packaged/usr/share/doc/luciactl
@@ -72,7 +72,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
 #[test]
 fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
     let script = r#"
-        "$source/qualification/install.sh" "$1" "$PWD" /opt/lucia
+        "$source/debian/install.sh" "$1" "$PWD" /opt/lucia
         test "$(echo */*)" = opt/lucia
         test "$(realpath -m opt/lucia/bin/lucia-node-agent)" = "$PWD/usr/lib/lucia/agent/lucia-node-agent"
         units=$(cat opt/lucia/lib/systemd/*/*.service)
@@ -85,7 +85,7 @@ fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
             test -s opt/lucia/share/man/man5/$role.toml.5
         done
         touch opt/lucia/bin/another
-        "$source/qualification/uninstall.sh" "$PWD" /opt/lucia
+        "$source/debian/uninstall.sh" "$PWD" /opt/lucia
         test "$(find . ! -type d)" = ./opt/lucia/bin/another"#;
     on_host(&Scratch::new("prefix"), &programs(), script);
 }
@@ -94,7 +94,7 @@ fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
 #[test]
 fn bash_completes_the_commands_and_options_of_the_daemons() {
     let script = r#"PATH=$1:$PATH
-        . "$source/qualification/completion.sh"
+        . "$source/debian/completion.sh"
         offers() { COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)); _lucia_daemon "$1" "${!#}"; echo "${COMPREPLY[*]}"; }
         test "$(offers lucia-controller doc)" = doctor
         test "$(offers lucia-enrollment-worker --config x owner app)" = approve

@@ -54,8 +54,8 @@ there() {
 
 as_root() { [ "$(id -u)" = 0 ]; }
 
-# shellcheck source=qualification/without-daemons.sh
-. qualification/without-daemons.sh
+# shellcheck source=tests/without-daemons.sh
+. tests/without-daemons.sh
 # Debian runs this before it starts a daemon.
 SAID_NO=/usr/sbin/policy-rc.d
 
@@ -111,8 +111,8 @@ missing_for() {
   done <<<"$NEEDED" | sort -u
 }
 
-# shellcheck source=qualification/debian-root.sh
-. qualification/debian-root.sh
+# shellcheck source=debian/debian-root.sh
+. debian/debian-root.sh
 
 bootstrap() {
   local out=$1 mirror=$2
@@ -215,7 +215,7 @@ step_ca() {
 # The recipe is written last, so an incomplete environment is rebuilt.
 schemathesis() {
   local want dir=target/schemathesis
-  want=$(cksum <qualification/schemathesis.txt)
+  want=$(cksum <tests/schemathesis.txt)
   [ "$(cat $dir/recipe 2>/dev/null)" = "$want" ] && [ -x $dir/bin/schemathesis ] && return 0
   if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
     install_packages python3 python3-venv || return 1
@@ -223,7 +223,7 @@ schemathesis() {
   say 'installing Python packages in target/schemathesis (under a minute, first time only)'
   rm -rf --one-file-system $dir
   if ! { python3 -m venv $dir && timeout 600 $dir/bin/pip install -q --disable-pip-version-check --only-binary :all: \
-    --require-hashes -r qualification/schemathesis.txt; } >>target/setup.log 2>&1; then
+    --require-hashes -r tests/schemathesis.txt; } >>target/setup.log 2>&1; then
     rm -rf --one-file-system $dir
     return 1
   fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make uninstall: undoes `make install`, as `apt remove` does for packages. Settings, state and users are kept.
-# Usage: qualification/uninstall.sh DESTDIR PREFIX
+# Usage: debian/uninstall.sh DESTDIR PREFIX
 set -euo pipefail
 dest=$1 top=$1${2%/}
 daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker)

@@ -2,8 +2,8 @@
 # make check-packages: the checks of target/packages that are too slow for `make test`. Arguments pick some of them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=qualification/debian-root.sh
-. qualification/debian-root.sh
+# shellcheck source=debian/debian-root.sh
+. debian/debian-root.sh
 
 fail() { echo "check-packages: $*" >&2 && exit 1; }
 
@@ -18,7 +18,7 @@ on_nodes() {
   if ! [ -d "$work/newer" ]; then
     for deb in target/packages/*_amd64.deb; do dpkg-deb -x "$deb" "$work"; done
     mv "$work/usr/lib/lucia/package/lucia-node-agent" "$work/usr/bin"
-    qualification/packages.sh from "$work/usr/bin" "$work/newer" 999.0.0 >/dev/null
+    debian/packages.sh from "$work/usr/bin" "$work/newer" 999.0.0 >/dev/null
   fi
   # Private mounts and one test at a time: no other node may hold on to the disk whose power is cut.
   PRESENT_PACKAGES=$PWD/target/packages NEWER_PACKAGES=$work/newer unshare --mount \
@@ -39,7 +39,7 @@ for check; do
       [ -z "$(find target/packages -name 'lucia-node-agent_*.deb' -size +3000000c)" ] || fail "the agent's package is over 3 MB"
       ;;
     copyright)
-      qualification/copyright.sh | diff debian/copyright - || fail 'run qualification/copyright.sh >debian/copyright'
+      debian/copyright.sh | diff debian/copyright - || fail 'run debian/copyright.sh >debian/copyright'
       ;;
     lintian)
       for suite in bookworm trixie; do
@@ -63,7 +63,7 @@ for check; do
       # Another path, time, umask and time zone, with a build root of its own and nothing cached.
       mkdir "$work/elsewhere"
       (umask 027 && tar -c --exclude=target --exclude=.git . | tar -x --touch --no-same-permissions -C "$work/elsewhere")
-      (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/qualification/packages.sh" release "${architectures[@]}")
+      (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/debian/packages.sh" release "${architectures[@]}")
       (cd target/packages && sha256sum ./*.deb Packages) | (cd "$work/elsewhere/target/packages" && sha256sum --check)
       ;;
     *) fail "unknown check $check" ;;

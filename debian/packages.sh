@@ -5,8 +5,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
-# shellcheck source=qualification/debian-root.sh
-. qualification/debian-root.sh
+# shellcheck source=debian/debian-root.sh
+. debian/debian-root.sh
 
 fail() { echo "packages: $*" >&2 && exit 1; }
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # make image: the controller's package on a base of libc alone, as an archive for `docker load`. Needs no Docker.
-# Usage: qualification/image.sh PACKAGES OUT [BASE]. Without BASE, a fresh one is downloaded.
+# Usage: debian/image.sh PACKAGES OUT [BASE]. Without BASE, a fresh one is downloaded.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
-# shellcheck source=qualification/debian-root.sh
-. qualification/debian-root.sh
+# shellcheck source=debian/debian-root.sh
+. debian/debian-root.sh
 
 fail() { echo "image: $*" >&2 && exit 1; }
 

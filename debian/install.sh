@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The installed tree, for `make install` and debian/rules alike. Compiles nothing, and writes only below DESTDIR/PREFIX.
-# Usage: qualification/install.sh PROGRAMS DESTDIR PREFIX [PACKAGE...]
+# Usage: debian/install.sh PROGRAMS DESTDIR PREFIX [PACKAGE...]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -23,7 +23,7 @@ manual() {
 
 # The reference of a settings file is its commented template, so the two cannot differ.
 settings_manual() {
-  awk -v file="$1" -v program="$package" -v version="$version" -f qualification/settings-manual.awk | put "share/man/man5/$1.5"
+  awk -v file="$1" -v program="$package" -v version="$version" -f debian/settings-manual.awk | put "share/man/man5/$1.5"
 }
 
 daemon() {
@@ -32,7 +32,7 @@ daemon() {
   put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
   put "share/lucia/$role.toml" <"$role/$role.toml"
   manual 8
-  put "share/bash-completion/completions/$package" <qualification/completion.sh
+  put "share/bash-completion/completions/$package" <debian/completion.sh
   settings_manual "$role.toml" <"$role/$role.toml"
   # Keep the source paths, because units, settings and other documents refer to them.
   find README.md THREATS.md systemd/README.md docs -type f ! -name '*.png' | while read -r document; do
