@@ -53,6 +53,17 @@ const AWAITING_TIME: Pace = Pace { base: Duration::from_secs(1), cap: HEARTBEAT_
 /// The fix for a start that cannot be written.
 const STARTS_CURE: &str = "free up disk space for /var/lib/lucia; the agent retries";
 
+/// Tests on container nodes shorten the interval with a file of seconds. Release builds do not contain that code.
+fn heartbeat_interval() -> Duration {
+    #[cfg(debug_assertions)]
+    if let Ok(text) = std::fs::read_to_string("/etc/lucia-test-heartbeat")
+        && let Ok(seconds) = text.trim().parse()
+    {
+        return Duration::from_secs(seconds).clamp(HEARTBEAT_GAP, HEARTBEAT_INTERVAL);
+    }
+    HEARTBEAT_INTERVAL
+}
+
 /// Builds the heartbeat for one reading.
 ///
 /// # Errors
@@ -235,7 +246,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             self.backoff.next(AWAITING_TIME, None)
         } else {
             self.backoff.reset();
-            self.backoff.around(HEARTBEAT_INTERVAL)
+            self.backoff.around(heartbeat_interval())
         }
     }
 

@@ -1,20 +1,32 @@
 //! The owner of a fleet, who orders jobs and reads their results as JSON.
 
+use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
 use serde_json::Value;
 
-use crate::fleet::after_the_readme;
+use crate::fleet::{after_the_readme, sh};
 
 /// Runs a story in a fleet of trixie. `make soak` adds one of bookworm, in parallel, since stories mostly wait.
 pub(crate) fn on_both_suites(name: &str, servers: u8, story: fn(&mut Quickstart)) {
     std::thread::scope(|scope| {
         for suite in rounds(vec![Suite::Trixie], vec![Suite::Bookworm, Suite::Trixie]) {
-            scope
-                .spawn(move || after_the_readme(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| story(fleet)));
+            scope.spawn(move || {
+                after_the_readme(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| {
+                    shorten_heartbeats(fleet);
+                    story(fleet);
+                });
+            });
         }
     });
+}
+
+/// Takes effect after each server's next heartbeat. `make soak` keeps the real interval, as the demo's tests always do.
+fn shorten_heartbeats(fleet: &Quickstart) {
+    for server in fleet.servers.values() {
+        sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(3, HEARTBEAT_INTERVAL.as_secs())));
+    }
 }
 
 /// Runs `luciactl` with the words of `line` and then `more`, whatever its exit status.
