@@ -8,8 +8,9 @@ BUILT = $(TARGET)$(CARGO_BUILD_TARGET:%=/%)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
 # There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
 BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
+DENY = $(CARGO) deny
 
-.PHONY: help setup demo quick test soak lint build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
+.PHONY: help setup demo quick test soak lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -40,12 +41,15 @@ test: setup ## run every test, including container nodes; ends with `N passed, N
 soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
 	@tests/run-tests.sh soak "$(FILTER)"
 
-lint: ## check formatting, and run clippy, shellcheck and tests/tidy
+lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --workspace --test packages-slow -- -D warnings
-	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh .ci/run debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
-	$(CARGO) test --quiet -p lucia-tests --test tidy
+	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	$(DENY) check bans licenses sources
+	$(CARGO) clippy --workspace --all-targets --test packages-slow -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items
+
+advisories: setup ## check the dependencies against the RustSec database; needs the internet
+	$(DENY) check advisories
 
 bench: build ## run the benchmarks and compare each with its goal; ONLY=waiting,agent picks groups
 	$(CARGO) build --release -p lucia-qualification
