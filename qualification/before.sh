@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the previous version's programs into target/before/debug, once. tests/it/versions.rs runs them against ours.
+# Builds the baseline's programs into target/before/debug, once. tests/it/versions.rs runs them against ours.
 # Dependencies that both versions share are compiled only once.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=461d7164fb6dda75cf66b1a5525645f2a046c8d1 # 0.2.0
+commit=f1139cd81060afdf9ccd42365308ffa2b6f34c5b # 0.3.0
 before=target/before
 
 if [ "$(cat "$before/commit" 2>/dev/null)" = "$commit" ]; then
@@ -25,7 +25,10 @@ has || absent "commit $commit is not in this clone; run git fetch --unshallow"
 mkdir -p "$before/tree"
 git -c safe.directory='*' archive "$commit" | tar -x -C "$before/tree"
 manifest=$before/tree/Cargo.toml
-qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || absent "cannot fetch the previous version's crates"
+# With our profiles, the dependencies are not compiled a second time.
+sed -i '/^\[profile\./,$d' "$manifest"
+sed -n '/^\[profile\./,$p' Cargo.toml >>"$manifest"
+qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || absent "cannot fetch the baseline's crates"
 shared=${CARGO_BUILD_BUILD_DIR:-${CARGO_TARGET_DIR:-$PWD/target}}
 # --workspace gives the dependencies the same features as in our own build.
 env CARGO_BUILD_BUILD_DIR="$shared" CARGO_TARGET_DIR="$PWD/$before" qualification/cargo.sh build --quiet --locked \

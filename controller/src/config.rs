@@ -194,7 +194,7 @@ impl RawConnections {
     fn for_fleet(&self, devices: usize) -> Connections {
         const PEOPLE: usize = 256;
         const STRANGERS: usize = 1536;
-        // Never fewer than version 0.2 allowed, so that its settings stay valid.
+        // A small fleet gets the room of a default one.
         let known = CONNECTIONS_PER_NODE * devices.max(DEVICES_DEFAULT) + PEOPLE;
         let max = self.max.unwrap_or(known + STRANGERS);
         let room = max.saturating_sub(STRANGERS).max(max / 4);

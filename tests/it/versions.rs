@@ -1,26 +1,22 @@
-//! Programs of 0.2 and of this version in one fleet, each way round, on the same state: the built programs, over TLS,
-//! in real time. `qualification/before.sh` builds those of 0.2.
+//! A site that the baseline made is upgraded in place: the built programs, over TLS, in real time.
+//! `qualification/before.sh` builds those of the baseline.
 //!
-//! | phase | controller | worker, agent, luciactl |
+//! | phase | controller, worker, luciactl | agent |
 //! |---|---|---|
-//! | 1 | this version | 0.2 |
-//! | 2 | 0.2 | this version |
-//! | 3 | this version | 0.2 |
+//! | 1 | baseline | baseline |
+//! | 2 | this version | baseline |
+//! | 3 | this version | this version |
 //!
-//! So each pair meets, and each program is upgraded once and downgraded once, on the state that the other version left.
-//! In phase 3 a script waits for the old agent. Once it is accepted, neither agent nor controller can go back.
+//! Commands have the baseline's spellings, which both versions accept.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use http_body_util::{BodyExt as _, Full};
-use hyper::Request;
 use lucia_agent::host::root::Root;
 use lucia_agent::host::state::{State, StateFile};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
-use lucia_people::jobs::WaitReason;
 use lucia_tests::jail::{self, Jail};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
@@ -28,12 +24,6 @@ use serde_json::Value;
 
 use crate::second::{programs, skip};
 
-#[path = "../bench/people.rs"]
-mod people;
-
-const ALL: [&str; 4] = ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
-/// The program whose version differs from the rest.
-const CONTROLLER: &str = "lucia-controller";
 /// A key installed before the fleet's owners ordered one.
 const OLD_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD\n";
 const KEYS: &str = "etc/ssh/lucia-authorized-keys/alice";
@@ -45,16 +35,6 @@ fn until<T>(there: impl Fn() -> Option<T>) -> Option<T> {
 
 fn origin(site: &Site) -> String {
     format!("https://localhost:{}", site.address.port())
-}
-
-fn outcome(mut program: Running) -> (Option<i32>, String) {
-    (program.ended().and_then(|status| status.code()), program.said())
-}
-
-#[track_caller]
-fn refuses_as_too_new(program: Running) {
-    let (exit, said) = outcome(program);
-    assert!(exit > Some(0) && said.contains("install the newer version again"), "{exit:?}: {said}");
 }
 
 /// The key that a phase orders.
@@ -70,8 +50,6 @@ struct Story {
     site: Site,
     jail: Jail,
     owner: PathBuf,
-    ours: PathBuf,
-    before: PathBuf,
 }
 
 /// The programs of one phase, running.
@@ -86,21 +64,10 @@ impl Story {
         self.site.dir.path().join(name)
     }
 
-    /// Builds a directory with a phase's programs: either the controller or all the others are of this version.
-    fn mixed(site: &Path, ours: &Path, before: &Path, controller_is_ours: bool) -> PathBuf {
-        let dir = site.join(if controller_is_ours { "controller-ahead" } else { "controller-behind" });
-        if fs::create_dir(&dir).is_ok() {
-            for name in ALL {
-                let from = if (name == CONTROLLER) == controller_is_ours { ours } else { before };
-                symlink(from.join(name), dir.join(name)).unwrap();
-            }
-        }
-        dir
-    }
-
-    async fn phase(&mut self, controller_is_ours: bool) -> Phase<'_> {
-        self.site.bin = Self::mixed(self.site.dir.path(), &self.ours, &self.before, controller_is_ours);
-        self.jail.program = self.site.bin.join("lucia-node-agent");
+    /// Starts the site from the programs in `site_bin`. The node runs the agent in `agent_bin`.
+    async fn phase(&mut self, site_bin: &Path, agent_bin: &Path) -> Phase<'_> {
+        self.site.bin = site_bin.to_owned();
+        self.jail.program = agent_bin.join("lucia-node-agent");
         let (worker, controller) = self.site.up().await.unwrap();
         Phase { story: self, controller, worker }
     }
@@ -168,39 +135,6 @@ impl Phase<'_> {
         assert!(found.is_some(), "{what}: {:?}\n{}\n{}", status(), agent.said(), self.controller.said());
     }
 
-    /// Runs this version's luciactl, whatever the phase. Returns its exit code and all that it printed.
-    fn newer_luciactl(&self, args: &[&str]) -> (Option<i32>, String) {
-        let config = self.story.owner.join("luciactl.toml");
-        let args = [&["--config", config.to_str().unwrap()], args].concat();
-        outcome(Running::start(&self.story.ours.join("luciactl"), &args, &self.story.path("luciactl.log")).unwrap())
-    }
-
-    fn exec(&self, node: &str) -> (Option<i32>, String) {
-        let script = self.story.site.file("script.sh");
-        fs::write(&script, "true\n").unwrap();
-        self.newer_luciactl(&["exec", "--node", node, &script, "--yes"])
-    }
-
-    /// CLI and page both name the old agent as the reason.
-    async fn the_script_still_waits(&self) {
-        let reason = WaitReason::OldAgent.words();
-        let drafts: Value = serde_json::from_str(&self.newer_luciactl(&["--json", "drafts"]).1).unwrap();
-        let exec = drafts["drafts"].as_array().unwrap().iter().find(|draft| draft["kind"] == "exec").unwrap();
-        let code = exec["code"].as_str().unwrap();
-        let (exit, said) = self.newer_luciactl(&["result", code]);
-        assert!(exit == Some(2) && said.contains(reason), "{said}");
-
-        let site = &self.story.site;
-        let target = Dialer::new(site.address, "localhost", &site.root_pem().unwrap()).unwrap();
-        let page = people::Page { origin: origin(site).parse().unwrap(), target };
-        let cookie = page.enter(site, "bob", 72).await.unwrap().cookie;
-        let request = Request::get(format!("/orders/{code}")).header("Host", "localhost").header("Cookie", cookie);
-        let mut sender = page.target.connect().await.unwrap();
-        let answer = sender.send_request(request.body(Full::default()).unwrap()).await.unwrap();
-        let html = String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
-        assert!(html.contains(reason), "{html}");
-    }
-
     /// An owner orders a key, and it is on the machine.
     fn a_key_reaches_the_node(&self, phase: u8, node: &str) {
         let key = ssh_key(phase);
@@ -255,7 +189,7 @@ impl Phase<'_> {
     }
 }
 
-// spec: VE-409, VE-410, VE-411
+// spec: VE-409, VE-410
 #[tokio::test]
 async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let Some(ours) = programs() else {
@@ -267,15 +201,13 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/before");
     let before = built.join("debug");
     if let Ok(why) = fs::read_to_string(built.join("absent")) {
-        eprintln!("there are no programs of 0.2 to run: {why}");
+        eprintln!("there are no programs of the baseline to run: {why}");
         return;
     }
-    if !before.join(CONTROLLER).is_file() {
-        return skip("versions", "the programs of 0.2 are not built; `qualification/before.sh` does it");
+    if !before.join("lucia-controller").is_file() {
+        return skip("versions", "the programs of the baseline are not built; `qualification/before.sh` does it");
     }
-    let dir = lucia_tests::programs::Scratch::new("versions").unwrap();
-    let bin = Story::mixed(dir.path(), &ours, &before, true);
-    let site = Site::lay(&bin, "versions", 64, "owner").unwrap();
+    let site = Site::lay(&before, "versions", 64, "owner").unwrap();
     for (file, first) in
         [("controller.toml", format!("page-origin = {:?}\n", origin(&site))), ("worker.toml", String::new())]
     {
@@ -286,10 +218,10 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let owner = site.dir.path().join("owner");
     fs::create_dir(&owner).unwrap();
     fs::set_permissions(&owner, fs::Permissions::from_mode(0o700)).unwrap();
-    let jail = Jail::lay(&site.dir.path().join("machine"), &bin.join("lucia-node-agent")).unwrap();
-    let mut story = Story { site, jail, owner, ours, before };
+    let jail = Jail::lay(&site.dir.path().join("machine"), &before.join("lucia-node-agent")).unwrap();
+    let mut story = Story { site, jail, owner };
 
-    let phase = story.phase(true).await;
+    let phase = story.phase(&before, &before).await;
     phase.first_owner();
     phase.owner(&["window", "open", "--minutes", "10"]);
     let target = Dialer::new(phase.story.site.address, CONTROLLER_NAME, &phase.story.site.root_pem().unwrap()).unwrap();
@@ -332,41 +264,13 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     drop(state);
 
     phase.a_key_reaches_the_node(1, &name);
-    drop(phase);
-    across_versions(story, &name).await;
-}
-
-async fn across_versions(mut story: Story, name: &str) {
-    let phase = story.phase(false).await;
-    phase.a_key_reaches_the_node(2, name);
-    let (exit, said) = phase.exec(name);
-    assert!(exit > Some(0) && said.contains("upgrade lucia-controller"), "{said}");
+    // A label raises the format of the controller's state.
+    phase.owner(&["label", &name, "rack=b"]);
     drop(phase);
 
-    let phase = story.phase(true).await;
-    let agent = phase.agent();
-    phase.agent_says(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
-    let (exit, said) = phase.exec(name);
-    assert!(exit == Some(2) && said.contains(WaitReason::OldAgent.words()), "{said}");
-    drop(agent);
-    phase.a_key_reaches_the_node(3, name);
-    phase.the_script_still_waits().await;
-    // This puts an act into the audit that 0.2 does not know.
-    assert_eq!(phase.newer_luciactl(&["label", name, "rack=b"]).0, Some(0));
-    drop(phase);
-    let settings = ["run", "--config", &story.site.file("controller.toml")];
-    refuses_as_too_new(Running::start(&story.before.join(CONTROLLER), &settings, &story.path("refused.log")).unwrap());
-
-    // The advice works, and so does the advice for the waiting script.
-    let (worker, controller) = story.site.up().await.unwrap();
-    story.jail.program = story.ours.join("lucia-node-agent");
-    assert_eq!(outcome(story.jail.start(&["policy", "allow", "exec"], &story.path("agent.log")).unwrap()).0, Some(0));
-    let phase = Phase { story: &story, controller, worker };
-    phase.agent_says(&phase.agent(), "the script", |status| {
-        let mut orders = status["owners"]["orders"].as_array().into_iter().flatten();
-        orders.any(|order| order["kind"] == "exec" && order["refused"].is_null())
-    });
-    drop(phase);
-    story.jail.program = story.before.join("lucia-node-agent");
-    refuses_as_too_new(story.jail.start(&["managed-run"], &story.path("agent.log")).unwrap());
+    for (number, agent_bin) in [(2, &before), (3, &ours)] {
+        let phase = story.phase(&ours, agent_bin).await;
+        phase.a_key_reaches_the_node(number, &name);
+        assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
+    }
 }

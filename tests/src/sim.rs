@@ -252,7 +252,7 @@ impl SimNode {
             signature: proof.signature,
         };
         let answer = self.send(Endpoint::Discover, Some(&call), None).await?;
-        // A controller of 0.2 sends a challenge that serves only another discovery.
+        // The next call fetches a challenge of its own.
         self.forget_challenge();
         expect(&answer, StatusCode::OK)
     }

@@ -82,7 +82,7 @@ pub struct Done {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Record {
-    /// 2 until the first job order, so that a downgrade to 0.2 stays possible; then 3.
+    /// 2 until the first job order, then 3.
     schema_version: u8,
     memory: OrderMemory,
     /// When an earlier record was lost. Orders issued before then may be older than those that were in force.

@@ -1,6 +1,6 @@
 //! What owners may order here: `/etc/lucia/agent-policy.toml`, read before each order. Staging installs a policy that
 //! allows every kind in its version with one owner's signature. Only a person can widen it, so a kind that an update
-//! adds is forbidden until then. Without a file, as on nodes staged by 0.1, the kinds of 0.1 are allowed.
+//! adds is forbidden until then. Without a file, only the kinds that have a default are allowed.
 
 pub mod edit;
 

@@ -88,7 +88,7 @@ impl CallError {
         }
     }
 
-    /// Adapts the error for a call that controllers older than 0.3 lack.
+    /// Adapts the error for a call that an older controller lacks.
     pub(crate) fn or_too_old(self) -> Self {
         if self.code() == Some(Code::NotFound) { Self::OldController } else { self }
     }

@@ -237,12 +237,6 @@ impl Client {
         self.send(Call::new(call, at, "")?).await?.read()
     }
 
-    /// Makes a call that a 0.1 controller lacks, and returns `None` from such a controller.
-    pub(crate) async fn if_known<T: DeserializeOwned>(&self, call: PeopleCall) -> Result<Option<T>, CallError> {
-        let answer = self.send(Call::new(call, &"", "")?).await?;
-        if answer.is_refused(Code::NotFound) { Ok(None) } else { answer.read().map(Some) }
-    }
-
     /// Makes a call with a body.
     pub(crate) async fn post<F: Serialize, T: DeserializeOwned>(
         &self,
@@ -286,9 +280,9 @@ impl Client {
         Err(strange("the list of nodes never ends"))
     }
 
-    /// Fetches every node's agent. Empty for a 0.1 controller, which lacks the call.
+    /// Fetches every node's agent.
     pub(crate) async fn agents(&self) -> Result<Vec<AgentLine>, CallError> {
-        let Some(mut all) = self.if_known::<AgentsView>(PeopleCall::Agents).await? else { return Ok(Vec::new()) };
+        let mut all: AgentsView = self.call(PeopleCall::Agents, &"").await?;
         while let Some(last) = all.next {
             let part: AgentsView = self.after(PeopleCall::Agents, &last).await?;
             if part.next.as_ref().is_some_and(|next| *next <= last) {
@@ -307,10 +301,10 @@ impl Client {
         self.after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
     }
 
-    /// Fetches the labels of each node that has any. Empty for a controller older than 0.3.
+    /// Fetches the labels of each node that has any.
     pub(crate) async fn labels(&self) -> Result<BTreeMap<NodeId, Labels>, CallError> {
-        let view: Option<LabelsView> = self.if_known(PeopleCall::Labels).await?;
-        Ok(view.into_iter().flat_map(|view| view.nodes).map(|node| (node.node_id, node.labels)).collect())
+        let view: LabelsView = self.call(PeopleCall::Labels, &"").await?;
+        Ok(view.nodes.into_iter().map(|node| (node.node_id, node.labels)).collect())
     }
 
     /// Fetches an order's progress. With `known`, the controller responds when it differs from that version, or after
@@ -370,20 +364,13 @@ impl Client {
     }
 
     /// Sends a call. A rate-limited call had no effect, so it is retried after a pause.
-    async fn send(&self, mut call: Call) -> Result<HttpReply, CallError> {
+    async fn send(&self, call: Call) -> Result<HttpReply, CallError> {
         let mut waited = Duration::ZERO;
         loop {
             let answer = match self {
                 Self::Socket(path) => in_time(over_socket(path, &call)).await,
                 Self::Owner(me) => me.authorized(&call).await,
             }?;
-            // A controller of the previous version serves orders under their old path.
-            if answer.is_refused(Code::NotFound)
-                && let Some(rest) = call.target.as_str().strip_prefix(PeopleCall::Drafts.path())
-            {
-                call.target = format!("{FORMER_ORDERS}{rest}").parse().map_err(strange)?;
-                continue;
-            }
             let Some(pause) = patience::pause(answer.status, &answer.headers, waited) else { return Ok(answer) };
             patience::say_once();
             tokio::time::sleep(pause).await;
@@ -391,9 +378,6 @@ impl Client {
         }
     }
 }
-
-/// The path of orders before they were renamed.
-const FORMER_ORDERS: &str = "/api/host/intents";
 
 async fn in_time<T>(answer: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
     tokio::time::timeout(PATIENCE + EVENTS_WAIT_MAX, answer).await.map_err(|_| CallError::Silent)?

@@ -12,6 +12,7 @@ use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
 use lucia_people::name_order::name_key;
 use lucia_people::owner_api::NamesView;
+use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
@@ -109,12 +110,13 @@ struct Seen {
 
 /// Fetches the worker's list if it is valid and recent, or else the reason why names cannot be shown.
 async fn list(client: &Client, me: &Me) -> Result<Result<Names, String>, CallError> {
-    let view = match client.if_known(PeopleCall::Names).await {
+    let view = match client.call(PeopleCall::Names, &"").await {
         Err(error @ CallError::Strange(_)) => {
             note(&format!("Cannot read the controller's list of names: {error}"));
             None
         }
-        view => view?,
+        Err(error) if error.code() == Some(Code::NotFound) => None,
+        view => Some(view?),
     };
     Ok(believed(view.unwrap_or(NamesView { names: None, bundle: None }), me))
 }

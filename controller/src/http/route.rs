@@ -207,15 +207,8 @@ impl Side {
     }
 }
 
-/// Path prefixes of the previous version and their replacements. The old ones work for one release.
-const FORMER: &[(&str, &str)] = &[("/api/host/intents", "/api/host/orders")];
-
 /// Finds the route. `path` is the raw request path without the query.
 pub(super) fn find(side: Side, method: &str, path: &str) -> Result<RouteTarget, NoRoute> {
-    let is_former =
-        |(old, _): &&(&str, &str)| path.strip_prefix(old).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    let now = FORMER.iter().find(is_former).map(|(old, new)| path.replacen(old, new, 1));
-    let path = now.as_deref().unwrap_or(path);
     let mut methods = Vec::new();
     for row in Route::all().filter(|row| side.has(*row)) {
         let Some(target) = matches(row, path) else { continue };
@@ -285,16 +278,9 @@ mod tests {
             let met = matches!(row, Route::People(call) if call.caller() == Who::Anyone);
             assert_eq!(row.person().is_none(), met || !row.path().starts_with("/api/host/"), "{row:?}");
         }
-        for path in ["/api/host/orders/1A2B-3C4D-5E6F", "/api/host/intents/1a2b3c4d5e6f", "/api/host/intents/"] {
+        for path in ["/api/host/orders/1A2B-3C4D-5E6F", "/api/host/orders/1a2b3c4d5e6f", "/api/host/orders/"] {
             assert_eq!(find(Side::Network, "GET", path), Err(NoRoute::Path), "{path}");
         }
-        // The previous version's paths lead to the same rows.
-        for rest in ["", "/1a2b-3c4d-5e6f"] {
-            let [old, new] =
-                ["intents", "orders"].map(|of| find(Side::Network, "GET", &format!("/api/host/{of}{rest}")));
-            assert!(new.is_ok() && old == new);
-        }
-        assert_eq!(find(Side::Network, "GET", "/api/host/intentsx"), Err(NoRoute::Path));
     }
 
     // spec: HT-10

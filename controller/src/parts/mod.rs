@@ -26,7 +26,6 @@ mod verifier;
 mod view;
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use lucia_proto::base::acts::Act;
@@ -93,7 +92,6 @@ impl Parts {
     pub fn open(config: &Config, clock: Arc<dyn Clock>, secret: [u8; 32]) -> Result<Self, OpenError> {
         let root = read_root(&config.root_file)?;
         let layout = Layout::open(config)?;
-        note_unsigned_keys(&config.state_dir);
         let Layout { onboarding, requests, removals, identities, responses, .. } = layout;
         let (orders, owner_requests) = (layout.orders, layout.owner_requests);
         let (file, journal) = JournalFile::open(onboarding).map_err(OpenError::Journal)?;
@@ -212,17 +210,5 @@ impl Parts {
         self.fleet.flush();
         self.audit.note_the_last();
         self.history.flush();
-    }
-}
-
-/// A list of unsigned SSH keys is left alone, since going back to the version before needs it.
-fn note_unsigned_keys(state_dir: &Path) {
-    let path = state_dir.join("keys/ssh-keys.json");
-    if path.symlink_metadata().is_ok() {
-        let path = path.display();
-        tracing::warn!(
-            "{path} is no longer used: nodes only accept SSH keys from signed orders (luciactl keys add). Remove it \
-             once you no longer need to roll back to the previous version"
-        );
     }
 }

@@ -12,7 +12,6 @@ mod each;
 mod enrolment;
 mod jobs;
 mod join;
-mod keys;
 mod lists;
 pub(crate) mod owners;
 mod phases;

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::json_file::{JsonFile, JsonFileError};
 use super::layout::{file_of, id_of};
 
-/// The format of the kinds that came with 0.3. The others keep format 1, which 0.2 reads.
+/// The format of jobs and later kinds. The others have format 1.
 const JOBS_FORMAT: u64 = 2;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
@@ -113,8 +113,8 @@ pub(crate) struct NodeJob {
     pub(crate) summary: Option<JobSummary>,
 }
 
-/// Whether version 0.2 knows this kind.
-pub(crate) fn predates_jobs(kind: OrderKind) -> bool {
+/// Whether this kind is stored in format 1.
+fn predates_jobs(kind: OrderKind) -> bool {
     !kind.is_job() && kind != OrderKind::ExecStop
 }
 

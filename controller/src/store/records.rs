@@ -14,7 +14,7 @@ use super::layout::{file_of, name};
 const RECORD: JsonFile =
     JsonFile { what: "a node record", without: "the node must be approved again", max: IdentityRecord::MAX };
 
-/// The record of no node. Controller 0.2 checks the format of records before it opens the audit, which has no format number.
+/// The record of no node. It holds the format number of the audit log, which has none of its own.
 const FORMAT_MARKER: &str = "00000000000000000000000000000000.json";
 const FORMAT: u64 = 2;
 
@@ -35,7 +35,7 @@ impl Records {
         Self { dir: Arc::new(dir) }
     }
 
-    /// Makes controller 0.2 refuse this state as too new. It would otherwise report the audit as tampered with.
+    /// Makes an older controller refuse this state as too new, instead of reporting the audit as tampered with.
     pub(crate) fn mark_format(&self) -> Result<(), JsonFileError> {
         if self.has_marker()? {
             return Ok(());
@@ -89,7 +89,7 @@ impl Records {
     }
 }
 
-/// The record without the members that controller 0.2 refuses, if it has any. The next heartbeat brings them back.
+/// The record without the members that its format lacks, if it has any. The next heartbeat brings them back.
 fn without_details(record: &IdentityRecord) -> Option<IdentityRecord> {
     let beat: &HeartbeatFields = record.last_heartbeat.as_ref()?;
     if beat.usage.is_none() && beat.updates.as_ref().is_none_or(|updates| updates.detail.is_none()) {

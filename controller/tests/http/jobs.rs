@@ -4,7 +4,6 @@ use std::io::Write as _;
 
 use lucia_people::calls::PeopleCall;
 use lucia_people::jobs::{AskForm, AskView, NodeStage, ProgressView};
-use lucia_people::owner_api::DraftsView;
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
@@ -167,18 +166,4 @@ fn no_call_shows_a_script_or_its_output_to_a_viewer_or_a_token() {
     assert_eq!(shown, [PeopleCall::Draft, PeopleCall::JobResult, PeopleCall::Script]);
     let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).code());
     assert_eq!(call(&site, &world.victor, "GET", &restart, "").status, 200);
-}
-
-// spec: RQ-21
-#[test]
-fn the_previous_luciactl_is_listed_only_the_kinds_that_it_knows() {
-    let (site, world, _) = fleet();
-    for kind in [OrderKind::SshKey, OrderKind::Exec, OrderKind::ExecStop] {
-        sign(&site, &world, kind);
-    }
-    let headers = [("Accept", "application/json"), ("User-Agent", "luciactl/0.3.0")];
-    for (headers, count) in [(&headers[..0], 3), (&headers[..1], 1), (&headers[..2], 3)] {
-        let list = exchange(&mut site.operator(), &request("GET", PeopleCall::Drafts.path(), headers, ""));
-        assert_eq!(list.unwrap().read::<DraftsView>().drafts.len(), count, "{headers:?}");
-    }
 }

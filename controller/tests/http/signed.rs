@@ -46,7 +46,7 @@ fn the_challenge_after_a_discovery_serves_the_next_call() {
     let path = Endpoint::DeviceState.path_for(machine.id());
     assert_eq!(site.send(&crate::site::request("GET", &path, &[(PROOF_HEADER, &header)], "")).status, 200);
 
-    // Agent 0.2 may spend it on another discovery. It then signs once more, over the challenge in the refusal.
+    // An agent may spend it on another discovery. It then signs once more, over the challenge in the refusal.
     let refused = machine.discover_over(&site, &next(&machine.discover(&site)).challenge());
     assert_eq!(seen(&refused), (401, "challenge_refused".to_owned()));
     assert_eq!(machine.discover_over(&site, &next(&refused).challenge()).status, 200);

@@ -44,7 +44,7 @@ pub struct AgentLine {
     pub node_id: NodeId,
     /// Its name.
     pub hostname: Hostname,
-    /// The agent's version; absent if it does not report one (0.1 and older).
+    /// The agent's version; absent if it does not report one.
     pub version: Option<AgentVersion>,
     /// Each kind of order that nodes carry out, and whether this node supports and allows it.
     pub kinds: Vec<AgentKind>,
@@ -103,7 +103,7 @@ impl AgentLine {
     /// Returns the version for display.
     #[must_use]
     pub fn version_words(&self) -> String {
-        self.version.as_ref().map_or_else(|| "unknown (0.1 or older)".to_owned(), |version| format!("{version}"))
+        self.version.as_ref().map_or_else(|| "unknown".to_owned(), |version| format!("{version}"))
     }
 
     /// Returns one line per obstacle, each with its fix.

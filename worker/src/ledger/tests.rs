@@ -410,7 +410,7 @@ fn a_renamed_nodes_former_name_is_its_own_until_its_leaf_has_ended() {
     assert_eq!(records.node(&id).unwrap().names, called(1, "web"));
 }
 
-/// A line of every kind, as 0.1 wrote it.
+/// A line of every kind, as stored on disk.
 // spec: WK-440
 #[test]
 fn a_ledger_of_the_version_before_is_verified_and_goes_on() {

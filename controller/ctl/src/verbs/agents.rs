@@ -15,7 +15,7 @@ pub(crate) struct Agents;
 
 pub(super) async fn list(session: &Session, _: Agents) -> Result<(), Failure> {
     let agents = session.client.agents().await?;
-    let empty = "No agents to show: no node has sent a heartbeat yet, or the controller is version 0.1.";
+    let empty = "No agents to show: no node has sent a heartbeat yet.";
     let heading = ["HOSTNAME", "AGENT", "NOT CARRIED OUT"];
     session.out.say(&agents, || listing(&heading, agents.iter().map(row), empty, session.out.screen))
 }

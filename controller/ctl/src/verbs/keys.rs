@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeLine;
 use lucia_people::labels::LabelSelector;
-use lucia_people::owner_api::{DraftLine, DraftState, InForceView, StateOrder};
+use lucia_people::owner_api::{DraftState, InForceView, StateOrder};
 use lucia_people::why::Finding;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::ids::NodeId;
@@ -28,7 +28,6 @@ use crate::choose::Selection;
 use crate::client::{Client, Me};
 use crate::given::{self, GivenError};
 use crate::order::drafted;
-use crate::patience::Progress;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::session::Session;
 use crate::table::{listing, plain};
@@ -120,7 +119,7 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
     let (client, me, out) = (&session.client, session.owner("managing SSH keys")?, session.out);
     let (account, change, wanted) = match asked {
         Keys::List => {
-            let mut view = orders(client, me, None).await?;
+            let mut view = orders(client, me).await?;
             view.retain(|order| order.state.was_given());
             // The sort is stable, so the newest of each account stays.
             view.sort_by(|one, two| one.account.cmp(&two.account));
@@ -142,7 +141,7 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
     roster::signer(client, me, &[OrderKind::SshKey]).await?;
     // An order that is waiting for a second signature has used its revision, but its keys are not in force yet.
     let (mut last, mut keys, mut nodes) = (0, Vec::new(), Vec::new());
-    for order in orders(client, me, Some(&account)).await?.into_iter().filter(|order| order.account == account) {
+    for order in orders(client, me).await?.into_iter().filter(|order| order.account == account) {
         last = last.max(order.revision);
         if order.state.was_given() {
             (keys, nodes) = (order.keys, order.nodes);
@@ -261,25 +260,11 @@ impl Change {
     }
 }
 
-/// Fetches the valid SSH key orders, newest first. A 0.1 controller needs one call per order, so reading stops there at
-/// the latest signed order for `account`.
-async fn orders(client: &Client, me: &Me, account: Option<&AccountName>) -> Result<Vec<Ordered>, Failure> {
+/// Fetches the valid SSH key orders, newest first.
+async fn orders(client: &Client, me: &Me) -> Result<Vec<Ordered>, Failure> {
     let roster = roster::ask(client, me).await?;
-    if let Some(InForceView { orders }) = client.if_known(PeopleCall::InForce).await? {
-        return orders.into_iter().filter_map(|order| signed(order, me, &roster).transpose()).collect();
-    }
-    let mut lines = sign::drafts(client).await?.drafts;
-    lines.retain(|line| line.kind == OrderKind::SshKey && !line.signers.is_empty());
-    let (mut all, mut progress) = (Vec::new(), Progress::new("Reading earlier orders", lines.len()));
-    for DraftLine { code, state, .. } in lines {
-        progress.step();
-        let order = client.call(PeopleCall::Draft, &code).await?;
-        all.extend(signed(StateOrder { code, state, order }, me, &roster)?);
-        if all.last().is_some_and(|last| Some(&last.account) == account && last.state.was_given()) {
-            break;
-        }
-    }
-    Ok(all)
+    let InForceView { orders } = client.call(PeopleCall::InForce, &"").await?;
+    orders.into_iter().filter_map(|order| signed(order, me, &roster).transpose()).collect()
 }
 
 /// Returns `None` unless an owner in the roster signed the order. Its keys could have been planted, and its revision is

@@ -81,7 +81,7 @@ pub(crate) struct Login {
     /// The controller's address, with the name in its certificate: https://NAME or https://NAME:PORT.
     #[arg(value_name = "URL", value_parser = origin, required_unless_present = "controller")]
     url: Option<PageOrigin>,
-    /// The same as URL, for scripts written for 0.2.
+    /// The old spelling of URL.
     #[arg(long, value_name = "URL", value_parser = origin, hide = true, conflicts_with = "url")]
     controller: Option<PageOrigin>,
     /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.

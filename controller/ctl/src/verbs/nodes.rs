@@ -159,7 +159,7 @@ pub(super) async fn rename(session: &Session, asked: Rename) -> Result<(), Failu
     say(session.out, &client.post(PeopleCall::Rename, &id, &RenameForm { hostname: asked.name }).await?)
 }
 
-/// Returns whether this node's agent carries out rename orders. A 0.1 agent does not.
+/// Returns whether this node's agent carries out rename orders.
 fn takes_renames(agents: &[AgentLine], node: &NodeId) -> bool {
     let agent = agents.iter().find(|agent| agent.node_id == *node);
     agent.is_some_and(|agent| matches!(agent.obstacle(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))

@@ -7,7 +7,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Rule, Terms};
 use lucia_proto::test_support::OrderWorld;
 
-use crate::orders::{add, drafts, lines, nodes, order, signed, taken};
+use crate::orders::{add, lines, nodes, order, signed, taken};
 use crate::server::{AGENTS, IN_FORCE, Server, Step, get};
 use crate::site::{Site, arg, ended, roster, said, world};
 
@@ -15,6 +15,15 @@ pub(crate) const NEW_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGh
 
 fn roster_step(world: &OrderWorld) -> Step {
     get("GET /api/host/roster", &roster(world))
+}
+
+fn in_force(orders: &[(&Draft, DraftState, Vec<OrderSignature>)]) -> Step {
+    let orders = orders.iter().map(|(draft, state, signatures)| StateOrder {
+        code: draft.read().unwrap().code(),
+        state: *state,
+        order: DraftView { draft: (*draft).clone(), signatures: signatures.clone() },
+    });
+    get(IN_FORCE, &InForceView { orders: orders.collect() })
 }
 
 // spec: VE-406
@@ -32,11 +41,9 @@ fn what_a_node_will_refuse_is_said_before_the_signature_with_the_line_that_chang
     let lines = vec![line(&node.node_id, &node.hostname, true), line(&other.node_id, &other.hostname, false)];
     let agents = AgentsView { server_time: world.now, agents: lines, next: None };
     let last = world.draft(OrderKind::SshKey, |_| ());
-    let view = DraftView { draft: last.clone(), signatures: vec![world.alice.sign(&last)] };
     let script = vec![
         roster_step(&world),
-        get("GET /api/host/orders", &drafts(&world, &[(&last, DraftState::Done, vec![])])),
-        get(format!("GET /api/host/orders/{}", last.read().unwrap().code()), &view),
+        in_force(&[(&last, DraftState::Done, vec![world.alice.sign(&last)])]),
         nodes(&world),
         get(AGENTS, &agents),
         add(),
@@ -69,27 +76,16 @@ fn keys_are_ordered_account_by_account_with_a_rising_revision() {
     };
     // The newest is unsigned, so its revision and keys are ignored. The next has a signature but is still a draft.
     let (unsigned, open, last) = (at(9), at(6), world.draft(OrderKind::SshKey, |_| ()));
-    let list = drafts(
-        &world,
-        &[
-            (&unsigned, DraftState::Done, vec![]),
-            (&open, DraftState::Drafted, vec![]),
-            (&last, DraftState::Done, vec![]),
-        ],
-    );
-    let past = |draft: &Draft, signatures: Vec<OrderSignature>| {
-        let code = draft.read().unwrap().code();
-        get(format!("GET /api/host/orders/{code}"), &DraftView { draft: draft.clone(), signatures })
-    };
     // Signatures of a viewer, of a stranger, or for another order do not count.
     let none = vec![world.victor.sign(&unsigned), world.mallory.sign(&unsigned), world.alice.sign(&last)];
     let before = || {
         vec![
             roster_step(&world),
-            get("GET /api/host/orders", &list),
-            past(&unsigned, none.clone()),
-            past(&open, vec![world.bob.sign(&open)]),
-            past(&last, vec![world.alice.sign(&last)]),
+            in_force(&[
+                (&unsigned, DraftState::Done, none.clone()),
+                (&open, DraftState::Drafted, vec![world.bob.sign(&open)]),
+                (&last, DraftState::Done, vec![world.alice.sign(&last)]),
+            ]),
         ]
     };
     let script = |more: Vec<Step>| before().into_iter().chain([nodes(&world)]).chain(more).collect::<Vec<_>>();
@@ -184,26 +180,14 @@ fn keys_are_listed_as_owners_ordered_them() {
         })
     };
     let (waiting, forged, given, before) = (at(9), at(8), at(7), at(6));
-    let list = drafts(
-        &world,
-        &[
-            (&waiting, DraftState::Drafted, vec![]),
-            (&forged, DraftState::Done, vec![]),
-            (&given, DraftState::Signed, vec![]),
-            (&before, DraftState::Done, vec![]),
-        ],
-    );
-    let past = |draft: &Draft, signature: OrderSignature| {
-        let code = draft.read().unwrap().code();
-        get(format!("GET /api/host/orders/{code}"), &DraftView { draft: draft.clone(), signatures: vec![signature] })
-    };
     let script = vec![
         roster_step(&world),
-        get("GET /api/host/orders", &list),
-        past(&waiting, world.bob.sign(&waiting)),
-        past(&forged, world.mallory.sign(&forged)),
-        past(&given, world.bob.sign(&given)),
-        past(&before, world.bob.sign(&before)),
+        in_force(&[
+            (&waiting, DraftState::Drafted, vec![world.bob.sign(&waiting)]),
+            (&forged, DraftState::Done, vec![world.mallory.sign(&forged)]),
+            (&given, DraftState::Signed, vec![world.bob.sign(&given)]),
+            (&before, DraftState::Done, vec![world.bob.sign(&before)]),
+        ]),
         nodes(&world),
     ];
     let server = Server::new(world.clone(), script);
@@ -212,8 +196,7 @@ fn keys_are_listed_as_owners_ordered_them() {
     ended(&output, 0, world.node.hostname.as_str());
     assert_eq!(said(&output).lines().count(), 2, "{}", said(&output));
     server.done();
-    let none = drafts(&world, &[]);
-    let server = Server::new(world.clone(), vec![roster_step(&world), get("GET /api/host/orders", &none)]);
+    let server = Server::new(world.clone(), vec![roster_step(&world), in_force(&[])]);
     ended(&Site::alice(&world, server.port).run(&["keys", "list"]), 0, "luciactl keys add");
     server.done();
 }

@@ -215,9 +215,11 @@ fn serve(
         answer(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
     }
-    if [AGENTS, IN_FORCE, LABELS].contains(&line.as_str()) && script.peek().is_none_or(|step| step.line != line) {
-        // Respond like a 0.1 controller; the call is optional.
-        answer(&mut stream, 404, &refusal("not_found"), None);
+    let list =
+        [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes")].into_iter().find(|(call, _)| *call == line);
+    if let Some((_, member)) = list.filter(|_| script.peek().is_none_or(|step| step.line != line)) {
+        // An empty list, for scripts that test something else.
+        answer(&mut stream, 200, &format!(r#"{{"serverTime":"{}","{member}":[]}}"#, world.now), None);
         return;
     }
     let mut wrong = Vec::new();

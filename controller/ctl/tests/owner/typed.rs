@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use lucia_people::host_api::{NodeView, NodesView};
-use lucia_people::owner_api::{DraftView, DraftsView, NamesView};
+use lucia_people::owner_api::{DraftView, NamesView};
 use lucia_proto::base::limits::LIST_AGE_MAX;
 use lucia_proto::orders::lists::{NamedNode, SignedList};
 use lucia_proto::orders::{Body, Draft, OrderKind, Script};
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
 
-use crate::orders::{add, drafts, onboarding, order, read, signed, taken, view, who};
+use crate::orders::{add, onboarding, order, read, signed, taken, view, who};
 use crate::server::{By, NAMES, Server, Step, get, names, names_of, refusal, step};
 use crate::site::{Site, arg, ended, refusal_code, said, world};
 
@@ -318,9 +318,8 @@ fn the_worker_s_name_of_a_node_that_is_renamed_is_enough_and_the_next_one_is_not
 fn ssh_keys_go_to_a_named_node_by_the_worker_s_word_or_its_code() {
     let world = world();
     let (meant, victim) = (world.node.hostname.to_string(), world.other.hostname.to_string());
-    let none: DraftsView = drafts(&world, &[]);
     let script = |lines: &[String], signs: bool| {
-        let script = [who(&world), get("GET /api/host/orders", &none), listed(&world, lines)].into_iter();
+        let script = [who(&world), listed(&world, lines)].into_iter();
         script.chain(signs.then(|| [add(), signed()]).into_iter().flatten()).collect::<Vec<_>>()
     };
     let lie = || [line(&world.other, &meant, None), line(&world.node, &victim, None)];

@@ -1,7 +1,5 @@
 //! Handlers for drafts of orders and their signatures.
 
-use http::header;
-use lucia_people::audit::AuditVia;
 use lucia_people::calls::on;
 use lucia_people::jobs::is_for_owners;
 use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
@@ -15,20 +13,11 @@ use super::asked::{Asking, CheckedCall};
 use crate::http::site::{Edge, blocking};
 use crate::parts::By;
 use crate::refusal::Refusal;
-use crate::store::drafts::predates_jobs;
 
 /// Lists the newest drafts, or those older than the one whose code is `after`.
 pub(super) async fn drafts(edge: &Edge, asked: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
     let after: Option<VerificationCode> = asked.wanted()?.after()?;
-    let is_old = is_luciactl_0_2(asked);
-    blocking(edge, move |parts| parts.orders.drafts_of(after.as_ref(), |kind| !is_old || predates_jobs(kind))).await
-}
-
-/// `luciactl` 0.2 cannot read a list with a kind that it does not know. It sends no `User-Agent`; later versions do.
-fn is_luciactl_0_2(asked: &CheckedCall<'_>) -> bool {
-    matches!(asked.by, Asking::Person(By::Operator(_) | By::Owner { via: AuditVia::Key, .. }))
-        && !asked.headers.contains_key(header::USER_AGENT)
-        && asked.headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json")
+    blocking(edge, move |parts| parts.orders.drafts(after.as_ref())).await
 }
 
 pub(super) async fn in_force(edge: &Edge) -> Result<InForceView, Refusal> {

@@ -21,7 +21,7 @@ fn a_list_of_orders_says_what_each_is_about_and_who_carried_it_out() {
     // Once it is signed, it says who comes next and how long that takes.
     let sentence = orders::sentence(&draft_line(DraftState::Signed));
     let signed = order(DraftState::Signed, &roster());
-    assert!(signed.contains(&format!("data-words=\"{}\"", escaped(&sentence))) && sentence.contains("within a minute"));
+    assert!(signed.contains(&format!("data-words=\"{}\"", escaped(&sentence))) && sentence.contains("immediately"));
 }
 
 // spec: PG-102

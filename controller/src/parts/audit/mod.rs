@@ -34,7 +34,7 @@ use refused_calls::RefusedCalls;
 
 pub use by::By;
 
-/// Acts that controller 0.2 cannot read.
+/// Acts that need format 2 of the audit log.
 const NEWER_ACTS: [Act; 6] =
     [Act::RolloutStopped, Act::JobEnded, Act::NodeAsked, Act::LabelsChanged, Act::ScriptSaved, Act::ScriptRemoved];
 

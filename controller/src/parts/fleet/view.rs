@@ -64,7 +64,7 @@ pub struct Software {
 /// The machine of a node, as the machine itself reported it.
 #[derive(Clone, Debug)]
 pub struct MachineFacts {
-    /// The running kernel. Agents before 0.3 do not report it.
+    /// The running kernel, if the agent reported it.
     pub kernel: Option<String>,
     /// Its hardware when it was approved.
     pub inventory: HardwareInventory,

@@ -273,22 +273,11 @@ impl Orders {
     /// # Errors
     /// `draft_not_found` when there is no draft of that code.
     pub fn drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
-        self.drafts_of(after, |_| true)
-    }
-
-    /// Lists drafts of certain kinds only.
-    pub(crate) fn drafts_of(
-        &self,
-        after: Option<&VerificationCode>,
-        kinds: impl Fn(OrderKind) -> bool,
-    ) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
         let before = after.map(|code| orders.of_code(code).ok_or_else(|| not_found(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
-        let entries = newest(&orders, |entry| {
-            kinds(entry.kind()) && before.is_none_or(|before| (entry.row.at, entry.id) < before)
-        });
+        let entries = newest(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
         let mut told = 0;
         let fits = |entry: &&&Entry| {
             let first = told == 0;

@@ -213,7 +213,7 @@ fn an_order_is_followed_from_its_draft_to_the_last_who_carried_it_out() {
     assert_eq!(entries, want);
 }
 
-/// Every act, by the operator and by an owner, done and refused, as 0.1 wrote it; and its journal.
+/// Every act, by the operator and by an owner, done and refused, as stored on disk; and its journal.
 // spec: AU-441
 #[test]
 fn audit_and_journal_of_the_version_before_are_verified_and_go_on() {

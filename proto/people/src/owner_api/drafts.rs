@@ -263,9 +263,7 @@ impl DraftLine {
         Some(match (actors.contains(&Actor::Worker), self.outcomes.is_empty(), actors.contains(&Actor::Node)) {
             (true, true, false) => "The worker will pick it up within seconds.",
             (true, true, true) => "The worker will pick it up within seconds, and the node right after that.",
-            (true, false, _) | (false, _, _) => {
-                "Online nodes receive it immediately; agents older than 0.3 report back within a minute."
-            }
+            (true, false, _) | (false, _, _) => "Online nodes receive it immediately.",
         })
     }
 }
