@@ -279,7 +279,7 @@ fn try_next(site: &Site, second: Option<&Second>) -> Result<String, DemoError> {
     let dir = place::word(&place.dir);
     Ok(format!(
         "\nThe demo keeps running until you press Ctrl-C.\n\n{page}\nIn another terminal, as root:\n\x20 \
-         {dir}/luciactl nodes\n\x20 {dir}/luciactl node {host}\n\x20 {dir}/luciactl events --follow\n\x20 \
+         {dir}/luciactl nodes\n\x20 {dir}/luciactl nodes show {host}\n\x20 {dir}/luciactl nodes events --follow\n\x20 \
          {dir}/luciactl status\n\x20 {dir}/worker status\n\x20 {dir}/node lucia-node-agent why\n\x20 {dir}/node \
          systemctl status lucia-node-agent\n\x20 {dir}/node                    a shell on the node\n{login}\x20 \
          {dir}/{owner} remove {host}    order the node to wipe its identity and the fleet's access\nLogs: {dir}/log; \

@@ -26,7 +26,6 @@ pub const PASSPHRASE: &str = "correct horse battery";
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
 const ASKS_PASSPHRASE: &str = "Passphrase of ";
 const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
-const ASKS_REPLACE: &str = "Type replace to replace ";
 const ASKS_YES: &str = "Type yes to ";
 
 /// Boots bare machines on one network.
@@ -209,10 +208,10 @@ impl Quickstart {
         let took = signed.elapsed();
         screen.say(Who::Demo, &format!("All results arrived {took:.2?} after the signature."));
 
-        show(self.sign(&format!("luciactl stop {code}"))?)?;
-        show(self.as_owner(&format!("luciactl result {code} --wait; test $? = 1"))?)?;
+        show(self.sign(&format!("luciactl orders stop {code}"))?)?;
+        show(self.as_owner(&format!("luciactl orders result {code} --wait; test $? = 1"))?)?;
 
-        let restart = self.sign("luciactl restart --node web-1")?;
+        let restart = self.sign("luciactl restart web-1")?;
         self.servers.get_mut("web-1").map(Node::follow_reboot).transpose().map_err(io::Error::other)?;
         show(restart).map(|_| took)
     }
@@ -225,8 +224,8 @@ impl Quickstart {
             publish; mkfifo /run/shop; systemd-run -u shop sh -c 'echo listening on port 8080; exec cat <>/run/shop'";
         Terminal::open(server, "root", &format!("{SAMPLE_PACKAGES}{prepare}"))?.finish()?;
         screen.say(Who::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
-        let check = show(self.as_owner("luciactl updates check --node web-1")?)?;
-        let install = show(self.sign("luciactl updates install --node web-1")?)?;
+        let check = show(self.as_owner("luciactl updates check web-1")?)?;
+        let install = show(self.sign("luciactl updates install web-1")?)?;
 
         let mut log = self.as_owner("luciactl logs web-1 shop.service --follow")?;
         log.until("listening on")?;
@@ -258,10 +257,9 @@ impl Quickstart {
 /// Answers a command that asks for fingerprints, from `screens` by name, until it ends. Returns when it last answered.
 pub fn approve(terminal: &mut Terminal, screens: &BTreeMap<String, String>) -> io::Result<Instant> {
     let mut answered = now();
-    while let Some(shown) = terminal.until_any(&[ASKS_FINGERPRINT, ASKS_REPLACE, ASKS_YES])? {
+    while let Some(shown) = terminal.until_any(&[ASKS_FINGERPRINT, ASKS_YES])? {
         terminal.answer(match shown.strip_suffix(ASKS_FINGERPRINT).and_then(|text| text.rsplit(' ').next()) {
             Some(name) => screens.get(name).map_or("", String::as_str),
-            None if shown.ends_with(ASKS_REPLACE) => "replace",
             None => "yes",
         })?;
         answered = now();

@@ -97,17 +97,17 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
     does(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
     set_up(&host);
     shows(&host, "luciactl status", "expires");
-    does(&host, "luciactl window open --minutes 30");
+    does(&host, "luciactl machines window open --minutes 30");
 
     let medium = NodeSpec { target: Some(scratch.0.join("web-1")), ..spec("installer", 2) };
     lay_installer(&medium.upper.join("root"), &does(&host, "cat /etc/lucia/root.pem"));
     let machine = Node::boot(medium).unwrap();
     let console = does(&machine, "lucia-node-agent discover");
     let (code, hex) = (after(&console, "Verification code:"), fingerprint_after(&console, "Fingerprint:"));
-    let onboarding = does(&host, "luciactl onboarding");
+    let onboarding = does(&host, "luciactl machines");
     assert_eq!(fingerprint_after(&onboarding, "fingerprint "), hex);
     let disk = after(&onboarding, "disk ");
-    does(&host, &format!("luciactl approve {code} --fingerprint {hex} --hostname web-1 --disk {disk} --yes"));
+    does(&host, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --disk {disk} --yes"));
     does(&machine, "lucia-node-agent wait-install && lucia-node-agent installation-guard");
     does(&machine, "lucia-node-agent stage-managed --root /target");
     machine.stop().unwrap();
@@ -265,7 +265,7 @@ fn setup_does_the_workers_half_for_a_controller_that_runs_elsewhere() {
 fn when_something_waits(host: &Node) {
     does(host, "runuser -u lucia-worker -- lucia-enrollment-worker status");
     assert!(does(host, "runuser -u lucia-controller -- lucia-controller doctor").contains("intact"));
-    assert!(does(host, "luciactl events").contains("web-1"));
+    assert!(does(host, "luciactl nodes events").contains("web-1"));
 }
 
 fn failed(node: &Node) -> String {

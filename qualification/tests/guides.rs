@@ -32,7 +32,7 @@ fn block(document: &str, heading: &str) -> String {
 /// An order goes from the owner through the controller to the node, and its result comes back.
 #[track_caller]
 fn runs_a_script(fleet: &Quickstart) {
-    let shown = ok(ok(fleet.as_owner("luciactl exec --node web-1 --yes -c 'echo $((6 * 7))0815'")).finish());
+    let shown = ok(ok(fleet.as_owner("luciactl exec web-1 --yes -c 'echo $((6 * 7))0815'")).finish());
     assert!(shown.contains("420815"), "{shown}");
 }
 
@@ -68,7 +68,7 @@ fn the_compose_file_runs_the_controller_beside_a_worker_on_the_host() {
     runs_a_script(&fleet);
 
     // The server's own address and the owner's.
-    sh(&fleet.site, "luciactl node web-1 --json | grep -iE '(address|source|from)[a-z]*\": *\"10.73.0.13\"'");
+    sh(&fleet.site, "luciactl nodes show web-1 --json | grep -iE '(address|source|from)[a-z]*\": *\"10.73.0.13\"'");
     sh(&fleet.site, "luciactl audit export | grep -F 10.73.0.12");
 
     let inspect = |field: &str| format!("docker inspect -f '{{{{.State.{field}}}}}' lucia-controller-1");

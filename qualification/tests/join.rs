@@ -21,7 +21,7 @@ const SSH: &str = "ssh -i /tmp/id -o BatchMode=yes -o StrictHostKeyChecking=no -
 /// Joins while the owner approves, and returns the owner's screen.
 fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
     let mut join = ok(Terminal::open(server, "root", line));
-    let mut owner = ok(fleet.as_owner("luciactl onboarding --approve"));
+    let mut owner = ok(fleet.as_owner("luciactl machines approve"));
     ok(approve(&mut owner, &[(name.to_owned(), ok(join.fingerprint("Fingerprint:")))].into()));
     let owner = ok(owner.finish());
     assert!(ok(join.finish()).ends_with(&format!("{name} is managed")));
@@ -31,7 +31,7 @@ fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
 /// Orders the key `/tmp/id` from the owner's computer for an account, and waits until it can log in.
 fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
     sh(&fleet.laptop, "ssh-keygen -q -t ed25519 -N '' -f /tmp/id");
-    let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --label test --nodes {name}")));
+    let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --name test --node {name}")));
     ok(approve(&mut owner, &[].into()));
     ok(owner.finish());
     eventually(&fleet.laptop, &format!("{SSH} {account}@{address} true"));
@@ -58,7 +58,7 @@ fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
         sh(&server, "sed -i 's/^#Include/Include/' /etc/ssh/sshd_config");
         exits(30, &server, &format!("{line} --timeout 2"));
         assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0], "before it is admitted");
-        assert!(!join(fleet, &server, "db1", &line).contains("Type replace"));
+        assert!(!join(fleet, &server, "db1", &line).contains("Type yes to replace"));
         sh(&server, "sshd -T | grep lucia-authorized-keys");
         give_key(fleet, "admin", "db1", "10.73.0.30");
         sh(&server, "lucia-node-agent why");
@@ -70,7 +70,7 @@ fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
         assert!(!sh(&server, "lucia-node-agent policy show").contains("admin"));
         assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
 
-        assert!(join(fleet, &server, "db1", "lucia-node-agent join").contains("Type replace"));
+        assert!(join(fleet, &server, "db1", "lucia-node-agent join").contains("Type yes to replace"));
         sh(&fleet.site, "luciactl nodes | grep 'db1.*Online' && systemctl stop lucia-controller");
         exits(1, &server, "lucia-node-agent leave --yes");
         sh(&server, "systemctl is-active lucia-node-agent && lucia-node-agent leave --yes --force");
@@ -162,10 +162,13 @@ fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
     let mut failing = ok(Terminal::open(&live, "root", &format!("{install} sh -c 'env >/tmp/ran; false'")));
     let (hex, _) = (ok(failing.fingerprint("Fingerprint:")), ok(failing.until("approval of ")));
     let code = ok(failing.until("\n"));
-    let disk = sh(&fleet.site, "luciactl onboarding | awk '$1 == \"disk\" {print $2}'");
+    let disk = sh(&fleet.site, "luciactl machines | awk '$1 == \"disk\" {print $2}'");
     sh(&live, "test ! -e /tmp/ran");
-    let line =
-        format!("luciactl approve {} --fingerprint {hex} --hostname new-1 --disk {} --yes", code.trim(), disk.trim());
+    let line = format!(
+        "luciactl machines approve {} --fingerprint {hex} --hostname new-1 --disk {} --yes",
+        code.trim(),
+        disk.trim()
+    );
     ok(ok(fleet.as_owner(&line)).finish());
     assert!(failing.finish().is_err());
     sh(

@@ -67,7 +67,7 @@ async fn a_removed_server_comes_back_as_it_runs_with_the_commands_that_are_print
     machine.run_until(HOUR, gone).await;
     assert!(machine.file("installed.json").is_none() && machine.file("system.json").is_some());
 
-    // lucia-node-agent discover; luciactl approve --replaces; wait-install; rekey --finish.
+    // lucia-node-agent discover; luciactl machines approve --replaces; wait-install; rekey --finish.
     machine.come_back(&name, Some(&old)).await;
     admitted(&world, &mut machine, &old).await;
 }

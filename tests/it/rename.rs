@@ -37,7 +37,7 @@ fn call(machine: &Machine, text: &str) {
     std::fs::write(machine.state_dir().join("../../../../etc/hostname"), format!("{text}\n")).unwrap();
 }
 
-/// `luciactl rename`.
+/// `luciactl nodes rename`.
 fn approve(world: &World, machine: &Machine, new: &str) -> Option<Code> {
     let renamed = world.controller().enrollment.rename(
         &machine.id(),
@@ -110,7 +110,7 @@ async fn a_renamed_machine_goes_on_under_its_name_until_the_new_one_is_approved(
         assert_eq!(line(&world, &machine).new_hostname, Some(name("web")), "seed {seed}");
         let said = machine.status().other_name.expect("it says so");
         assert_eq!(said.standing, NameState::Reported);
-        assert!(said.sentence().contains("luciactl rename n1 web"), "{}", said.sentence());
+        assert!(said.sentence().contains("luciactl nodes rename n1 web"), "{}", said.sentence());
         // A reboot changes nothing, since it already has a certificate.
         machine.reboot(0);
         machine.run(5 * MINUTE).await;

@@ -62,7 +62,7 @@ const fn people_cure(code: Code) -> Option<&'static str> {
         Code::ActorRequired => "run `luciactl login`, and have your key approved on the worker's host",
         Code::RoleRequired => "use an owner's key instead of a viewer's key or a token",
         Code::DeviceNotFound | Code::NotPending | Code::NotRejected | Code::DiscoveryExpired => {
-            "check the machine's state with `luciactl onboarding`"
+            "check the machine's state with `luciactl machines`"
         }
         Code::UnknownNode | Code::NotFrozen => "check the node's name and state with `luciactl nodes`",
         Code::IneligibleDisk => "approve the machine with a fixed, writable disk",
@@ -72,7 +72,7 @@ const fn people_cure(code: Code) -> Option<&'static str> {
         Code::PasskeyNotFound | Code::SessionNotFound | Code::TokenNotFound | Code::ScriptNotFound => {
             "list them again; it may have expired or been removed"
         }
-        Code::ResultNotFound => "check the order's progress with `luciactl result CODE`",
+        Code::ResultNotFound => "check the order's progress with `luciactl orders result CODE`",
         Code::IntentRefused => "look up the code from the message in the next table",
         Code::OwnersSign => "run the command as an owner, after `luciactl login`",
         Code::NoRoster => "add the first owner: run `luciactl login`, and approve the key on the worker's host",

@@ -284,7 +284,7 @@ fn look_journal(status: &mut Status, config: &Config, records: &Records) {
     if !status.back.is_empty() {
         status.acts.push(format!(
             "barred nodes are back in the controller's journal: {}. The controller refuses them; remove them again: \
-             luciactl remove NODE",
+             luciactl nodes remove NODE",
             listed(&status.back)
         ));
     }

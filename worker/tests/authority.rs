@@ -340,7 +340,7 @@ impl Site {
 #[test]
 fn a_journal_that_renames_waits_for_a_person_here_who_types_both_names() {
     let mut site = Site::with_nodes("", 1..=2);
-    site.run(&["rename", "n1", "web"]).expect(1, "luciactl rename n1 web");
+    site.run(&["rename", "n1", "web"]).expect(1, "luciactl nodes rename n1 web");
     let node = site.renamed("web");
     site.once().done(0, &[("awaiting", 1), ("issued", 0)]).expect(0, "rename n1 web");
     site.run(&["pending"]).expect(0, "rename n1 web");
@@ -349,8 +349,8 @@ fn a_journal_that_renames_waits_for_a_person_here_who_types_both_names() {
     for (args, code, want) in [
         (["rename", "n1", "Web!"], 64, "NEW"),
         (["rename", "n9", "web"], 1, "\"n9\""),
-        (["rename", "n2", "web"], 1, "luciactl rename n2 web"),
-        (["rename", "n1", "mail"], 1, "luciactl rename n1 mail"),
+        (["rename", "n2", "web"], 1, "luciactl nodes rename n2 web"),
+        (["rename", "n1", "mail"], 1, "luciactl nodes rename n1 mail"),
     ] {
         site.run(&args).expect(code, want);
     }

@@ -158,7 +158,7 @@ fn an_owner_is_approved_by_code_and_whole_fingerprint_and_leaves_by_name() {
     // Both rows from the screen, in capitals, as a person might type them.
     let typed = alice().key.public().fingerprint().rows().join("\n").to_uppercase();
     let said = site.run(&["owner", "approve", &code(&alice()), "--fingerprint", &typed]);
-    said.expect(0, "luciactl onboarding --approve");
+    said.expect(0, "luciactl machines approve");
     let version = || site.json(&["roster", "show", "--json"])["version"].as_u64().unwrap();
     assert_eq!(version(), 1);
     site.approved(&alice(), "owner").exit(0);

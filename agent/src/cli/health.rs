@@ -358,7 +358,7 @@ impl<'a> Facts<'a> {
                 let name = status.hostname.as_ref().map_or("NAME", |name| name.as_str());
                 format!(
                     "wait for the worker; key and certificate are kept. If the node was offline for longer than \
-                     max-lapse, an owner runs `luciactl release-lapse {name}`, or root on the worker's host runs \
+                     max-lapse, an owner runs `luciactl nodes release-lapse {name}`, or root on the worker's host runs \
                      `lucia-enrollment-worker release-lapse {name}`. For the reason, run `lucia-enrollment-worker \
                      pending` there"
                 )

@@ -178,7 +178,10 @@ fn summarize(root: &Root, facts: &InstalledFacts, status: &Status, choices: &Joi
         print("The agent will not start at boot until you run `systemctl enable lucia-node-agent`.");
     }
     if let Some(joined) = facts.joined.as_ref().filter(|joined| joined.name != facts.hostname) {
-        print(&format!("To finish renaming it, an owner runs `luciactl rename {} {}`.", facts.hostname, joined.name));
+        print(&format!(
+            "To finish renaming it, an owner runs `luciactl nodes rename {} {}`.",
+            facts.hostname, joined.name
+        ));
     }
     print(&format!("{} is managed", facts.hostname));
 }

@@ -43,23 +43,27 @@ const fn of_code(code: Code) -> &'static str {
         }
         Code::NodeIdentityInvalid => {
             "keep the key and certificate; this may be temporary. An owner can see the reason with `luciactl why \
-             NAME`, or `luciactl events` if the name is gone. If the worker suspended the node: \
+             NAME`, or `luciactl nodes events` if the name is gone. If the worker suspended the node: \
              `lucia-enrollment-worker resume NAME`. If the controller was restored from an old backup: restore its \
-             newer journal. If an owner removed, replaced or split off (`luciactl clone`) the node, this key is \
+             newer journal. If an owner removed, replaced or split off (`luciactl nodes clone`) the node, this key is \
              permanently revoked: run `lucia-node-agent leave` and `lucia-node-agent join` to rejoin, or stop the \
              agent"
         }
         Code::NetworkNotAllowed => "add this machine's network to the controller's allowed-networks",
-        Code::AdmissionClosed => "have an owner open the discovery window: `luciactl window open --minutes 30`",
+        Code::AdmissionClosed => {
+            "have an owner open the discovery window: `luciactl machines window open --minutes 30`"
+        }
         Code::ManagedDevice => "this key already belongs to a managed node; remove the node before reinstalling it",
         Code::DiscoveryExpired => "run `lucia-node-agent discover` again",
         Code::VerificationCodeCollision => "reject the other machine with this code, or give this one a new key",
-        Code::NotApproved | Code::NotPending => "approve this machine: `luciactl onboarding`, then `luciactl approve`",
+        Code::NotApproved | Code::NotPending => {
+            "approve this machine: `luciactl machines`, then `luciactl machines approve`"
+        }
         Code::ApprovalMismatch => "the machine has changed since it was approved; discover and approve it again",
         Code::GrantConsumed | Code::NotGranted | Code::EnrollmentExpired | Code::RequestReused => {
             "the approval is no longer valid; discover and approve this machine again"
         }
-        Code::EnrollmentMismatch => "compare hostname and key with `luciactl onboarding`; if they differ, reinstall",
+        Code::EnrollmentMismatch => "compare hostname and key with `luciactl machines`; if they differ, reinstall",
         Code::HostnameInUse => "approve this machine under another name",
         Code::IneligibleDisk => "approve this machine with a fixed, writable disk",
         Code::RegistryFull => "raise the controller's limit on machines, or remove old ones",
@@ -70,7 +74,7 @@ const fn of_code(code: Code) -> &'static str {
         Code::Busy | Code::TooManyRequests | Code::RequestTimeout => "none needed; the agent retries",
         code => match code.agent_action() {
             AgentAction::Report => "check that the agent and controller versions are compatible",
-            AgentAction::AwaitPerson => "have an owner check this machine with `luciactl onboarding`",
+            AgentAction::AwaitPerson => "have an owner check this machine with `luciactl machines`",
             _ => "none needed; the agent retries",
         },
     }
@@ -87,7 +91,7 @@ mod tests {
         let cure = of_code(Code::NodeIdentityInvalid);
         let rekey = "lucia-node-agent join";
         let resume = "lucia-enrollment-worker resume";
-        for part in ["luciactl why", "luciactl events", "luciactl clone", rekey, resume] {
+        for part in ["luciactl why", "luciactl nodes events", "luciactl nodes clone", rekey, resume] {
             assert!(cure.contains(part), "{part}: {cure}");
         }
         // Recoverable causes come first; a new key is suggested only for permanent ones.

@@ -56,13 +56,13 @@ pub enum Doing {
 
 /// Explains a frozen identity and who can resolve it.
 pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders or keys. \
-     Compare the instance in `lucia-node-agent status` here with `luciactl node`, then run `luciactl clone keep` or \
-     `luciactl clone split`";
+     Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
+     keep` or `luciactl nodes clone split`";
 
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
 pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: it has rebooted and has no record of its earlier instances (starts.json was lost, or this \
      is a copy). It keeps working but gets no new orders or keys. If this is the only machine with this identity, \
-     run `luciactl clone keep` for the instance in `lucia-node-agent status`; otherwise run `luciactl clone split`";
+     run `luciactl nodes clone keep` for the instance in `lucia-node-agent status`; otherwise run `luciactl nodes clone split`";
 
 /// The kind of problem that blocks a call, if that affects which of several problems is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ impl OtherName {
             ),
             NameState::Reported => format!(
                 "the hostname is {machine}, but the fleet knows this machine as {known}, so {goes_on}. To rename it, \
-                 run `luciactl rename {known} {machine}`; otherwise write {known} to /etc/hostname"
+                 run `luciactl nodes rename {known} {machine}`; otherwise write {known} to /etc/hostname"
             ),
             NameState::Approved => format!(
                 "rename to {machine} is pending: {goes_on} until it has a certificate for {machine}. On the worker's \

@@ -35,7 +35,7 @@ pub fn console_box(fingerprint: &Fingerprint) -> String {
         format!("Fingerprint:        {first}"),
         format!("                    {second}"),
         String::new(),
-        "Give this fingerprint to the owner who approves (`luciactl onboarding`).".to_owned(),
+        "Give this fingerprint to the owner who approves (`luciactl machines`).".to_owned(),
         "If a single digit differs, it is not this machine: reject it.".to_owned(),
     ];
     let width = lines.iter().map(|line| line.chars().count()).max().unwrap_or_default();
@@ -61,7 +61,7 @@ mod tests {
         let row = |group: &str| [group; 8].join(" ");
         assert!(text.contains("abab-abab-abab") && text.contains(&format!(" {} ", row("abab"))), "{text}");
         assert!(text.contains(&format!("|                     {} ", row("cdcd"))), "{text}");
-        assert!(text.contains("luciactl onboarding"));
+        assert!(text.contains("luciactl machines"));
         let widths: std::collections::BTreeSet<_> = text.lines().map(|line| line.chars().count()).collect();
         assert_eq!(widths.len(), 1, "{text}");
     }

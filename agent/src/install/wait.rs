@@ -30,7 +30,7 @@ const UNKEPT: &str = "cannot save the grant";
 #[derive(Debug, Error)]
 pub enum WaitError {
     /// The machine was rejected.
-    #[error("this machine was rejected; an owner can undo that with `luciactl restore CODE`")]
+    #[error("this machine was rejected; an owner can undo that with `luciactl machines restore CODE`")]
     Rejected,
     /// The machine cannot be installed in its current phase.
     #[error("this machine is {phase:?}{}; {advice}", .message.as_ref().map(|text| format!(" ({text})")).unwrap_or_default())]

@@ -148,9 +148,9 @@ impl<T: Transport> Joining<'_, T> {
         };
         let expired = device.as_ref().is_some_and(|device| self.client.server_now() > Some(device.expires_at));
         match (device.map(|device| device.phase), &mut identity) {
-            (Some(DevicePhase::Discovered), _) if *announced && !expired => Ok(JoinStep::Waiting(
-                "Waiting for an owner to approve this machine with `luciactl onboarding --approve`.",
-            )),
+            (Some(DevicePhase::Discovered), _) if *announced && !expired => {
+                Ok(JoinStep::Waiting("Waiting for an owner to approve this machine with `luciactl machines approve`."))
+            }
             (None | Some(DevicePhase::Discovered | DevicePhase::Failed), _) => {
                 discover(self.client, inventory, true).await?;
                 *announced = true;
@@ -204,7 +204,7 @@ fn waiting_after(error: &CallError) -> Result<String, Failed> {
     let line = format!("{}; {}", chain(error), cure::of(error));
     match error.code() {
         Some(Code::AdmissionClosed) => {
-            Ok("Discovery is closed. An owner opens it with `luciactl onboarding --approve`.".to_owned())
+            Ok("Discovery is closed. An owner opens it with `luciactl machines approve`.".to_owned())
         }
         Some(Code::RegistryFull) => {
             Ok("Waiting for room in the controller's list. Approving or dismissing other machines frees some."

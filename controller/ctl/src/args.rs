@@ -1,6 +1,6 @@
 //! The global options of `luciactl`.
 
-use clap::{Parser, ValueEnum};
+use clap::{Command, CommandFactory as _, Parser, ValueEnum};
 
 use crate::context::Place;
 use crate::verbs::Verbs;
@@ -8,10 +8,10 @@ use crate::verbs::Verbs;
 const AFTER_HELP: &str = "\
 Examples:
   luciactl login https://controller.example.org:8443 --name alice
-  luciactl onboarding --approve
+  luciactl machines approve
   luciactl nodes
   luciactl why web-1
-  luciactl exec --node web-1 -c uptime
+  luciactl exec web-1 -c uptime
   luciactl updates
   luciactl logs web-1 nginx --follow
   luciactl orders
@@ -19,6 +19,9 @@ Examples:
 
 On the controller's host, luciactl uses the local socket and must run as root
 or as the controller's user. On any other computer, run luciactl login first.
+
+Choose nodes by name (web-1,web-2), or with --node, --label or --all.
+For shell completion and man pages, see luciactl help completions and luciactl help man.
 
 Where the help says so, the first 4 or more digits of an id or code are enough.
 
@@ -43,6 +46,29 @@ Exit codes:
   69  the controller is unreachable
   77  refused by the controller, or by your role or the fleet's policy
   78  the context, root certificate or key file is unusable";
+
+/// The commands that `--help` lists, by heading.
+const HEADINGS: [(&str, &[&str]); 4] = [
+    ("Daily work", &["nodes", "why", "logs", "services", "exec", "restart", "updates"]),
+    ("Orders", &["sign", "orders", "script"]),
+    ("Fleet", &["machines", "keys", "audit", "status"]),
+    ("Your account", &["login", "account"]),
+];
+
+/// Returns the command definition. clap cannot group commands, so the help's template lists them.
+pub(crate) fn command() -> Command {
+    let command = Args::command();
+    let row = |name: &&str| Some(format!("  {name:<10}{}\n", command.find_subcommand(name)?.get_about()?));
+    let styled = command.get_styles().get_header();
+    let section = |(heading, names): (&str, &[&str])| {
+        format!("{styled}{heading}:{styled:#}\n{}\n", names.iter().filter_map(row).collect::<String>())
+    };
+    let sections = HEADINGS.map(section).concat();
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{sections}{styled}{EVERYWHERE}:{styled:#}\n{{options}}{{after-help}}"
+    );
+    command.help_template(template)
+}
 
 const EVERYWHERE: &str = "Global options";
 
@@ -94,7 +120,6 @@ pub(crate) enum Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::{Command, CommandFactory as _};
 
     fn walk(command: &Command, name: &str, without: &mut Vec<String>) {
         let shown = command.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -106,6 +131,18 @@ mod tests {
         for verb in command.get_subcommands() {
             walk(verb, &format!("{name} {}", verb.get_name()), without);
         }
+    }
+
+    // spec: LC-790
+    #[test]
+    fn help_lists_at_most_twenty_commands_under_headings() {
+        let mut command = command();
+        let visible = command.get_subcommands().filter(|verb| !verb.is_hide_set());
+        let names: Vec<_> = visible.map(|verb| verb.get_name().to_owned()).collect();
+        assert_eq!(names, HEADINGS.map(|(_, names)| names).concat());
+        assert!(names.len() <= 20);
+        let help = command.render_help().to_string();
+        assert!(names.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
     }
 
     // spec: LC-96

@@ -17,7 +17,7 @@ problems! {
             ["{}", no_socket(err)];
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
-            ["check that lucia-controller is running, and check the address in luciactl context show"];
+            ["check that lucia-controller is running, and check the address in luciactl account context show"];
         Stranger(to: String, name: String) = "server_unverified", FAILED,
             ["the server at {to} has no valid certificate for {name} from this context's root, so nothing was \
                  sent"],
@@ -65,11 +65,13 @@ fn refused(code: Code) -> &'static str {
             "This key is not in the roster. Run luciactl login again and approve the key on the worker's host. If it \
              was just approved, wait until the controller has the new roster."
         }
-        Code::RoleRequired => "Ask an owner (see luciactl owners), or ask the worker's administrator to make you one.",
+        Code::RoleRequired => {
+            "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
+        }
         Code::NoRoster => "Approve the first owner on the worker's host: lucia-enrollment-worker owner pending.",
         Code::DraftNotFound => "See luciactl orders.",
-        Code::PasskeyNotFound => "See luciactl passkey list.",
-        Code::SessionNotFound => "See luciactl session list.",
+        Code::PasskeyNotFound => "See luciactl account passkey list.",
+        Code::SessionNotFound => "See luciactl account session list.",
         _ => "",
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clap::Args;
 use lucia_people::host_api::NodeLine;
 use lucia_people::labels::{BadLabels, LabelSelector, Labels};
 use lucia_proto::base::ids::NodeId;
@@ -19,11 +20,44 @@ problems! {
     pub(crate) enum ChoiceError {
         UnknownNode(text: String) = "not_found", NOT_FOUND, ["unknown node \"{}\"", shown(text)], ["see luciactl nodes"];
         NoMatch(labels: Labels) = "not_found", NOT_FOUND, ["no node has the label {labels}"],
-            ["see luciactl nodes, or set it with luciactl label NODE {labels}"];
-        NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl onboarding --approve"];
+            ["see luciactl nodes, or set it with luciactl nodes label NODE {labels}"];
+        NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl machines approve"];
+        Misplaced = "", USAGE, ["nodes were chosen before the command"], ["put their names, --node, --label and --all after it"];
         Invalid(why: BadLabels) = "", USAGE, ["invalid labels: {why}"];
         TooMany(count: usize) = "", USAGE, ["{count} nodes were chosen, and one order can name at most {ORDER_NODES_MAX}"],
             ["choose fewer with --label"];
+    }
+}
+
+// The arguments that choose nodes, the same in every command. A doc comment here would become their help.
+#[derive(Debug, Args)]
+pub(crate) struct NodeChoice {
+    /// The nodes, by hostname, id or verification code. Separate several with commas.
+    #[arg(value_name = "NODES")]
+    pub(crate) nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, alias = "nodes", value_name = "NODE", value_delimiter = ',')]
+    pub(crate) node: Vec<String>,
+    /// Choose the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, alias = "node-label", value_name = "KEY=VALUE")]
+    pub(crate) label: Vec<LabelSelector>,
+    /// Choose every node.
+    #[arg(long, conflicts_with = "label")]
+    pub(crate) all: bool,
+}
+
+impl NodeChoice {
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.node.is_empty() && self.label.is_empty() && !self.all
+    }
+
+    /// Selects nodes for reading. An empty choice selects every node.
+    pub(crate) async fn to_read(&self, client: &Client) -> Result<Vec<NodeLine>, Failure> {
+        to_read(client, &if self.all { Vec::new() } else { self.names() }, &self.label).await
     }
 }
 

@@ -51,14 +51,14 @@ problems! {
             ["fix the file, or move it away and run luciactl login again"];
         Neither(file: String, name: ContextName) = "context_invalid", CONFIG,
             ["{file}: context {name} must have either socket, or all of controller, root, name and key"],
-            ["fix the file, or run luciactl context remove {name}"];
+            ["fix the file, or run luciactl account context remove {name}"];
         Unknown(name: ContextName) = "", USAGE, ["unknown context {name}"],
-            ["see luciactl context list, or create one with luciactl login"];
-        NoneInUse = "", USAGE, ["no context is selected"], ["select one with luciactl context use NAME, or create one with luciactl login"];
+            ["see luciactl account context list, or create one with luciactl login"];
+        NoneInUse = "", USAGE, ["no context is selected"], ["select one with luciactl account context use NAME, or create one with luciactl login"];
         NoHome = "", CONFIG, ["cannot find the contexts file: neither XDG_CONFIG_HOME nor HOME is set"], ["pass --config FILE"];
         Taken(name: ContextName) = "context_taken", USAGE,
             ["context {name} already exists with a different controller, root or owner"],
-            ["choose another name with --context NAME, or run luciactl context remove {name}"];
+            ["choose another name with --context NAME, or run luciactl account context remove {name}"];
         Write(why: String) = "", CONFIG, ["cannot save the contexts: {why}"];
     }
 }

@@ -19,9 +19,9 @@ use crate::tell::note;
 problems! {
     pub(crate) enum FindError {
         NoDevice(code: VerificationCode) = "not_found", NOT_FOUND, ["no machine has the code {code}"],
-            ["see luciactl onboarding"];
+            ["see luciactl machines"];
         NoNode(text: String) = "not_found", NOT_FOUND, ["unknown node or machine \"{}\"", shown(text)],
-            ["see luciactl nodes and luciactl onboarding"];
+            ["see luciactl nodes and luciactl machines"];
         OtherNode = "node_mismatch", FAILED,
             ["nothing was ordered: the controller replied about a different node. It is faulty or compromised"];
     }

@@ -45,9 +45,9 @@ problems! {
         Stopped(why: String, retry: String) = "rollout_stopped", FAILED, ["not all waves were started. {why}"], ["{retry}"];
         NotDone(nodes: String, retry: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"], ["{retry}"];
         Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
-            ["To wait for it: luciactl result {code} --wait"];
+            ["To wait for it: luciactl orders result {code} --wait"];
         NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", shown(node)],
-            ["see luciactl result {code}"];
+            ["see luciactl orders result {code}"];
         NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["order {code} does not run on any node"], ["see luciactl orders"];
         RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["choose it with --node NODE"];
         NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
@@ -356,7 +356,7 @@ impl<'a> Follower<'a> {
             (nodes.len() > first && pause_seconds > 0).then(|| format!(" --pause {pause}")),
         ];
         Some(format!(
-            "To retry the remaining {}: luciactl updates install --node {}{}",
+            "To retry the remaining {}: luciactl updates install {}{}",
             counted(nodes.len() as u64, "node"),
             nodes.iter().map(|node| node.name()).collect::<Vec<_>>().join(","),
             flags.into_iter().flatten().collect::<String>(),

@@ -21,6 +21,7 @@ mod happened;
 mod hostnames;
 mod names;
 mod nodes_named;
+mod old_spellings;
 mod order;
 mod owner_key;
 mod passphrase;
@@ -44,7 +45,7 @@ mod verbs;
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::FromArgMatches as _;
 use lucia_daemon::exit;
 
 use crate::args::{Args, Output};
@@ -55,7 +56,9 @@ use crate::tell::{AskError, Out};
 fn main() -> ExitCode {
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
     let _ = lucia_daemon::process::protect();
-    let args = match Args::try_parse() {
+    let command = args::command();
+    let line = old_spellings::translate(&command, std::env::args_os().collect());
+    let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         // The arguments did not parse, so search the raw words for a JSON flag.
         Err(error)
@@ -83,13 +86,13 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<(), Failure> {
     let out = Out::new(args.in_json(), args.output == Output::Wide);
-    let at = At { place: args.place, out, command: Args::command() };
+    let at = At { place: args.place, out, command: args::command() };
     if out.json {
         spinner::turn_off();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
     match runtime.map_err(AskError::Start)?.block_on(spinner::around(args.verb.run(&at))) {
-        // `luciactl events --follow | head` has seen enough.
+        // `luciactl nodes events --follow | head` has seen enough.
         Err(failure) if matches!(failure.as_a(), Some(AskError::Output(error)) if error.kind() == ErrorKind::BrokenPipe) => {
             Ok(())
         }

@@ -51,7 +51,7 @@ pub(crate) async fn confirm(
         plan.rules.words(),
         unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default(),
     );
-    ask(&sentence, "yes", yes).map_err(|error| Failure::from(error).unsigned())
+    ask(&sentence, yes).map_err(|error| Failure::from(error).unsigned())
 }
 
 /// Signs waves that were confirmed and submitted to the controller.
@@ -66,7 +66,7 @@ pub(crate) async fn hand_in(client: &Client, me: &Me, plan: &RolloutDrafts) -> R
 /// Returns the next steps to show after signing.
 pub(crate) fn given(plan: &RolloutDrafts, code: &VerificationCode) -> String {
     format!(
-        "Signed {}.\nFollow the rollout with: luciactl result {code} --wait\nCancel the rest with: luciactl updates cancel {code}",
+        "Signed {}.\nFollow the rollout with: luciactl orders result {code} --wait\nCancel the rest with: luciactl updates cancel {code}",
         counted(plan.drafts.len() as u64, "wave")
     )
 }

@@ -50,10 +50,10 @@ problems! {
         List(why: ListError) = "", FAILED, ["{}", shown(&chain(why))];
         NotIn = "not_in_roster", REFUSED, ["nothing was done: this context's key is not in the roster."],
             ["Run luciactl login again and approve the key on the worker's host, or use another context (see \
-                 luciactl context list)"];
+                 luciactl account context list)"];
         Viewer(name: OwnerName) = "role_required", REFUSED,
             ["nothing was done: {name} is a viewer, and only owners can sign orders."],
-            ["Ask an owner (see luciactl owners), or ask the worker's administrator to make you one"];
+            ["Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one"];
         Forbidden(kind: OrderKind) = "kind_forbidden", REFUSED,
             ["nothing was done: the fleet's policy forbids {} orders", kind.as_str()],
             ["to allow them, run on the worker's host: lucia-enrollment-worker roster policy set {}=allow", kind.as_str()];

@@ -195,7 +195,7 @@ pub(crate) fn given(draft: &Draft, signature: &OrderSignature) -> String {
         body => body.kind().is_job().then(|| read.code()),
     });
     let next = match job {
-        Some(code) => format!("\nFollow it with: luciactl result {code} --wait"),
+        Some(code) => format!("\nFollow it with: luciactl orders result {code} --wait"),
         None => " Track it with luciactl orders.".to_owned(),
     };
     format!("Signed order {} with key {key}.{next}", what.unwrap_or_default())
@@ -226,7 +226,7 @@ pub(crate) async fn confirm_and_give(
     tell(&session.client, me, draft, meant, yes).await?;
     let read = draft.read_new().map_err(SignError::Draft)?;
     let otherwise = nodes_named::otherwise(&read, meant).map(|line| format!("\n{line}")).unwrap_or_default();
-    ask(&format!("{sentence}{otherwise}"), "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
+    ask(&format!("{sentence}{otherwise}"), yes).map_err(|error| Failure::from(error).unsigned())?;
     give(&session.client, me, draft).await
 }
 

@@ -87,14 +87,14 @@ pub(crate) fn reattach_terminal() {
     }
 }
 
-/// Asks the user to type `word`, unless `yes` is set.
-pub(crate) fn ask(sentence: &str, word: &str, yes: bool) -> Result<(), AskError> {
+/// Asks the user to type yes, unless `yes` is set.
+pub(crate) fn ask(sentence: &str, yes: bool) -> Result<(), AskError> {
     if yes {
         return Ok(());
     }
     let sentence = wrapped(sentence, table::beside());
-    let line = typed(&format!("{sentence}\nType {word} to continue: "), false)?.ok_or(AskError::NobodyToAsk)?;
-    if line.trim_end_matches(['\r', '\n']) == word { Ok(()) } else { Err(AskError::NotConfirmed) }
+    let line = typed(&format!("{sentence}\nType yes to continue: "), false)?.ok_or(AskError::NobodyToAsk)?;
+    if line.trim_end_matches(['\r', '\n']) == "yes" { Ok(()) } else { Err(AskError::NotConfirmed) }
 }
 
 /// Prints a note on standard error.

@@ -103,13 +103,14 @@ fn begins_at(text: &str) -> Option<usize> {
 /// Prevents line breaks within a command in backticks, a program with its subcommand and argument, or an option with
 /// its value.
 fn held(text: &str) -> String {
+    const NOUNS: [&str; 4] = ["nodes", "orders", "machines", "account"];
     let (mut out, mut is_quoted, mut with) = (String::new(), false, 0_u8);
     let mut words = text.split(' ').peekable();
     while let Some(word) = words.next() {
         out.push_str(word);
         is_quoted ^= word.matches('`').count() % 2 == 1;
         if PROGRAMS.contains(&word) {
-            with = 2;
+            with = if words.peek().is_some_and(|next| NOUNS.contains(next)) { 3 } else { 2 };
         }
         let Some(next) = words.peek() else { break };
         let is_option = next.starts_with("--");
@@ -131,12 +132,11 @@ mod tests {
     // spec: LC-101
     #[test]
     fn a_line_is_broken_between_words_and_goes_on_under_its_text() {
-        let text =
-            "  finding      its certificate ended 3 d ago, so an owner lets it renew: luciactl release-lapse web-1\n";
+        let text = "  finding      its certificate ended 3 d ago, so an owner lets it renew: luciactl nodes release-lapse web-1\n";
         assert_eq!(
             wrapped(text, Some(60)),
-            "  finding      its certificate ended 3 d ago, so an owner\n               lets it renew: luciactl release-lapse \
-             web-1\n"
+            "  finding      its certificate ended 3 d ago, so an owner\n               lets it renew:\n               \
+             luciactl nodes release-lapse web-1\n"
         );
         assert_eq!(wrapped(text, None), text);
         assert_eq!(wrapped(text, Some(200)), text);
@@ -152,7 +152,8 @@ mod tests {
     // spec: LC-101
     #[test]
     fn codes_and_commands_are_never_broken() {
-        let command = "               luciactl approve 1a2b-3c4d-5e6f --hostname NAME --disk ID --fingerprint HEX\n";
+        let command =
+            "               luciactl machines approve 1a2b-3c4d-5e6f --hostname NAME --disk ID --fingerprint HEX\n";
         // It has no options, so it stays together only because it is a command.
         let many = "      luciactl keys add alice laptop.pub web-1 web-2 web-3 web-4 web-5\n";
         let quoted = "  next         on its host somebody runs `lucia-enrollment-worker pending --all` and looks\n";

@@ -55,8 +55,8 @@ pub(super) fn of(
         return Err(Refusal::new(Code::OwnersSign, message));
     }
     if takes_a_place(route.row, body) {
-        let message = "Signing in is not enough: this removes a node, so it requires an owner key. Run: luciactl approve CODE \
-             --fingerprint HEX --hostname NAME --disk ID --replaces NODE";
+        let message = "Signing in is not enough: this removes a node, so it requires an owner key. Run: luciactl \
+             machines approve CODE --fingerprint HEX --hostname NAME --disk ID --replaces NODE";
         return Err(Refusal::new(Code::OwnersSign, message));
     }
     Ok((By::Owner { id: session.id, name: session.name, from, via: AuditVia::Session }, None))

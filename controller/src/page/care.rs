@@ -91,7 +91,7 @@ impl ServerHistory {
     /// `view` is absent if the history cannot be read.
     pub(crate) fn new(days: u16, view: Option<&HistoryView>) -> Self {
         let empty = match view.map(|view| view.keep_days) {
-            None => "Cannot read the history. Run luciactl history to see why.",
+            None => "Cannot read the history. Run luciactl nodes history to see why.",
             Some(0) => "History is turned off. Set keep-days under [history] in controller.toml.",
             Some(_) => "No history for this time yet. The controller adds a point every 5 minutes.",
         };

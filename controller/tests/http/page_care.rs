@@ -190,7 +190,7 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
     let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
     node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read::<HeartbeatReply>();
     browser.go(&format!("/servers/{}", node.id()));
-    browser.shows(&format!("luciactl updates check --node {}", node.node.hostname));
+    browser.shows(&format!("luciactl updates check {}", node.node.hostname));
     assert!(
         browser.is(
             "[...document.querySelectorAll('.why code')].some((code) => code.textContent === 'dpkg --configure -a')"

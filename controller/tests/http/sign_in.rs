@@ -103,9 +103,9 @@ fn a_session_may_what_its_owner_may_but_nothing_that_takes_the_key() {
     assert_eq!(enter(&site, 73).code(), "actor_required");
     // It cannot remove a node or decide about a clone. That takes the key.
     for (row, command) in [
-        (PeopleCall::Remove, "luciactl remove NODE"),
-        (PeopleCall::KeepClone, "luciactl clone keep NODE --start ID"),
-        (PeopleCall::SplitClone, "luciactl clone split NODE"),
+        (PeopleCall::Remove, "luciactl nodes remove NODE"),
+        (PeopleCall::KeepClone, "luciactl nodes clone keep NODE --start ID"),
+        (PeopleCall::SplitClone, "luciactl nodes clone split NODE"),
     ] {
         let path = row.path_for(&"01".repeat(16));
         let body = if row == PeopleCall::KeepClone {

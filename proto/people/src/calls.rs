@@ -166,13 +166,13 @@ calls! {
     /// Shows one node and its samples from the last hour.
     Node: "GET" "/api/host/nodes/{id}", Who::reads(Some(Scope::Nodes)), 0, () => host_api::NodeView, [Code::UnknownNode];
     /// Permanently removes a node or machine.
-    Remove: "DELETE" "/api/host/nodes/{id}", Who::changes(Act::Removed, Key("luciactl remove NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::PersistenceFailed];
+    Remove: "DELETE" "/api/host/nodes/{id}", Who::changes(Act::Removed, Key("luciactl nodes remove NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::PersistenceFailed];
     /// Renames a node to the hostname it reports.
     Rename: "POST" "/api/host/nodes/{id}/rename", Who::changes(Act::Renamed, Session), HOST_BODY_MAX, host_api::RenameForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::HostnameInUse, Code::PersistenceFailed];
     /// Keeps one instance of a frozen node.
-    KeepClone: "POST" "/api/host/nodes/{id}/clone/keep", Who::changes(Act::CloneKept, Key("luciactl clone keep NODE --start ID")), HOST_BODY_MAX, host_api::KeepForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
+    KeepClone: "POST" "/api/host/nodes/{id}/clone/keep", Who::changes(Act::CloneKept, Key("luciactl nodes clone keep NODE --start ID")), HOST_BODY_MAX, host_api::KeepForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
     /// Keeps no instance of a frozen node, and permanently removes its identity.
-    SplitClone: "POST" "/api/host/nodes/{id}/clone/split", Who::changes(Act::CloneSplit, Key("luciactl clone split NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
+    SplitClone: "POST" "/api/host/nodes/{id}/clone/split", Who::changes(Act::CloneSplit, Key("luciactl nodes clone split NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
     /// Lists events, at most 500 per response. Continue with `?after=N`.
     Events: "GET" "/api/host/events" ? [Query::AfterNumber, Query::Limit(host_api::EVENTS_PER_ANSWER_MAX, 100), Query::Wait(EVENTS_WAIT_SECONDS)], Who::reads(Some(Scope::Events)), 0, () => host_api::EventsView as Delivery::Held(host_api::EVENTS_WAIT_MAX), [Code::InvalidOnboardingRequest];
     /// Returns this API's OpenAPI document.
@@ -252,7 +252,7 @@ calls! {
     /// Lists the caller's API tokens. The operator sees all tokens.
     Tokens: "GET" "/api/host/tokens", Who::reads(None), 0, () => token::TokensView;
     /// Creates an API token and returns it once. Requires an owner key.
-    MakeToken: "POST" "/api/host/tokens", Who::changes(Act::TokenMade, Key("luciactl token add NAME --scope SCOPE --days N")), HOST_BODY_MAX, token::TokenForm => token::TokenMade, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    MakeToken: "POST" "/api/host/tokens", Who::changes(Act::TokenMade, Key("luciactl account token add NAME --scope SCOPE --days N")), HOST_BODY_MAX, token::TokenForm => token::TokenMade, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Removes an API token.
     RemoveToken: "DELETE" "/api/host/tokens/{code}", Who::own(Act::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
     /// Returns the audit log, at most 500 lines per response. Continue with `?after=N`.

@@ -106,7 +106,7 @@ impl PasskeyForm {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct PasskeyAsked {
-    /// The code to confirm with an owner key (`luciactl passkey approve CODE`).
+    /// The code to confirm with an owner key (`luciactl account passkey approve CODE`).
     pub code: VerificationCode,
     /// The deadline for confirming it.
     pub expires_at: UnixTime,

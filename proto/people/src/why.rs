@@ -85,12 +85,12 @@ impl fmt::Display for Finding {
             Self::Barred(name) => write!(
                 f,
                 "its key is barred because the node was removed, but the controller was restored from an older \
-                 backup and still lists it. All its calls are refused. Remove it again: luciactl remove {name}"
+                 backup and still lists it. All its calls are refused. Remove it again: luciactl nodes remove {name}"
             ),
             Self::Left(name) => write!(
                 f,
-                "it has left the fleet. Remove it with luciactl remove {name}, or run lucia-node-agent join on it \
-                 and approve it as the replacement with luciactl onboarding --approve"
+                "it has left the fleet. Remove it with luciactl nodes remove {name}, or run lucia-node-agent join on it \
+                 and approve it as the replacement with luciactl machines approve"
             ),
             Self::NeverHeard => f.write_str("it has never sent a heartbeat. Start the machine and check its console"),
             Self::NotHeard(ago) => write!(
@@ -106,7 +106,7 @@ impl fmt::Display for Finding {
             Self::Lapsed(name, ago) => write!(
                 f,
                 "its certificate expired {} ago. It renews automatically within the worker's grace period; after \
-                 that, run luciactl release-lapse {name}",
+                 that, run luciactl nodes release-lapse {name}",
                 span(*ago)
             ),
             Self::NotRenewed(left) => write!(
@@ -132,7 +132,7 @@ impl fmt::Display for Finding {
             Self::NoOrders(_, why) => f.write_str(why),
             Self::OtherName(name, other) => write!(
                 f,
-                "it reports the hostname {other}. To accept that, run luciactl rename {name} {other}; otherwise put \
+                "it reports the hostname {other}. To accept that, run luciactl nodes rename {name} {other}; otherwise put \
                  {name} back in its /etc/hostname, or undo lucia-node-agent join --name"
             ),
             Self::Renaming(renaming) => renaming.fmt(f),
@@ -151,7 +151,7 @@ impl fmt::Display for Finding {
             ),
             Self::UpdateCheckFailed(name, why) => write!(
                 f,
-                "its update check failed: {}. Then check again: luciactl updates check --node {name}",
+                "its update check failed: {}. Then check again: luciactl updates check {name}",
                 why.as_deref()
                     .unwrap_or("run `lucia-node-agent check-updates` on the node to see why")
                     .trim_end_matches('.')
@@ -422,7 +422,7 @@ mod tests {
             (
                 format!(r#"{online},"certificateExpiresAt":"2026-11-29T19:00:00Z""#),
                 NO_SAMPLES,
-                vec!["luciactl release-lapse web-1"],
+                vec!["luciactl nodes release-lapse web-1"],
             ),
             (online.to_owned(), NO_SAMPLES, vec!["lucia-enrollment-worker pending"]),
             (
@@ -438,7 +438,7 @@ mod tests {
             ),
             (WELL.to_owned(), full, vec!["90 %", "91 %", "85 °C"]),
             (WELL.to_owned(), waiting, vec!["sssd starts"]),
-            (format!(r#"{WELL},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl rename web-1 web-2"]),
+            (format!(r#"{WELL},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl nodes rename web-1 web-2"]),
             (format!(r#"{WELL},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
             (format!(r#"{WELL},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
             (format!(r#"{WELL},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
@@ -467,7 +467,7 @@ mod tests {
         let message = r#","message":"run `dpkg --configure -a`""#;
         for (message, cure) in [(message, "dpkg --configure -a"), ("", "lucia-node-agent check-updates")] {
             let told = told(WELL, "Failed", message);
-            assert!(told.contains(cure) && told.ends_with("luciactl updates check --node web-1"), "{told}");
+            assert!(told.contains(cure) && told.ends_with("luciactl updates check web-1"), "{told}");
         }
         assert_eq!(told(WELL, "Idle", message), "");
         assert!(!told(&WELL.replace("Online", "Left"), "Failed", message).contains("dpkg"));

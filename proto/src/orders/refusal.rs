@@ -65,7 +65,7 @@ codes! {
     /// A signer is only a viewer.
     NotAnOwner = "not_an_owner", "have an owner sign it; viewers cannot sign orders";
     /// The signing key is not one of that owner's keys for this use.
-    KeyUnknown = "key_unknown", "sign with one of your keys in the roster; luciactl owners lists them";
+    KeyUnknown = "key_unknown", "sign with one of your keys in the roster; luciactl account owners lists them";
     /// Orders of this kind cannot be signed on the page.
     PageNotAllowed = "page_not_allowed", "sign it on your own computer: luciactl sign CODE";
     /// The signature does not match that key and this order.

@@ -46,8 +46,8 @@ pub(super) fn story(demo: &mut RunningDemo, page: Option<&Page>, screen: &Screen
     if let Some(page) = page {
         page.give_key(site, &managed.node_id, Path::new(&public), screen)?;
     } else {
-        site.owner(&["keys", "add", OWNER, &public, "--label", "demo", "--all", "--yes"])?;
-        screen.say(Who::Person, &format!("luciactl keys add alice {CLIENT}/id_ed25519.pub --label demo --all, signed"));
+        site.owner(&["keys", "add", OWNER, &public, "--name", "demo", "--all", "--yes"])?;
+        screen.say(Who::Person, &format!("luciactl keys add alice {CLIENT}/id_ed25519.pub --name demo --all, signed"));
     }
     told(site, managed, "the key on the node", |there| there)?;
     screen.say(Who::Node, &format!("the key arrived with a heartbeat: {KEYS}"));
@@ -95,7 +95,7 @@ fn ready(site: &mut Site, managed: &Managed, screen: &Screen) -> Result<(), Demo
 
 /// Checks that ordering an SSH key requires an owner's key, even on the controller's host.
 fn unsigned(site: &mut Site, public: &str, screen: &Screen) -> Result<(), DemoError> {
-    match site.ctl(&["keys", "add", OWNER, public, "--label", "unsigned"]) {
+    match site.ctl(&["keys", "add", OWNER, public, "--name", "unsigned"]) {
         Ok(said) => Err(DemoError::NotShown { what: "the refusal of an unsigned key", said }),
         Err(DemoError::Refused { said, .. }) => {
             screen.say(Who::Operator, &format!("luciactl keys add alice, over the controller's socket\n{said}"));
@@ -236,7 +236,7 @@ fn holding(dir: &Path, bytes: &[u8]) -> io::Result<Option<std::path::PathBuf>> {
 pub(super) fn try_next(place: &Place) -> String {
     let dir = super::place::word(&place.dir);
     format!(
-        "\x20 {dir}/alice keys add alice {dir}/{CLIENT}/id_ed25519.pub --label again --all\n\x20 {dir}/alice orders              \
+        "\x20 {dir}/alice keys add alice {dir}/{CLIENT}/id_ed25519.pub --name again --all\n\x20 {dir}/alice orders              \
          alice's orders and their results\n\x20 {dir}/ssh alice                works once that order is signed\n\x20 \
          {dir}/ssh {LOCAL}           works without the directory; try it after kill $(cat \
          {dir}/state/directory/slapd.pid)\n\x20 {dir}/slapd                    restart the directory in the \

@@ -65,7 +65,7 @@ pub(super) fn install(site: &mut Site, screen: &Screen) -> Result<Order, DemoErr
     let installer = boot_installer(site, screen)?;
     let installer_boot = installer.boot_id().to_owned();
     site.ctl(&["window", "open", "--minutes", "15"])?;
-    screen.say(Who::Operator, "luciactl window open --minutes 15");
+    screen.say(Who::Operator, "luciactl machines window open --minutes 15");
 
     screen.say(Who::Console, "lucia-node-agent discover");
     let shown = on(&installer, &[AGENT, "discover"])?;
@@ -73,7 +73,7 @@ pub(super) fn install(site: &mut Site, screen: &Screen) -> Result<Order, DemoErr
     let fingerprint = fingerprint_shown(&shown)?;
     let code: VerificationCode = shown_after(&shown, "Verification code:")?;
 
-    screen.say(Who::Operator, &format!("luciactl onboarding\n{}", site.ctl(&["onboarding"])?));
+    screen.say(Who::Operator, &format!("luciactl machines\n{}", site.ctl(&["machines"])?));
     let disk = compare(site, &fingerprint, &code, screen)?;
 
     // Start waiting before the approval, as a real installer would.
@@ -89,13 +89,12 @@ pub(super) fn install(site: &mut Site, screen: &Screen) -> Result<Order, DemoErr
     screen.say(Who::Console, &format!("lucia-node-agent wait-install\n{line}"));
 
     let (code, hex, disk) = (code.to_string(), fingerprint.to_string(), disk.to_string());
-    let approve =
-        ["approve", &code, "--fingerprint", &hex, "--hostname", HOSTNAME, "--disk", &disk, "--erase", "ERASE"];
+    let approve = ["approve", &code, "--fingerprint", &hex, "--hostname", HOSTNAME, "--disk", &disk, "--yes"];
     site.owner(&approve)?;
     screen.say(
         Who::Person,
         &format!(
-            "luciactl approve {code} --hostname {HOSTNAME} --disk {disk} --erase ERASE \\\n--fingerprint {hex}\n\
+            "luciactl machines approve {code} --hostname {HOSTNAME} --disk {disk} --yes \\\n--fingerprint {hex}\n\
              (this also signed the order that admits the machine)"
         ),
     );
@@ -130,7 +129,7 @@ fn compare(
     code: &VerificationCode,
     screen: &Screen,
 ) -> Result<DiskId, DemoError> {
-    let view: OnboardingView = site.ctl_json(&["onboarding"])?;
+    let view: OnboardingView = site.ctl_json(&["machines"])?;
     let not_shown = |what| DemoError::NotShown { what, said: format!("{view:?}") };
     let device = view.devices.iter().find(|device| device.verification_code == *code);
     let device = device.ok_or_else(|| not_shown("the machine"))?;

@@ -52,7 +52,7 @@ pub(super) fn first(site: &mut Site, screen: &Screen) -> Result<(), DemoError> {
     let said = site.worker(&["owner", "approve", &code, "--fingerprint", &hex])?;
     screen.say(Who::Worker, &format!("lucia-enrollment-worker owner approve {code} \\\n--fingerprint {hex}\n{said}"));
     let roster = site.wait("the roster on her computer", SOON, |site| site.owner(&["owners"]).ok())?;
-    screen.say(Who::Person, &format!("luciactl owners\n{roster}"));
+    screen.say(Who::Person, &format!("luciactl account owners\n{roster}"));
     Ok(())
 }
 

@@ -78,7 +78,7 @@ impl Page {
         page.picture("passkey")?;
         screen.say(Who::Browser, &format!("created a passkey, code {code}"));
         site.owner(&["passkey", "approve", &code, "--yes"])?;
-        screen.say(Who::Person, &format!("luciactl passkey approve {code}"));
+        screen.say(Who::Person, &format!("luciactl account passkey approve {code}"));
         browser.go("/sign-in")?;
         browser.click("[data-act='sign-in']")?;
         browser.is_at("/")?;

@@ -208,7 +208,7 @@ fn a_node_that_enrolls_while_the_directory_is_down_waits_and_goes_on_by_itself()
     let started = after.split_once("slapd").unwrap().1;
     assert!(reason.contains("demo-1") && started.contains("(lucia-owners)"), "{said}");
     assert!(!before.contains("(lucia-owners)"), "{said}");
-    for line in ["/passkeys", "person      luciactl passkey approve ", "ERASE", "person      luciactl sign "] {
+    for line in ["/passkeys", "person      luciactl account passkey approve ", "ERASE", "person      luciactl sign "] {
         assert!(said.contains(line), "{line}: {said}");
     }
     // The page showed the results of both orders without a reload.

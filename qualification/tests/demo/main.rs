@@ -129,7 +129,7 @@ fn it_says_what_happened(demo: &Demo) {
     assert!(shown("| Fingerprint:").contains(shown("controller  ")), "{said}");
     assert!(!said.contains('\x1b'), "{said}");
     for line in
-        ["lucia-enrollment-worker owner approve ", "luciactl keys add alice client/id_ed25519.pub --label demo --all"]
+        ["lucia-enrollment-worker owner approve ", "luciactl keys add alice client/id_ed25519.pub --name demo --all"]
     {
         assert!(said.contains(line), "{line}: {said}");
     }

@@ -72,7 +72,7 @@ fn journal(fleet: &Quickstart, server: &Node) {
     shows(fleet, "services web-1 lucia-node-agent --json", &["running", "restarts", "memoryBytes"]);
     shows(fleet, "services web-1 nosuch", &["no unit named"]);
     assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "reading a log writes none");
-    eventually(&fleet.site, "luciactl node web-1 --json | grep eth0");
+    eventually(&fleet.site, "luciactl nodes show web-1 --json | grep eth0");
     eventually(&fleet.site, "luciactl nodes | grep 'failed service'");
 }
 

@@ -99,7 +99,7 @@ impl Fleet {
         let hosts = format!("echo {} controller.example.org >>/etc/hosts", network.plug(1).address);
         sh(&site, &format!("{hosts}; sh /srv/lucia/add-repository; apt-get install -y {SITE_UNITS} luciactl"));
         sh(&server, &format!("{hosts}; sh /srv/lucia/add-repository; apt-get install -y {AGENT}; useradd -m admin"));
-        let printed = sh(&site, &format!("{SETUP}; luciactl window open --minutes 30"));
+        let printed = sh(&site, &format!("{SETUP}; luciactl machines window open --minutes 30"));
         let join = printed.lines().find(|line| line.contains("lucia-node-agent join")).unwrap();
         let join = format!("{join} --ssh-account admin --timeout 120");
 
@@ -110,7 +110,7 @@ impl Fleet {
             Some(machines.split_once(&format!("\"{name}\""))?.1.split('"').nth(1)?.to_owned())
         };
         let (code, hex) = eventually(&site, || listed("verificationCode").zip(listed("fingerprint")));
-        sh(&site, &format!("luciactl approve {code} --fingerprint {hex} --hostname web-1 --yes"));
+        sh(&site, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --yes"));
         eventually(&site, || said(&site, &["lucia-enrollment-worker", "pending"]).contains(&code).then_some(()));
         sh(&site, &format!("lucia-enrollment-worker admit {code} --fingerprint {hex}"));
         let joined = joining.wait_with_output().unwrap();

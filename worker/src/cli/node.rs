@@ -62,7 +62,7 @@ pub(super) enum NodeVerb {
     Rename {
         /// The node's current name in the ledger, or its id.
         old: String,
-        /// Its new hostname, as given to `luciactl rename`.
+        /// Its new hostname, as given to `luciactl nodes rename`.
         new: String,
     },
 }
@@ -308,7 +308,7 @@ fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
         let _ = writeln!(
             shown,
             "barred nodes that are back in this journal (the controller refuses them; remove them again with \
-             `luciactl remove NODE`): {}",
+             `luciactl nodes remove NODE`): {}",
             listed(&back)
         );
     }
@@ -403,7 +403,7 @@ fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
     if approved != Some(&new) {
         return Err(Exit::refused(format!(
             "the controller's journal has {} for this node, not {new}; nothing was renamed. First run on the \
-             controller's host: luciactl rename {from} {new}",
+             controller's host: luciactl nodes rename {from} {new}",
             approved.map_or("no name", Hostname::as_str)
         )));
     }

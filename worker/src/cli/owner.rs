@@ -287,9 +287,7 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
     let next = edit.enter(applicant.entry(role), key)?;
     let mut said = format!("Approved {named} as {} (roster version {}).\n", role_word(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
-        said.push_str(
-            "From now on, an owner admits new nodes. On that owner's computer: luciactl onboarding --approve\n",
-        );
+        said.push_str("From now on, an owner admits new nodes. On that owner's computer: luciactl machines approve\n");
     }
     Ok(said)
 }
@@ -330,7 +328,7 @@ fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     let name = &applicant.name;
     let who = find(&edit, name)?;
     if let Err(error) = applicant.application.verify_in(edit.former()) {
-        let cure = "On the owner's computer, run: luciactl passkey orders";
+        let cure = "On the owner's computer, run: luciactl account passkey orders";
         return Err(Exit::refused(format!("{}; nothing was changed. {cure}", chain(&error))));
     }
     if edit.former().and_then(|roster| roster.key(&who.id, &applicant.fingerprint, KeyUse::OrderPasskey)).is_some() {

@@ -65,7 +65,7 @@ fn next_steps(host: &SiteHost) -> VerbResult {
          1. On your own computer:\n   \
          luciactl login https://{name}:{port} --name \"$USER\" --root-sha256 {root}\n\
          2. On this host:\n   lucia-enrollment-worker owner approve\n\
-         3. On your own computer:\n   luciactl onboarding --approve\n\
+         3. On your own computer:\n   luciactl machines approve\n\
          4. On each server, as root:\n   {}\n",
         join_line(&format!("{name}:{port}"), root)
     );

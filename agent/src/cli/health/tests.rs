@@ -199,7 +199,7 @@ fn a_frozen_machine_says_whether_its_memory_was_lost() {
         let health = facts(&status, Some(DAEMON), &boot).health();
         assert_eq!((health.cause, health.message), (Cause::Frozen, upper(words)));
         assert_eq!(words.contains("starts.json"), first_start);
-        assert!(words.contains("luciactl clone keep") && words.contains("luciactl clone split"));
+        assert!(words.contains("luciactl nodes clone keep") && words.contains("luciactl nodes clone split"));
     }
 }
 

@@ -61,7 +61,7 @@ fn why_is_one_sentence_with_the_cure_and_the_clock() {
     }
     assert!(!text.contains("timedatectl") && !text.contains('\n') && text.ends_with('.'));
     let frozen = Status { frozen: true, ..heard() };
-    assert!(why(facts(&frozen)).contains("luciactl clone split") && shown(facts(&frozen)).contains("frozen"));
+    assert!(why(facts(&frozen)).contains("luciactl nodes clone split") && shown(facts(&frozen)).contains("frozen"));
 }
 
 /// Renders each state with its output.

@@ -72,8 +72,8 @@ impl Me {
         };
         if state.file.write(&session).is_ok() {
             note(&format!(
-                "Started a read-only session: commands that only read will not ask for your key for {}. End it with luciactl \
-                 logout, or set LUCIACTL_NO_SESSION=1 to turn sessions off.",
+                "Started a read-only session: commands that only read will not ask for your key for {}. End it with \
+                 luciactl account logout, or set LUCIACTL_NO_SESSION=1 to turn sessions off.",
                 span(view.expires_at.since(view.since))
             ));
             state.key = Some(Arc::new(session));
@@ -101,7 +101,7 @@ impl Me {
         static SAID: Once = Once::new();
         let will_ask = self.key.is_interactive() && (!self.key.is_unlocked() || self.key.is_in_agent());
         if will_ask && io::stderr().is_terminal() {
-            let text = "Logs, scripts and job results need your owner key. To read them without it: luciactl session start --with-logs";
+            let text = "Logs, scripts and job results need your owner key. To read them without it: luciactl account session start --with-logs";
             SAID.call_once(|| note(text));
         }
     }

@@ -1,4 +1,4 @@
-//! `onboarding`. With `--approve`, goes through all waiting machines: show, compare, sign.
+//! `machines approve`. Without a code, goes through all waiting machines: show, compare, sign.
 //!
 //! Each machine gets an `admit` order of its own, made from the fingerprint that was typed. Only the confirmation is shared.
 
@@ -19,7 +19,7 @@ use lucia_proto::pki::key::Fingerprint;
 use tokio::time::{Instant, sleep};
 
 use super::approve::{draft, former, give};
-use super::onboarding::{facts, say};
+use super::onboarding::facts;
 use crate::client::{Client, Me};
 use crate::find::FindError;
 use crate::problem::{FAILED, Failure, USAGE, problems};
@@ -37,26 +37,37 @@ const STRAGGLERS: Duration = Duration::from_secs(25);
 problems! {
     /// Why not every machine was admitted.
     pub(crate) enum AdmissionsError {
-        NoTerminal = "", USAGE, ["--approve asks for fingerprints and needs a terminal"],
-            ["In a script, use: luciactl approve CODE --fingerprint HEX --hostname NAME --yes"];
+        NoTerminal = "", USAGE, ["without a code, approve asks for fingerprints and needs a terminal"],
+            ["In a script, use: luciactl machines approve CODE --fingerprint HEX --hostname NAME --yes"];
         NobodyCame = "window_closed", FAILED, ["the discovery window closed before any machine asked to join"],
-            ["run luciactl onboarding --approve again"];
+            ["run luciactl machines approve again"];
         Incomplete(count: usize) = "not_approved", FAILED, ["{count} of the admissions failed"], ["see the messages above"];
     }
 }
 
-/// Show machines waiting to become nodes, or approve them one by one.
+/// Approve the servers that ask to join, or one machine by its code.
+///
+/// Without CODE, open the discovery window, ask for the fingerprint of each server that runs lucia-node-agent join, and
+/// sign up to 20 admissions at a time.
+///
+/// For an owner, this also signs the admit order, which the machine needs to get a certificate.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  luciactl onboarding\n  luciactl onboarding --approve\n  luciactl --json onboarding"
-)]
-pub(crate) struct Onboarding {
-    /// Open the discovery window, ask for the fingerprint of each server that runs lucia-node-agent join, and sign up to
-    /// 20 admissions at a time.
-    #[arg(long)]
-    approve: bool,
-    /// How long the window stays open, 1 to 60 minutes.
-    #[arg(long, value_name = "N", default_value = "30", requires = "approve")]
+#[command(after_help = "\
+Examples:
+  luciactl machines approve
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --disk ID
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --replaces web-1
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint \"FIRST ROW
+    SECOND ROW\" --hostname web-1 --disk ID
+
+Read CODE and HEX from the machine's own screen, and the disk's ID from luciactl
+machines. The third example re-adds a running server that has a new key, and
+erases nothing.")]
+pub(crate) struct ApproveArgs {
+    #[command(flatten)]
+    machine: Option<super::approve::Approve>,
+    /// Without CODE: how long the window stays open, 1 to 60 minutes.
+    #[arg(long, value_name = "N", default_value = "30", conflicts_with = "code")]
     minutes: Minutes,
 }
 
@@ -66,19 +77,19 @@ struct Compared {
     form: ApproveForm,
 }
 
-pub(super) async fn onboarding(session: &Session, asked: Onboarding) -> Result<(), Failure> {
-    let client = &session.client;
-    if !asked.approve {
-        return say(session.out, &client.call(PeopleCall::Onboarding, &"").await?);
+pub(super) async fn approve(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
+    if let Some(machine) = args.machine {
+        return super::approve::approve(session, machine).await;
     }
-    let me = session.owner("luciactl onboarding --approve")?;
+    let client = &session.client;
+    let me = session.owner("luciactl machines approve")?;
     if !io::stdin().is_terminal() {
         return Err(AdmissionsError::NoTerminal.into());
     }
     if roster::signer(client, me, &[OrderKind::Admit]).await?.policy().rule(OrderKind::Admit) == Rule::TwoOwners {
         note("A second owner must sign each admission as well: luciactl orders, then luciactl sign CODE.");
     }
-    let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: asked.minutes }).await?;
+    let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
     note("The discovery window is open. On each server, run as root:");
     // Not wrapped, so that it can be pasted.
     write_beside(&[format!("\n  {}\n", me.join_line())])?;
@@ -86,7 +97,10 @@ pub(super) async fn onboarding(session: &Session, asked: Onboarding) -> Result<(
     let view = go_through(client, me).await?;
     session.out.say(&view, || {
         let window = view.window_expires_at.map(|until| {
-            format!("The window stays open for {}. To close it: luciactl window close\n", left(view.server_time, until))
+            format!(
+                "The window stays open for {}. To close it: luciactl machines window close\n",
+                left(view.server_time, until)
+            )
         });
         format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
     })
@@ -111,7 +125,7 @@ async fn go_through(client: &Client, me: &Me) -> Result<OnboardingView, Failure>
             seen.insert(device.device_id.clone());
             let Some(system) = device.inventory.system.as_ref().filter(|_| device.running) else {
                 let code = &device.verification_code;
-                note(&format!("Skipping {code}, which did not run join. luciactl onboarding shows how to approve it."));
+                note(&format!("Skipping {code}, which did not run join. luciactl machines shows how to approve it."));
                 continue;
             };
             batch.extend(compare(client, device, &system.requested_name, &batch).await?);
@@ -162,7 +176,7 @@ async fn compare(
     let holder = holder(client, name).await?.filter(|(id, _)| *id != device.device_id);
     if let Some((_, consequence)) = &holder {
         note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
-        if !answered(&format!("Type replace to replace {name} (Enter to skip): "), "replace", "")? {
+        if !answered(&format!("Type yes to replace {name} (Enter to skip): "), "yes", "")? {
             note(&format!("Skipped. {rename}"));
             return Ok(None);
         }
@@ -183,7 +197,7 @@ fn matching_fingerprint(device: &DeviceView, name: &Hostname) -> Result<Option<F
             }
             Ok(_) => note(&format!(
                 "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
-                 skip it, then run luciactl reject {}",
+                 skip it, then run luciactl machines reject {}",
                 device.verification_code
             )),
             Err(why) => note(&format!("Try again: {why}.")),

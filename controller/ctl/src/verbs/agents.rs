@@ -10,7 +10,7 @@ use crate::table::{PrintedRow, Tone, listing, plain};
 
 /// Show each node's agent: its version, and which orders it does not carry out.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl agents\n  luciactl agents --json")]
+#[command(after_help = "Examples:\n  luciactl nodes agents\n  luciactl nodes agents --json")]
 pub(crate) struct Agents;
 
 pub(super) async fn list(session: &Session, _: Agents) -> Result<(), Failure> {

@@ -28,21 +28,21 @@ problems! {
     /// Why a machine was not admitted.
     pub(crate) enum ApproveError {
         NotDiscovered(code: VerificationCode, phase: DevicePhase) = "not_approved", FAILED,
-            ["nothing was approved: {code} is not waiting for approval (its phase is {phase:?})"], ["see luciactl onboarding for the next step"];
+            ["nothing was approved: {code} is not waiting for approval (its phase is {phase:?})"], ["see luciactl machines for the next step"];
         Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the discovery of {code} has expired"],
             ["run its installer or lucia-node-agent join again while the window is open"];
         Runs(code: VerificationCode) = "not_approved", FAILED,
             ["nothing was approved: {code} is a running server, which joins without erasing a disk"],
             ["omit --disk"];
         NoDisk(code: VerificationCode, disk: DiskId) = "not_approved", FAILED,
-            ["nothing was approved: {code} has no disk {disk} that can be erased"], ["see its disks in luciactl onboarding"];
+            ["nothing was approved: {code} has no disk {disk} that can be erased"], ["see its disks in luciactl machines"];
         SayDisk(code: VerificationCode) = "not_approved", FAILED,
             ["nothing was approved: {code} runs an installer, which erases a disk"],
-            ["choose one with --disk (see luciactl onboarding)"];
+            ["choose one with --disk (see luciactl machines)"];
         NameTaken(name: Hostname, node: NodeId, names: String) = "not_approved", FAILED,
             ["nothing was approved: the name {name} is in use by node {node}"], ["choose another, or add --replaces {names}"];
         NoHostname(code: String) = "", FAILED, ["nothing was ordered: no hostname has been approved for {code}"],
-            ["pass --hostname NAME, or run luciactl approve first"];
+            ["pass --hostname NAME, or run luciactl machines approve first"];
         OtherHostname(given: Hostname, approved: Hostname) = "hostname_mismatch", FAILED,
             ["nothing was ordered: you passed {given}, but the machine was approved as {approved}"], ["use the approved name, or approve the machine again"];
         SayHostname(name: Hostname) = "", FAILED, ["nothing was ordered: only the controller says that the approved name is {name}"],
@@ -53,30 +53,19 @@ problems! {
     }
 }
 
-/// Approve a machine to become a node; with --disk, erase that disk and install on it.
-///
-/// For an owner, this also signs the admit order, which the machine needs to get a certificate.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  luciactl approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --disk ID
-  luciactl approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --replaces web-1
-  luciactl approve 1a2b-3c4d-5e6f --fingerprint \"FIRST ROW
-    SECOND ROW\" --hostname web-1 --disk ID
-
-Read CODE and HEX from the machine's own screen, and the disk's ID from luciactl
-onboarding. The second example re-adds a running server that has a new key, and
-erases nothing.")]
+#[group(requires_all = ["code", "hostname"])]
 pub(crate) struct Approve {
     /// The full verification code from the machine's own screen.
+    #[arg(required = false)]
     code: VerificationCode,
     /// The full fingerprint from the machine's own screen, since a code alone can be imitated. Prompted for if omitted.
     #[arg(long, value_name = "HEX", value_parser = fingerprint::parse)]
     fingerprint: Option<Fingerprint>,
-    /// The node's name.
-    #[arg(long, value_name = "NAME")]
+    /// The node's name. Required with CODE.
+    #[arg(long, value_name = "NAME", required = false)]
     hostname: Hostname,
-    /// The disk to erase, by its id in luciactl onboarding. Omit it for a running server.
+    /// The disk to erase, by its id in luciactl machines. Omit it for a running server.
     #[arg(long, value_name = "ID")]
     disk: Option<DiskId>,
     /// Replace this node, if the same machine returns with a new key. The old node is removed and nothing carries over.
@@ -86,8 +75,8 @@ pub(crate) struct Approve {
     /// Approve without asking, even if that erases a disk.
     #[arg(long)]
     yes: bool,
-    /// Confirm erasing the disk without a prompt.
-    #[arg(long, conflicts_with = "yes", requires = "disk", value_parser = ["ERASE"])]
+    /// The old spelling of --yes for a disk.
+    #[arg(long, hide = true, conflicts_with = "yes", requires = "disk", value_parser = ["ERASE"])]
     erase: Option<String>,
 }
 
@@ -128,8 +117,7 @@ pub(super) async fn approve(session: &Session, asked: Approve) -> Result<(), Fai
     if admission.is_some() {
         sentence.push_str("\nIt also signs the order above.");
     }
-    let word = if asked.disk.is_some() { ERASE } else { asked.hostname.as_str() };
-    ask(&sentence, word, asked.yes || asked.erase.is_some()).map_err(|error| ended(error.into()))?;
+    ask(&sentence, asked.yes || asked.erase.is_some()).map_err(|error| ended(error.into()))?;
     let confirmation = asked.disk.as_ref().map(|_| ERASE.to_owned());
     let form = ApproveForm { hostname: asked.hostname, disk_id: asked.disk, confirmation, replaces };
     let view = client.post(PeopleCall::Approve, &device.device_id, &form).await;
@@ -154,7 +142,7 @@ pub(super) async fn give(
         } else {
             let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
             note("The machine is approved, but its admission order was not signed. To sign it, run:");
-            note(&format!("  luciactl admit {} --fingerprint {key}{replaces}", key.verification_code()));
+            note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
         }
     })?;
     Ok(sign::given(draft, &given))
@@ -162,7 +150,7 @@ pub(super) async fn give(
 
 /// Sign the order that lets a machine become a node.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl admit 1a2b-3c4d-5e6f --fingerprint HEX")]
+#[command(after_help = "Example:\n  luciactl machines admit 1a2b-3c4d-5e6f --fingerprint HEX")]
 pub(crate) struct Admit {
     /// The full verification code from the machine's own screen.
     code: VerificationCode,

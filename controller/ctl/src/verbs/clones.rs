@@ -24,24 +24,24 @@ problems! {
         NotFrozen(name: String) = "not_frozen", FAILED,
             ["{} is not frozen, so there is nothing to decide", shown(name)];
         NoHolder(name: String, start: StartId) = "not_found", NOT_FOUND, ["no instance of {} has the start id {start}", shown(name)],
-            ["see luciactl node {}", shown(name)];
+            ["see luciactl nodes show {}", shown(name)];
     }
 }
 
 /// Resolve a node that is frozen because two machines use its identity.
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Examples:\n  luciactl node web-1\n  luciactl clone keep web-1 --start ID\n  luciactl clone split web-1"
+    after_help = "Examples:\n  luciactl nodes show web-1\n  luciactl nodes clone keep web-1 --start ID\n  luciactl nodes clone split web-1"
 )]
 pub(crate) enum Clone {
     /// Keep one machine as the node; the other stays frozen.
     ///
     /// The other machine still has the key. If you do not know where it is, use split instead.
-    #[command(after_help = "Example:\n  luciactl clone keep web-1 --start ID")]
+    #[command(after_help = "Example:\n  luciactl nodes clone keep web-1 --start ID")]
     Keep {
         /// The node's hostname, id or verification code.
         node: String,
-        /// The start id of the machine to keep. See luciactl node NODE, and the instance in lucia-node-agent status.
+        /// The start id of the machine to keep. See luciactl nodes show NODE, and the instance in lucia-node-agent status.
         #[arg(long, value_name = "ID")]
         start: StartId,
         /// Do not ask for confirmation.
@@ -49,7 +49,7 @@ pub(crate) enum Clone {
         yes: bool,
     },
     /// Remove the identity permanently; each machine then needs lucia-node-agent rekey.
-    #[command(after_help = "Example:\n  luciactl clone split web-1")]
+    #[command(after_help = "Example:\n  luciactl nodes clone split web-1")]
     Split {
         /// The node's hostname, id or verification code.
         node: String,
@@ -82,7 +82,7 @@ pub(super) async fn clone(session: &Session, asked: Clone) -> Result<(), Failure
         let draft = order::once(me, id.clone(), &Body::CloneDecision(CloneDecision { hostname, decision, start_id }))?;
         return sign::order(session, me, &draft, &[Meant::new(&node, &id)], &sentence, yes).await;
     }
-    ask(&sentence, &name, yes)?;
+    ask(&sentence, yes)?;
     match start_id {
         Some(start_id) => {
             nodes::say(session.out, &client.post(PeopleCall::KeepClone, &id, &KeepForm { start_id }).await?)

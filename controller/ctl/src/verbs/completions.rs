@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
 use clap_complete::Shell;
 use lucia_proto::base::names::Hostname;
 
 use crate::client::Client;
 use crate::context::{self, Context, Place};
-use crate::hostnames;
 use crate::problem::Failure;
 use crate::session::At;
 use crate::tell::write;
+use crate::{hostnames, old_spellings};
 
 /// The arguments that take a node.
 const NODE_ARGUMENTS: [&str; 3] = ["node", "nodes", "replaces"];
@@ -79,16 +79,29 @@ fn script(at: &At, shell: Shell) -> String {
 async fn candidates(at: &At, before: &[String], word: &str) -> Option<String> {
     let (head, start) = word.split_at_checked(word.rfind([',', '=']).map_or(0, |at| at + 1))?;
     let line = before.iter().cloned().chain([format!("{head}{CURSOR}")]);
-    let matches = at.command.clone().ignore_errors(true).try_get_matches_from(line).ok().filter(expects_node)?;
+    let line = old_spellings::translate(&at.command, line.map(Into::into).collect());
+    let matches = at.command.clone().ignore_errors(true).try_get_matches_from(line).ok()?;
+    expects_node(&at.command, &matches).then_some(())?;
     let names = names(&Place::from_arg_matches(&matches).ok()?).await?;
     let names = names.iter().filter(|name| name.as_str().starts_with(start));
     Some(names.flat_map(|name| [head, name.as_str(), "\n"]).collect())
 }
 
-fn expects_node(matches: &ArgMatches) -> bool {
-    let mut values = NODE_ARGUMENTS.iter().filter_map(|id| matches.try_get_raw(id).ok().flatten()).flatten();
-    values.any(|value| value.to_string_lossy().ends_with(CURSOR))
-        || matches.subcommand().is_some_and(|(_, matches)| expects_node(matches))
+fn expects_node(command: &Command, matches: &ArgMatches) -> bool {
+    if let Some((name, matches)) = matches.subcommand() {
+        return command.find_subcommand(name).is_some_and(|command| expects_node(command, matches));
+    }
+    let values = |id: &str| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+    let has_cursor = |id: &str| values(id).any(|value| value.to_string_lossy().ends_with(CURSOR));
+    // Where a command or a script's file may stand as well, the shell completes those.
+    let is_file = || {
+        values("nodes").chain(values("node")).chain(values("label")).count() > 1
+            || values("all").any(|all| all == "true")
+    };
+    if has_cursor("nodes") && (command.has_subcommands() || (command.get_name() == "exec" && is_file())) {
+        return false;
+    }
+    NODE_ARGUMENTS.into_iter().any(has_cursor)
 }
 
 async fn names(place: &Place) -> Option<Vec<Hostname>> {

@@ -21,25 +21,25 @@ use crate::text::{compared, line, maybe};
 
 /// Manage contexts: which controller to use, and as whom.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  luciactl context list\n  luciactl context use home")]
+#[command(after_help = "Examples:\n  luciactl account context list\n  luciactl account context use home")]
 pub(crate) enum Context {
     /// List the contexts; * marks the current one.
-    #[command(after_help = "Example:\n  luciactl context list")]
+    #[command(after_help = "Example:\n  luciactl account context list")]
     List,
     /// Switch to a context.
-    #[command(after_help = "Example:\n  luciactl context use home")]
+    #[command(after_help = "Example:\n  luciactl account context use home")]
     Use {
         /// The context's name.
         name: ContextName,
     },
     /// Show a context, by default the current one.
-    #[command(after_help = "Examples:\n  luciactl context show\n  luciactl context show home")]
+    #[command(after_help = "Examples:\n  luciactl account context show\n  luciactl account context show home")]
     Show {
         /// The context's name.
         name: Option<ContextName>,
     },
     /// Remove a context, keeping its key and root certificate.
-    #[command(after_help = "Example:\n  luciactl context remove home")]
+    #[command(after_help = "Example:\n  luciactl account context remove home")]
     Remove {
         /// The context's name.
         name: ContextName,
@@ -85,7 +85,7 @@ pub(super) async fn context(at: &At, asked: Context) -> Result<(), Failure> {
 
 /// Show your identity in this context and your role in the roster.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl whoami")]
+#[command(after_help = "Example:\n  luciactl account whoami")]
 pub(crate) struct Whoami;
 
 pub(super) async fn whoami(session: &Session, _: Whoami) -> Result<(), Failure> {

@@ -13,7 +13,9 @@ use crate::table::{PrintedRow, Screen, or, plain};
 
 /// Show recent events of nodes, machines and the discovery window.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl events\n  luciactl events --follow\n  luciactl events -o wide")]
+#[command(
+    after_help = "Examples:\n  luciactl nodes events\n  luciactl nodes events --follow\n  luciactl nodes events -o wide"
+)]
 pub(crate) struct Events {
     /// Keep printing new events.
     #[arg(long, short)]

@@ -19,7 +19,7 @@ const COLUMNS_MAX: usize = 90;
 
 /// Chart a node's CPU, memory, disks and network over the last days.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl history web-1\n  luciactl history web-1 --days 30")]
+#[command(after_help = "Examples:\n  luciactl nodes history web-1\n  luciactl nodes history web-1 --days 30")]
 pub(crate) struct HistoryArgs {
     /// The node's hostname, or a unique prefix of its id or code.
     node: String,

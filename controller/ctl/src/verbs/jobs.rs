@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_people::calls::PeopleCall;
-use lucia_people::labels::LabelSelector;
 use lucia_people::owner_api::DraftView;
 use lucia_people::scripts::{ScriptName, ScriptView};
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_SECONDS_MAX};
@@ -20,13 +19,13 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
 use super::scripts::{self, ScriptError};
-use crate::choose::{Selection, by_name};
+use crate::choose::{NodeChoice, Selection, by_name};
 use crate::client::Me;
 use crate::confirmed::Confirmed;
 use crate::follow::{Follower, WaitMode};
 use crate::prefix::IdPrefix;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
-use crate::session::Session;
+use crate::session::{At, Session};
 use crate::tell::{note, reattach_terminal};
 use crate::text::{duration, some_of};
 use crate::{order, roster, sign};
@@ -38,34 +37,22 @@ problems! {
     /// Why no job was ordered or stopped.
     enum JobOrderError {
         User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
+        Incomplete = "", USAGE, ["exec needs nodes and one script"],
+            ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c COMMAND or --script NAME."];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
-            ["To discard a draft, run luciactl drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
+            ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
         NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", shown(node)],
-            ["see luciactl result {code}"];
+            ["see luciactl orders result {code}"];
         NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["nothing to stop: the nodes of order {code} have been removed"];
     }
 }
 
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
-struct JobNodes {
-    /// A node by hostname, id or verification code. Repeat it, or separate several with commas.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    node: Vec<String>,
-    /// Add the nodes that have this label. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<LabelSelector>,
-    /// Choose every node. They are listed before you sign.
-    #[arg(long, conflicts_with_all = ["node", "label"])]
-    all: bool,
-}
-
-#[derive(Debug, Args)]
 struct JobOptions {
     #[command(flatten)]
-    nodes: JobNodes,
+    nodes: NodeChoice,
     /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h for exec, 1h for restart].
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     valid_for: Option<Duration>,
@@ -84,9 +71,10 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
 }
 
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 struct ScriptSource {
-    /// The script's file, or - for standard input. At most 16 KiB.
+    /// Taken from the end of the positional arguments.
+    #[arg(skip)]
     file: Option<PathBuf>,
     /// Run a saved script.
     #[arg(long, value_name = "NAME")]
@@ -98,13 +86,13 @@ struct ScriptSource {
 
 /// Run a script on nodes and show their output.
 ///
-/// You read the whole script and the list of nodes before you sign. Ctrl-C stops watching, not the script: use result to
-/// come back, or stop to end it.
+/// You read the whole script and the list of nodes before you sign. Ctrl-C stops watching, not the script: use orders
+/// result to come back, or orders stop to end it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  luciactl exec --node web-1 -c uptime
-  luciactl exec --node web-1 --node web-2 cleanup.sh
+  luciactl exec web-1 -c uptime
+  luciactl exec web-1,web-2 cleanup.sh
   luciactl exec --all -c uptime
   luciactl exec --label role=db --user postgres --timeout 900 --script vacuum
 
@@ -113,6 +101,13 @@ Exit codes:
   1  it failed on a node, or you did not confirm the order
   2  a node has not run it, or its result is unknown
   See luciactl --help for the others.")]
+#[command(
+    override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
+    mut_arg("all", |all| all.conflicts_with("node")),
+    mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
+        "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 16 KiB"
+    ))
+)]
 pub(crate) struct ExecArgs {
     #[command(flatten)]
     source: ScriptSource,
@@ -129,7 +124,22 @@ pub(crate) struct ExecArgs {
     timeout: u32,
 }
 
-pub(super) async fn exec(session: &Session, asked: ExecArgs) -> Result<(), Failure> {
+impl ExecArgs {
+    /// Without `-c` and `--script`, the last positional argument is the script's file and not a node.
+    fn with_file(mut self) -> Result<Self, JobOrderError> {
+        let choice = &mut self.options.nodes;
+        if self.source.script.is_none() && self.source.command.is_none() {
+            self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
+        }
+        // Beside --node or --all, such a word is a second script.
+        let has_surplus = !choice.nodes.is_empty() && (choice.all || !choice.node.is_empty());
+        if choice.is_empty() || has_surplus { Err(JobOrderError::Incomplete) } else { Ok(self) }
+    }
+}
+
+pub(super) async fn exec(at: &At, asked: ExecArgs) -> Result<(), Failure> {
+    let asked = asked.with_file()?;
+    let session = &Session::open(at).await?;
     let (me, ExecArgs { source, options, .. }) = (session.owner("running a script")?, &asked);
     let account = (asked.user != "root").then(|| asked.user.parse()).transpose().map_err(JobOrderError::User)?;
     let (mut interpreter, mut unconfirmed, mut warning) = (asked.interpreter, None, String::new());
@@ -169,9 +179,8 @@ pub(super) async fn exec(session: &Session, asked: ExecArgs) -> Result<(), Failu
 ///
 /// All chosen nodes restart at the same time. The exit codes are those of exec.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  luciactl restart --node web-1\n  luciactl restart --label role=web --service nginx"
-)]
+#[command(after_help = "Examples:\n  luciactl restart web-1\n  luciactl restart --label role=web --service nginx")]
+#[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 pub(crate) struct RestartArgs {
     #[command(flatten)]
     options: JobOptions,
@@ -208,7 +217,7 @@ async fn give(
     let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
     roster::signer(client, me, &[body.kind()]).await?;
     let fleet = client.nodes().await?.nodes;
-    let mut selection = Selection::new(client, me, &fleet, &options.nodes.node, &options.nodes.label).await?;
+    let mut selection = Selection::new(client, me, &fleet, &options.nodes.names(), &options.nodes.label).await?;
     if options.nodes.all {
         selection.add_all(&fleet)?;
     }
@@ -239,7 +248,7 @@ pub(super) async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Re
         return session.out.say(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
     }
     let is_script = draft.read().is_ok_and(|read| read.intent().kind == OrderKind::Exec);
-    let stop = if is_script { format!(" To stop the script: luciactl stop {code}") } else { String::new() };
+    let stop = if is_script { format!(" To stop the script: luciactl orders stop {code}") } else { String::new() };
     note(&format!("Ctrl-C only stops watching.{stop}\n"));
     Follower::new(session, code, WaitMode::Reachable).run(&[]).await
 }
@@ -251,13 +260,16 @@ pub(super) async fn watch(session: &Session, draft: &Draft, no_wait: bool) -> Re
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  luciactl result 1a2b-3c4d-5e6f
-  luciactl result 1a2b-3c4d-5e6f --wait
-  luciactl result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
+  luciactl orders result 1a2b-3c4d-5e6f
+  luciactl orders result 1a2b-3c4d-5e6f --wait
+  luciactl orders result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
 pub(crate) struct ResultArgs {
     /// The order's code or a unique prefix of it. Any wave stands for its whole rollout.
     code: IdPrefix,
-    /// Show only this node. Can be repeated.
+    /// Show only these nodes, separated by commas.
+    #[arg(value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     node: Vec<String>,
     /// Write only the output of one node, without escaping control characters. Meant for files and pipes.
@@ -271,18 +283,23 @@ pub(crate) struct ResultArgs {
 pub(super) async fn result(session: &Session, asked: ResultArgs) -> Result<(), Failure> {
     let wait = if asked.wait { WaitMode::All } else { WaitMode::Never };
     let code = sign::order_code(&session.client, &asked.code, false).await?;
-    Follower::new(session, code, wait).raw(asked.raw).run(&asked.node).await
+    Follower::new(session, code, wait).raw(asked.raw).run(&[asked.nodes, asked.node].concat()).await
 }
 
 /// Stop a running script, or keep it from starting.
 ///
 /// This is an order that you sign. It exits with 0 once every node has accepted it, and with 2 if a node has not.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl stop 1a2b-3c4d-5e6f\n  luciactl stop 1a2b-3c4d-5e6f --node web-1")]
+#[command(
+    after_help = "Examples:\n  luciactl orders stop 1a2b-3c4d-5e6f\n  luciactl orders stop 1a2b-3c4d-5e6f --node web-1"
+)]
 pub(crate) struct StopArgs {
     /// The code of the script's order. Without --yes, a unique prefix is enough.
     code: IdPrefix,
-    /// Stop it only on this node. Can be repeated.
+    /// Stop it only on these nodes, separated by commas.
+    #[arg(value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     node: Vec<String>,
     /// Sign without asking.
@@ -310,7 +327,8 @@ pub(super) async fn stop(session: &Session, asked: StopArgs) -> Result<(), Failu
         return Err(JobOrderError::Unsigned(code).into());
     }
     let (fleet, mut nodes) = (client.nodes().await?.nodes, read.intent().nodes.clone());
-    let meant = asked.node.iter().map(|text| by_name(&fleet, text)).collect::<Result<Vec<_>, _>>()?;
+    let meant =
+        asked.nodes.iter().chain(&asked.node).map(|text| by_name(&fleet, text)).collect::<Result<Vec<_>, _>>()?;
     if let Some(other) = meant.iter().find(|meant| !nodes.contains(&meant.node)) {
         return Err(JobOrderError::NotNamed(code, other.typed.clone()).into());
     }
@@ -332,4 +350,40 @@ pub(super) async fn stop(session: &Session, asked: StopArgs) -> Result<(), Failu
     let signature = sign::confirm_and_give(session, me, &draft, &meant, &sentence, asked.yes).await?;
     note(&sign::given(&draft, &signature));
     watch(session, &draft, asked.no_wait).await
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::args::Args;
+    use crate::verbs::Verbs;
+
+    // spec: LC-792
+    #[test]
+    fn nodes_are_chosen_alike_and_exec_finds_its_file() {
+        let parse = |line: &str| Args::try_parse_from(format!("luciactl {line}").split(' ')).ok();
+        for command in ["restart", "updates check", "updates install", "keys add bob file", "keys remove bob key"] {
+            for choice in ["a,b", "--node a --node b", "--label a=b", "--all"] {
+                assert!(parse(&format!("{command} {choice}")).is_some(), "{command} {choice}");
+            }
+        }
+        for line in ["restart", "restart a --all", "updates check", "updates install", "keys add bob file a --all"] {
+            assert!(parse(line).is_none(), "{line}");
+        }
+        for (line, expected) in [
+            ("a,b -c id", Some(("a b", None))),
+            ("a b x,y.sh", Some(("a b", Some("x,y.sh")))),
+            ("x.sh --node a", Some(("a", Some("x.sh")))),
+            ("--all -", Some(("", Some("-")))),
+            ("a", None),
+            ("-c id", None),
+            ("--all a x.sh", None),
+            ("--node a x.sh -c id", None),
+        ] {
+            let Verbs::Exec(exec) = parse(&format!("exec {line}")).unwrap().verb else { panic!("{line}") };
+            let found = exec.with_file().ok().map(|exec| (exec.options.nodes.names().join(" "), exec.source.file));
+            assert_eq!(found, expected.map(|(names, file)| (names.to_owned(), file.map(Into::into))), "{line}");
+        }
+    }
 }

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeLine;
-use lucia_people::labels::LabelSelector;
 use lucia_people::owner_api::{DraftState, InForceView, StateOrder};
 use lucia_people::why::Finding;
 use lucia_proto::base::bounded::KeyLabel;
@@ -24,7 +23,7 @@ use lucia_proto::orders::{Body, LabelledKey, OrderKind, SshKeys, Terms};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
-use crate::choose::Selection;
+use crate::choose::{NodeChoice, Selection};
 use crate::client::{Client, Me};
 use crate::given::{self, GivenError};
 use crate::order::drafted;
@@ -38,21 +37,21 @@ use crate::{roster, sign};
 problems! {
     /// Why no keys were ordered.
     enum KeysError {
-        NoNodes = "", FAILED, ["nothing was ordered: no nodes were chosen"], ["pass --nodes NODE,..., --node-label KEY=VALUE or --all"];
+        NoNodes = "", FAILED, ["nothing was ordered: no nodes were chosen"], ["name them, or pass --node NODE, --label KEY=VALUE or --all"];
         HasKey(account: AccountName) = "", FAILED, ["nothing was ordered: {account} already has this key"],
-            ["to give it to more nodes, add --all or --nodes"];
+            ["to give it to more nodes, add --node or --all"];
         NoKey(account: AccountName, key: String) = "not_found", NOT_FOUND,
-            ["nothing was ordered: {account} has no key with the label or fingerprint {}", shown(key)],
+            ["nothing was ordered: {account} has no key with the name or fingerprint {}", shown(key)],
             ["see luciactl keys list"];
         SameLabel(account: AccountName, label: String) = "ambiguous", USAGE,
-            ["nothing was ordered: {account} has several keys with the label {}", shown(label)],
+            ["nothing was ordered: {account} has several keys with the name {}", shown(label)],
             ["use the fingerprint from luciactl keys list -o wide"];
         TooManyKeys(account: AccountName) = "", FAILED, ["nothing was ordered: {account} already has the maximum of {SSH_KEYS_PER_ACCOUNT_MAX} keys"],
             ["remove one first"];
         LeftOut(account: AccountName, nodes: String) = "", FAILED,
             ["nothing was ordered: {account} also has keys on {nodes}, and an account has the same keys on all of its nodes"],
-            ["Add {nodes} to --nodes. To give different access to different nodes, use different accounts."];
-        NoLabel = "", USAGE, ["nothing was ordered: the key has no comment to use as its label"], ["pass --label TEXT"];
+            ["Add --node {nodes}. To give different access to different nodes, use different accounts."];
+        NoLabel = "", USAGE, ["nothing was ordered: the key has no comment to use as its name"], ["pass --name TEXT"];
         NoRevision = "", FAILED, ["nothing was ordered: the revision number cannot go any higher"], ["choose one with --revision N"];
     }
 }
@@ -60,7 +59,7 @@ problems! {
 /// List, add and remove SSH keys on nodes.
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Examples:\n  luciactl keys list\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --all"
+    after_help = "Examples:\n  luciactl keys list\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --name laptop --all"
 )]
 pub(crate) enum Keys {
     /// List the SSH keys of each account.
@@ -68,9 +67,9 @@ pub(crate) enum Keys {
     List,
     /// Add a key to an account.
     ///
-    /// For an account's first key, choose the nodes with --nodes, --node-label or --all.
+    /// For an account's first key, choose the nodes. Later, they default to the account's current nodes.
     #[command(
-        after_help = "Examples:\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --all\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --label laptop --node web-1,web-2"
+        after_help = "Examples:\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --name laptop --all\n  luciactl keys add alice ~/.ssh/id_ed25519.pub web-1,web-2 --name laptop"
     )]
     Add {
         /// A directory account, or a local account that the node's policy allows.
@@ -79,7 +78,7 @@ pub(crate) enum Keys {
         file: PathBuf,
         /// A name for the key, such as laptop. Defaults to the key's comment, or else its file's name.
         #[arg(long, value_name = "TEXT")]
-        label: Option<KeyLabel>,
+        name: Option<KeyLabel>,
         #[command(flatten)]
         wanted: NodesWanted,
     },
@@ -88,7 +87,7 @@ pub(crate) enum Keys {
     Remove {
         /// The account that has the key.
         account: AccountName,
-        /// The key's label, or its SHA256:... fingerprint.
+        /// The key's name, or its SHA256:... fingerprint.
         key: String,
         #[command(flatten)]
         wanted: NodesWanted,
@@ -97,16 +96,10 @@ pub(crate) enum Keys {
 
 /// Where an account's keys are set, and how often they were before. For owners.
 #[derive(Debug, Args)]
+#[command(mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 pub(crate) struct NodesWanted {
-    /// The nodes, by hostname, id or verification code, separated by commas. Defaults to the account's current nodes.
-    #[arg(long, visible_alias = "node", value_name = "NODE,...", value_delimiter = ',')]
-    nodes: Vec<String>,
-    /// Choose the nodes that have this label now. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "all")]
-    node_label: Vec<LabelSelector>,
-    /// Choose every current node. They are listed before you sign.
-    #[arg(long, conflicts_with = "nodes")]
-    all: bool,
+    #[command(flatten)]
+    nodes: NodeChoice,
     /// Set the order's revision. Defaults to the account's last revision plus one.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
@@ -131,9 +124,9 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
             }
             return out.say(&view, || ordered(&view, &nodes, out));
         }
-        Keys::Add { account, file, label, wanted } => {
+        Keys::Add { account, file, name, wanted } => {
             let (key, text) = public_key(&file)?;
-            let label = label.or_else(|| default_label(&text, &file)).ok_or(KeysError::NoLabel)?;
+            let label = name.or_else(|| default_label(&text, &file)).ok_or(KeysError::NoLabel)?;
             (account, Change::Add(label, key), wanted)
         }
         Keys::Remove { account, key, wanted } => (account, Change::Remove(key), wanted),
@@ -149,8 +142,8 @@ pub(super) async fn keys(session: &Session, asked: Keys) -> Result<(), Failure> 
         }
     }
     let (all, former) = (client.nodes().await?.nodes, nodes);
-    let selection = Selection::new(client, me, &all, &wanted.nodes, &wanted.node_label).await?;
-    let mut nodes = match (wanted.all, selection.nodes.is_empty()) {
+    let selection = Selection::new(client, me, &all, &wanted.nodes.names(), &wanted.nodes.label).await?;
+    let mut nodes = match (wanted.nodes.all, selection.nodes.is_empty()) {
         // A leaving node that has the account's keys stays in its orders until it is gone.
         (true, _) => {
             let chosen = all.iter().filter(|node| !node.is_leaving() || former.contains(&node.node_id));
@@ -295,7 +288,7 @@ fn ordered(all: &[Ordered], fleet: &[NodeLine], out: Out) -> String {
         rows.extend(keys.iter().map(|key| row(&key.key.key().fingerprint(), key.label.as_str())));
     }
     let empty = "No SSH keys yet. Add one with: luciactl keys add ACCOUNT FILE --all";
-    let heading = ["ACCOUNT", "LABEL", "NODES", "CHANGED", "FINGERPRINT", "REVISION", "ORDER"];
+    let heading = ["ACCOUNT", "NAME", "NODES", "CHANGED", "FINGERPRINT", "REVISION", "ORDER"];
     let mut text = listing(&heading, rows, empty, out.screen);
     for Ordered { account, skipped_on, .. } in all {
         let finding = Finding::KeysSkipped(account.clone());

@@ -15,7 +15,7 @@ use crate::tell::note;
 /// Labels help you choose nodes in exec, restart, keys and nodes. They authorize nothing: an order still names each node.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  luciactl label web-1,web-2 rack=b role=web\n  luciactl label web-1 rack-\n  luciactl label web-1"
+    after_help = "Examples:\n  luciactl nodes label web-1,web-2 rack=b role=web\n  luciactl nodes label web-1 rack-\n  luciactl nodes label web-1"
 )]
 pub(crate) struct LabelArgs {
     /// The node's hostname, id or verification code. Separate several with commas.

@@ -311,11 +311,7 @@ fn asked_for(
 
 /// Returns the message to show after approval.
 fn approved(owner: &Owner) -> String {
-    format!(
-        "You are in the roster as {}, {}. To add servers: luciactl onboarding --approve",
-        owner.name,
-        role(owner.role)
-    )
+    format!("You are in the roster as {}, {}. To add servers: luciactl machines approve", owner.name, role(owner.role))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod labels;
 mod login;
 mod logs;
 mod manual;
+mod node_list;
 mod nodes;
 mod onboarding;
 mod orders;
@@ -29,18 +30,20 @@ mod tokens;
 mod updates;
 mod why;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
+use crate::choose::{ChoiceError, NodeChoice};
 use crate::problem::Failure;
 use crate::session::{At, Session};
 
 /// Defines the commands in help order, each with its arguments and handler. `at` marks those that need no session.
 macro_rules! verbs {
-    ($($(#[$meta:meta])* $name:ident($($asked:ident)::+) = $with:ident $($does:ident)::+;)+) => {
+    ($(#[$about:meta])* $list:ident: $($(#[$meta:meta])* $name:ident($($asked:ident)::+) = $with:ident $($does:ident)::+;)+) => {
         #[derive(Debug, Subcommand)]
-        pub(crate) enum Verbs { $($(#[$meta])* $name($($asked)::+)),+ }
+        $(#[$about])*
+        pub(crate) enum $list { $($(#[$meta])* $name($($asked)::+)),+ }
 
-        impl Verbs {
+        impl $list {
             pub(crate) async fn run(self, at: &At) -> Result<(), Failure> {
                 match self { $(Self::$name(asked) => $($does)::+(verbs!(@$with at), asked).await),+ }
             }
@@ -51,46 +54,128 @@ macro_rules! verbs {
 }
 
 verbs! {
-    Onboarding(admissions::Onboarding) = session admissions::onboarding;
-    #[command(subcommand)] Window(onboarding::Window) = session onboarding::window;
-    Approve(approve::Approve) = session approve::approve;
-    Admit(approve::Admit) = session approve::admit;
-    Reject(onboarding::Reject) = session onboarding::reject;
-    Dismiss(onboarding::Dismiss) = session onboarding::dismiss;
-    Restore(onboarding::Restore) = session onboarding::restore;
-    Nodes(nodes::Nodes) = session nodes::list;
-    Agents(agents::Agents) = session agents::list;
-    Node(nodes::Node) = session nodes::show;
-    Label(labels::LabelArgs) = session labels::label;
-    Updates(updates::UpdatesArgs) = session updates::updates;
+    Verbs:
+    Nodes(NodesCommand) = at run_nodes;
+    Why(why::Why) = session why::why;
     Logs(logs::LogsArgs) = session logs::logs;
     Services(services::ServicesArgs) = session services::services;
-    History(history::HistoryArgs) = session history::history;
-    Exec(jobs::ExecArgs) = session jobs::exec;
-    Result(jobs::ResultArgs) = session jobs::result;
-    Stop(jobs::StopArgs) = session jobs::stop;
+    Exec(jobs::ExecArgs) = at jobs::exec;
     Restart(jobs::RestartArgs) = session jobs::restart;
+    Updates(updates::UpdatesArgs) = session updates::updates;
+    Sign(orders::Sign) = session orders::sign;
+    Orders(OrdersCommand) = at run_orders;
     #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::script;
+    Machines(MachinesCommand) = at run_machines;
+    #[command(subcommand)] Keys(keys::Keys) = session keys::keys;
+    Audit(audit::Audit) = at audit::audit;
+    Status(status::Status) = session status::status;
+    Login(login::Login) = at login::login;
+    #[command(subcommand)] Account(AccountVerbs) = at run_account;
+    #[command(hide = true)] Completions(completions::Completions) = at completions::completions;
+    #[command(hide = true)] Man(manual::Man) = at manual::man;
+}
+
+/// List the nodes, or show, label, rename or remove one.
+///
+/// The list shows "-" for what is unknown. Addresses, certificates and ids are in -o wide. To list a node that has the
+/// name of a command, use --node.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl nodes
+  luciactl nodes --label role=db
+  luciactl nodes -o wide
+  luciactl nodes show web-1")]
+pub(crate) struct NodesCommand {
+    #[command(flatten)]
+    nodes: NodeChoice,
+    #[command(subcommand)]
+    verb: Option<NodeVerbs>,
+}
+
+verbs! {
+    NodeVerbs:
+    Show(nodes::Node) = session nodes::show;
+    History(history::HistoryArgs) = session history::history;
+    Events(events::Events) = session events::events;
+    Agents(agents::Agents) = session agents::list;
+    Label(labels::LabelArgs) = session labels::label;
     Rename(nodes::Rename) = session nodes::rename;
     Remove(nodes::Remove) = session nodes::remove;
     ReleaseLapse(nodes::ReleaseLapse) = session nodes::release;
     #[command(subcommand)] Clone(clones::Clone) = session clones::clone;
-    #[command(subcommand)] Keys(keys::Keys) = session keys::keys;
-    Login(login::Login) = at login::login;
-    Logout(sessions::Logout) = at sessions::logout;
-    Whoami(contexts::Whoami) = session contexts::whoami;
-    #[command(subcommand)] Context(contexts::Context) = at contexts::context;
-    Owners(owners::Owners) = session owners::list;
-    Sign(orders::Sign) = session orders::sign;
-    #[command(name = "orders", visible_alias = "drafts")] Drafts(orders::Drafts) = session orders::list_all;
+}
+
+async fn run_nodes(at: &At, command: NodesCommand) -> Result<(), Failure> {
+    match command.verb {
+        None => node_list::list(&Session::open(at).await?, &command.nodes).await,
+        Some(_) if !command.nodes.is_empty() => Err(ChoiceError::Misplaced.into()),
+        Some(verb) => verb.run(at).await,
+    }
+}
+
+/// List the orders, or follow, stop or drop one.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl orders\n  luciactl orders -o wide\n  luciactl orders result 1a2b-3c4d-5e6f"
+)]
+pub(crate) struct OrdersCommand {
+    #[command(subcommand)]
+    verb: Option<OrderVerbs>,
+}
+
+verbs! {
+    OrderVerbs:
+    Result(jobs::ResultArgs) = session jobs::result;
+    Stop(jobs::StopArgs) = session jobs::stop;
     Drop(orders::Drop) = session orders::discard;
-    #[command(subcommand)] Passkey(passkeys::Passkey) = session passkeys::passkey;
+}
+
+async fn run_orders(at: &At, command: OrdersCommand) -> Result<(), Failure> {
+    match command.verb {
+        None => orders::list_all(&Session::open(at).await?).await,
+        Some(verb) => verb.run(at).await,
+    }
+}
+
+/// List the machines that ask to join, or approve them.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl machines\n  luciactl machines approve\n  luciactl machines --json")]
+pub(crate) struct MachinesCommand {
+    #[command(subcommand)]
+    verb: Option<MachineVerbs>,
+}
+
+verbs! {
+    MachineVerbs:
+    Approve(admissions::ApproveArgs) = session admissions::approve;
+    Admit(approve::Admit) = session approve::admit;
+    Reject(onboarding::Reject) = session onboarding::reject;
+    Dismiss(onboarding::Dismiss) = session onboarding::dismiss;
+    Restore(onboarding::Restore) = session onboarding::restore;
+    #[command(subcommand)] Window(onboarding::Window) = session onboarding::window;
+}
+
+async fn run_machines(at: &At, command: MachinesCommand) -> Result<(), Failure> {
+    match command.verb {
+        None => onboarding::list(&Session::open(at).await?).await,
+        Some(verb) => verb.run(at).await,
+    }
+}
+
+verbs! {
+    /// Manage your contexts, sessions, passkeys and API tokens.
+    #[command(after_help = "Examples:\n  luciactl account whoami\n  luciactl account passkey list")]
+    AccountVerbs:
+    Whoami(contexts::Whoami) = session contexts::whoami;
+    Owners(owners::Owners) = session owners::list;
+    #[command(subcommand)] Context(contexts::Context) = at contexts::context;
     #[command(subcommand)] Session(sessions::Sessions) = session sessions::session;
+    #[command(subcommand)] Passkey(passkeys::Passkey) = session passkeys::passkey;
     #[command(subcommand)] Token(tokens::Token) = session tokens::token;
-    Why(why::Why) = session why::why;
-    Audit(audit::Audit) = at audit::audit;
-    Events(events::Events) = session events::events;
-    Status(status::Status) = session status::status;
-    Completions(completions::Completions) = at completions::completions;
-    Man(manual::Man) = at manual::man;
+    Logout(sessions::Logout) = at sessions::logout;
+}
+
+async fn run_account(at: &At, verb: AccountVerbs) -> Result<(), Failure> {
+    verb.run(at).await
 }

@@ -1,14 +1,13 @@
-//! Commands that list, show and change nodes.
+//! Commands that show and change nodes.
 
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_people::calls::PeopleCall;
-use lucia_people::labels::{LabelSelector, Labels};
+use lucia_people::labels::Labels;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use lucia_people::host_api::{self, NodeLine, NodeView, NodesView, RenameForm, Sample};
+use lucia_people::host_api::{self, NodeLine, NodeView, RenameForm, Sample};
 use lucia_people::node_status::NodeStatus;
 use lucia_people::why::{Renaming, restored};
 use lucia_people::{update_words, usage_words, words};
@@ -26,9 +25,9 @@ use crate::find::{FindError, NodeLookup, about, find, find_node, lookup};
 use crate::nodes_named::Meant;
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::session::Session;
-use crate::table::{Screen, Tone, listing, or, paint, plain, table};
+use crate::table::{Screen, Tone, paint, plain, table};
 use crate::tell::{Out, ask, note, write};
-use crate::text::{compared, left, line, maybe, wrapped};
+use crate::text::{compared, left, line, maybe};
 use crate::{order, roster, sign, spinner};
 
 problems! {
@@ -52,39 +51,18 @@ problems! {
     }
 }
 
-/// List the nodes.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl nodes\n  luciactl nodes --label role=db\n  luciactl nodes -o wide")]
-pub(crate) struct Nodes {
-    /// Show only nodes that have this label. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<LabelSelector>,
-}
-
 /// A view with its labels.
 #[derive(Serialize)]
-struct Labelled<'a, T, L> {
+pub(super) struct Labelled<'a, T, L> {
     #[serde(flatten)]
-    view: &'a T,
+    pub(super) view: &'a T,
     #[serde(skip_serializing_if = "Option::is_none")]
-    labels: Option<&'a L>,
-}
-
-pub(super) async fn list(session: &Session, asked: Nodes) -> Result<(), Failure> {
-    let (mut view, mut labels) = (session.client.nodes().await?, session.client.labels().await?);
-    labels.retain(|_, labels| asked.label.iter().all(|selector| selector.matches(labels)));
-    view.nodes.retain(|node| asked.label.is_empty() || labels.contains_key(&node.node_id));
-    session.out.say(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || {
-        if view.nodes.is_empty() && !asked.label.is_empty() {
-            return "No node has these labels. Set one with luciactl label NODE KEY=VALUE.\n".to_owned();
-        }
-        nodes(&view, &labels, session.out.screen)
-    })
+    pub(super) labels: Option<&'a L>,
 }
 
 /// Show one node and its last hour.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl node web-1\n  luciactl node web-1 --watch")]
+#[command(after_help = "Examples:\n  luciactl nodes show web-1\n  luciactl nodes show web-1 --watch")]
 pub(crate) struct Node {
     /// The node's hostname, or a unique prefix of its id or code.
     node: String,
@@ -125,7 +103,7 @@ pub(super) async fn show(session: &Session, asked: Node) -> Result<(), Failure> 
 /// agent is too old for that order, also run lucia-enrollment-worker rename NODE NAME on the worker's host. Both names
 /// work until the node reconnects under the new one. To cancel a pending rename, rename the node back.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl rename web-1 web-2")]
+#[command(after_help = "Example:\n  luciactl nodes rename web-1 web-2")]
 pub(crate) struct Rename {
     /// The node's hostname, id or verification code.
     node: String,
@@ -169,7 +147,7 @@ fn takes_renames(agents: &[AgentLine], node: &NodeId) -> bool {
 ///
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl remove web-1")]
+#[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 pub(crate) struct Remove {
     /// The node's hostname, id or verification code.
     node: String,
@@ -194,7 +172,7 @@ pub(super) async fn remove(session: &Session, asked: Remove) -> Result<(), Failu
         return sign::order(session, me, &draft, &meant, &sentence(name.as_str(), id), asked.yes).await;
     }
     let (id, name) = find(client, node).await?;
-    ask(&sentence(&name, &id), &name, asked.yes)?;
+    ask(&sentence(&name, &id), asked.yes)?;
     let view = client.call(PeopleCall::Remove, &id).await?;
     note(&format!(
         "Removed {name} from the controller. If it was a node, bar its key permanently by running \
@@ -205,7 +183,7 @@ pub(super) async fn remove(session: &Session, asked: Remove) -> Result<(), Failu
 
 /// Allow a node to renew a certificate that expired too long ago.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl release-lapse web-1")]
+#[command(after_help = "Example:\n  luciactl nodes release-lapse web-1")]
 pub(crate) struct ReleaseLapse {
     /// The node's hostname, id or verification code.
     node: String,
@@ -246,36 +224,6 @@ fn lapsed(view: &NodeView) -> Result<orders::ReleaseLapse, Failure> {
 
 pub(super) fn say(out: Out, view: &NodeView) -> Result<(), Failure> {
     out.say(view, || node(view, None, out.screen))
-}
-
-fn nodes(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, screen: Screen) -> String {
-    let rows = view.nodes.iter().map(|node| {
-        let mut row = vec![
-            plain(node.names()),
-            state(node, view.server_time),
-            or(node.last_seen_at.map(|at| format!("{} ago", span(view.server_time.since(at)))), "never"),
-            or(node.address, "-"),
-            certificate(node, view.server_time),
-            plain(&node.verification_code),
-            plain(&node.node_id),
-        ];
-        if !labels.is_empty() {
-            row.insert(2, or(labels.get(&node.node_id), "-"));
-        }
-        row
-    });
-    let mut heading = vec!["HOSTNAME", "STATE", "LABELS", "LAST SEEN", "ADDRESS", "CERTIFICATE", "CODE", "NODE ID"];
-    heading.retain(|column| *column != "LABELS" || !labels.is_empty());
-    let empty = "No nodes yet. To see machines that are waiting to join: luciactl onboarding";
-    let mut text = listing(&heading, rows, empty, screen);
-    // Below the table, because a column would be cut on a narrow terminal.
-    let flagged = view.nodes.iter().filter_map(|node| Some((&node.hostname, node.attention.as_ref()?)));
-    let flagged = flagged.map(|(name, what)| wrapped(&format!("  {name}  {}", shown(what.as_str())), screen.width));
-    let flagged: Vec<_> = flagged.collect();
-    if !flagged.is_empty() {
-        text += &format!("\nNeeds attention (for the fix, run luciactl why NODE):\n{}\n", flagged.join("\n"));
-    }
-    text
 }
 
 /// Returns the state cell. Being frozen takes precedence, then whether users can log in.
@@ -323,7 +271,7 @@ fn head(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
     if let Some(renaming) = Renaming::of(node) {
         line(&mut out, "old name", &format!("{}; {renaming}", renaming.from));
     } else if let Some(new) = &node.new_hostname {
-        let text = format!("{new}, reported by the machine. To accept it: luciactl rename {name} {new}");
+        let text = format!("{new}, reported by the machine. To accept it: luciactl nodes rename {name} {new}");
         line(&mut out, "new name", &text);
     }
     for host_api::Rename { at, actor, names: NewName { from, to } } in &view.renames {
@@ -390,8 +338,8 @@ pub(super) fn clones(out: &mut String, view: &NodeView) {
         maybe(out, "likely", restored(&frozen.holders));
         let name = &view.node.hostname;
         line(out, "next", "run `lucia-node-agent status` on each machine's console and compare the start ids, then:");
-        line(out, "", &format!("luciactl clone keep {name} --start ID   if the other machine is harmless"));
-        line(out, "", &format!("luciactl clone split {name}             if you are not sure"));
+        line(out, "", &format!("luciactl nodes clone keep {name} --start ID   if the other machine is harmless"));
+        line(out, "", &format!("luciactl nodes clone split {name}             if you are not sure"));
     } else if let Some(present) = &view.holder {
         let start = present.start_id.as_ref().map_or("not reported", StartId::as_str);
         line(out, "agent", &format!("running since {} (start id {start})", present.first_seen_at));

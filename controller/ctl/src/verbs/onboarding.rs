@@ -19,19 +19,23 @@ use crate::table::{Screen, Tone, paint};
 use crate::tell::Out;
 use crate::text::{compared, left, line};
 
+pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+    say(session.out, &session.client.call(PeopleCall::Onboarding, &"").await?)
+}
+
 /// Open or close the discovery window.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  luciactl window open --minutes 30\n  luciactl window close")]
+#[command(after_help = "Examples:\n  luciactl machines window open --minutes 30\n  luciactl machines window close")]
 pub(crate) enum Window {
     /// Let new machines ask to join for a limited time.
-    #[command(after_help = "Example:\n  luciactl window open --minutes 30")]
+    #[command(after_help = "Example:\n  luciactl machines window open --minutes 30")]
     Open {
         /// How long the window stays open, 1 to 60 minutes.
         #[arg(long, value_name = "N", default_value = "15")]
         minutes: Minutes,
     },
     /// Close the window now.
-    #[command(after_help = "Example:\n  luciactl window close")]
+    #[command(after_help = "Example:\n  luciactl machines window close")]
     Close,
 }
 
@@ -48,7 +52,7 @@ pub(super) async fn window(session: &Session, asked: Window) -> Result<(), Failu
 
 /// Reject a discovered machine.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl reject 1a2b-3c4d-5e6f")]
+#[command(after_help = "Example:\n  luciactl machines reject 1a2b-3c4d-5e6f")]
 pub(crate) struct Reject {
     /// The machine's verification code, or a unique prefix of it.
     code: IdPrefix,
@@ -60,7 +64,7 @@ pub(super) async fn reject(session: &Session, asked: Reject) -> Result<(), Failu
 
 /// Remove a discovered, rejected or failed machine from the list.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl dismiss 1a2b-3c4d-5e6f")]
+#[command(after_help = "Example:\n  luciactl machines dismiss 1a2b-3c4d-5e6f")]
 pub(crate) struct Dismiss {
     /// The machine's verification code, or a unique prefix of it.
     code: IdPrefix,
@@ -72,7 +76,7 @@ pub(super) async fn dismiss(session: &Session, asked: Dismiss) -> Result<(), Fai
 
 /// Put a rejected machine back on the list.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl restore 1a2b-3c4d-5e6f")]
+#[command(after_help = "Example:\n  luciactl machines restore 1a2b-3c4d-5e6f")]
 pub(crate) struct Restore {
     /// The machine's verification code, or a unique prefix of it.
     code: IdPrefix,
@@ -86,7 +90,7 @@ async fn change(session: &Session, endpoint: PeopleCall, code: IdPrefix) -> Resu
     let client = &session.client;
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let codes = view.devices.iter().map(|device| device.verification_code.clone()).collect();
-    let device = of_code(view, code.code("luciactl onboarding", async { Ok(codes) }).await?)?;
+    let device = of_code(view, code.code("luciactl machines", async { Ok(codes) }).await?)?;
     say(session.out, &client.call(endpoint, &device.device_id).await?)
 }
 
@@ -111,7 +115,7 @@ fn words(view: &OnboardingView, screen: Screen) -> String {
     if view.devices.is_empty() {
         out.push('\n');
         out.push_str(match view.window_expires_at {
-            None => "No machines are waiting. To add running servers: luciactl onboarding --approve\nFor an installer: luciactl window open\n",
+            None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines window open\n",
             Some(_) => "No machines yet. Run lucia-node-agent join, or start the installer, on a machine.\n",
         });
     }
@@ -126,7 +130,7 @@ fn words(view: &OnboardingView, screen: Screen) -> String {
 pub(super) fn no_node(device: &DeviceView, now: UnixTime, screen: Screen) -> String {
     let mut out = String::new();
     machine(&mut out, device, now, screen);
-    out.push_str("This machine is not a node yet. See luciactl onboarding.\n");
+    out.push_str("This machine is not a node yet. See luciactl machines.\n");
     out
 }
 
@@ -189,7 +193,7 @@ fn next(device: &DeviceView, now: UnixTime) -> String {
     let code = device.verification_code.as_str();
     match Next::of(device, now) {
         Next::Compare(left) if device.running && device.inventory.system.is_some() => {
-            format!("approve it within {}: luciactl onboarding --approve", span(left))
+            format!("approve it within {}: luciactl machines approve", span(left))
         }
         Next::Compare(left) => {
             let disks = device.inventory.disks.iter().find(|disk| !disk.is_removable && !disk.is_read_only);
@@ -197,8 +201,8 @@ fn next(device: &DeviceView, now: UnixTime) -> String {
             let disk = if device.running { String::new() } else { format!(" --disk {disk}") };
             format!(
                 "compare both rows of the fingerprint with the machine's screen. If they match, run within \
-                 {}:\n{:15}luciactl approve {code} --hostname NAME{disk} --fingerprint HEX\n{:15}HEX is both rows \
-                 from that screen, in quotes. Omit --fingerprint to be prompted for them",
+                 {}:\n{:15}luciactl machines approve {code} --hostname NAME{disk} --fingerprint HEX\n{:15}HEX is both \
+                 rows from that screen, in quotes. Omit --fingerprint to be prompted for them",
                 span(left),
                 "",
                 ""
@@ -209,9 +213,11 @@ fn next(device: &DeviceView, now: UnixTime) -> String {
              {code} --replaces {hostname} --fingerprint {}",
             "", device.fingerprint
         ),
-        Next::Failed => format!("run its installer again, or remove it from the list: luciactl dismiss {code}"),
-        Next::Rejected => format!("luciactl restore {code}, or luciactl dismiss {code}"),
-        Next::Barred => format!("{}: luciactl reject {code}", Next::Barred),
+        Next::Failed => {
+            format!("run its installer again, or remove it from the list: luciactl machines dismiss {code}")
+        }
+        Next::Rejected => format!("luciactl machines restore {code}, or luciactl machines dismiss {code}"),
+        Next::Barred => format!("{}: luciactl machines reject {code}", Next::Barred),
         next => next.to_string(),
     }
 }

@@ -37,8 +37,8 @@ problems! {
         TypeAdmission(code: VerificationCode) = "fingerprint_needed", USAGE,
             ["nothing was signed: to sign a drafted admission, you must type the fingerprint from the machine's \
                  own screen. Run this on a terminal without --yes."],
-            ["If you have the fingerprint, you can create the order yourself: luciactl admit {code} --fingerprint \
-                 HEX"];
+            ["If you have the fingerprint, you can create the order yourself: luciactl machines admit {code} \
+                 --fingerprint HEX"];
         OtherMachine(code: VerificationCode) = "fingerprint_mismatch", FAILED,
             ["nothing was signed: the fingerprint you typed does not match the machine that this order admits."],
             ["If you typed all 64 digits correctly from the machine's own screen, someone may be intercepting it. \
@@ -173,7 +173,7 @@ async fn sign_one(
     if draft.intent().owner != *me.id() {
         note("Another owner created this order; yours is the second signature.");
     }
-    ask(&sentence, "yes", yes).map_err(|error| Failure::from(error).unsigned())?;
+    ask(&sentence, yes).map_err(|error| Failure::from(error).unsigned())?;
     let signature = sign::hand_in(client, me, &draft).await?;
     session.out.say(&signature, || format!("{}\n", sign::given(&view.draft, &signature)))
 }
@@ -189,18 +189,13 @@ fn compare(ordered: &Fingerprint, yes: bool) -> Result<(), Failure> {
     if typed == *ordered { Ok(()) } else { Err(OrdersError::OtherMachine(ordered.verification_code()).into()) }
 }
 
-/// List orders with their signers and results.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl orders\n  luciactl orders -o wide")]
-pub(crate) struct Drafts;
-
-pub(super) async fn list_all(session: &Session, _: Drafts) -> Result<(), Failure> {
+pub(super) async fn list_all(session: &Session) -> Result<(), Failure> {
     say(session, &sign::drafts(&session.client).await?, drafts).await
 }
 
 /// Discard an order that has not been delivered, or that has ended.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl drop 1a2b-3c4d-5e6f\n  luciactl drop 1a2b")]
+#[command(after_help = "Examples:\n  luciactl orders drop 1a2b-3c4d-5e6f\n  luciactl orders drop 1a2b")]
 pub(crate) struct Drop {
     /// The order's code, or a unique prefix of it.
     code: IdPrefix,
@@ -220,7 +215,7 @@ pub(super) async fn discard(session: &Session, asked: Drop) -> Result<(), Failur
     let line = view.drafts.iter().find(|line| line.code == code);
     let line = line.ok_or_else(|| OrdersError::NoOrder(code.clone()))?;
     let sentence = dropping(line).map_err(|why| OrdersError::Kept(code.clone(), why))?;
-    ask(&sentence, "yes", asked.yes)?;
+    ask(&sentence, asked.yes)?;
     client.discard(&code).await?;
     say(session, &sign::drafts(client).await?, drafts).await
 }
@@ -259,7 +254,7 @@ fn drafts(view: &DraftsView, names: &Called, out: Out) -> String {
         text.push_str("\nA delivered order cannot be recalled: its recipients may still carry it out.\n");
     }
     if view.drafts.iter().any(|draft| draft.kind.is_job()) {
-        text.push_str("\nTo see how a script, restart or update ended on each node: luciactl result CODE\n");
+        text.push_str("\nTo see how a script, restart or update ended on each node: luciactl orders result CODE\n");
     }
     for draft in &view.drafts {
         if let Some(awaited) = draft.awaited().filter(|_| !draft.kind.is_job()) {
@@ -335,7 +330,7 @@ fn dropping(line: &DraftLine) -> Result<String, &'static str> {
         DraftState::Signed if line.handed_out => {
             return Err("has been delivered and cannot be recalled; track it with luciactl orders");
         }
-        DraftState::Running => return Err("is running; to stop a script, use luciactl stop"),
+        DraftState::Running => return Err("is running; to stop a script, use luciactl orders stop"),
         DraftState::Drafted => "It can then no longer be signed.",
         DraftState::Signed => "It will not be delivered.",
         _ => "It has ended, and only the audit log will keep its result.",

@@ -16,7 +16,7 @@ use crate::tell::note;
 
 /// Verify the roster and list its owners and viewers.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl owners\n  luciactl owners -o wide")]
+#[command(after_help = "Examples:\n  luciactl account owners\n  luciactl account owners -o wide")]
 pub(crate) struct Owners;
 
 pub(super) async fn list(session: &Session, _: Owners) -> Result<(), Failure> {

@@ -34,13 +34,13 @@ use crate::tell::{ask, note};
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Example:
-  luciactl passkey approve 1a2b-3c4d-5e6f
+  luciactl account passkey approve 1a2b-3c4d-5e6f
 
 Create the passkey on the page, which then shows its code. A passkey either signs in
 or signs orders, never both.")]
 pub(crate) enum Passkey {
     /// Confirm a new passkey, which can then sign in as you.
-    #[command(after_help = "Example:\n  luciactl passkey approve 1a2b-3c4d-5e6f")]
+    #[command(after_help = "Example:\n  luciactl account passkey approve 1a2b-3c4d-5e6f")]
     Approve {
         /// The full code that your own browser shows.
         code: VerificationCode,
@@ -50,7 +50,9 @@ pub(crate) enum Passkey {
     },
     /// Add a passkey that signs the kinds of order that the roster allows on the page. It needs approval on the
     /// worker's host, and cannot sign in.
-    #[command(after_help = "Examples:\n  luciactl passkey orders passkey.json\n  luciactl passkey orders -")]
+    #[command(
+        after_help = "Examples:\n  luciactl account passkey orders passkey.json\n  luciactl account passkey orders -"
+    )]
     Orders {
         /// A file with the passkey text from the page, or - for standard input.
         file: PathBuf,
@@ -59,10 +61,10 @@ pub(crate) enum Passkey {
         yes: bool,
     },
     /// List your passkeys, or everyone's over the socket.
-    #[command(after_help = "Example:\n  luciactl passkey list")]
+    #[command(after_help = "Example:\n  luciactl account passkey list")]
     List,
     /// Remove a passkey and end its sessions, or dismiss an unconfirmed one.
-    #[command(after_help = "Example:\n  luciactl passkey remove 1a2b-3c4d-5e6f")]
+    #[command(after_help = "Example:\n  luciactl account passkey remove 1a2b-3c4d-5e6f")]
     Remove {
         /// The passkey's code. For a confirmed passkey, a unique prefix is enough.
         code: IdPrefix,
@@ -81,16 +83,16 @@ pub(super) async fn passkey(session: &Session, asked: Passkey) -> Result<(), Fai
                 let view: PasskeysView = client.call(PeopleCall::Passkeys, &"").await?;
                 Ok(view.passkeys.into_iter().map(|key| key.code).collect())
             };
-            let code = code.code("luciactl passkey list", codes).await?;
+            let code = code.code("luciactl account passkey list", codes).await?;
             let sentence = format!("This removes passkey {code} and ends its sessions.");
-            ask(&sentence, "yes", yes)?;
+            ask(&sentence, yes)?;
             client.call(PeopleCall::RemovePasskey, &code).await?
         }
         // This is the only way to enable a passkey for signing in.
         Passkey::Approve { code, yes } => {
             session.owner("confirming a passkey")?;
             let sentence = format!("Anyone who has passkey {code} will be able to sign in to the page as you.");
-            ask(&sentence, "yes", yes)?;
+            ask(&sentence, yes)?;
             let view: PasskeyView = client.call(PeopleCall::ApprovePasskey, &code).await?;
             PasskeysView { passkeys: vec![view] }
         }
@@ -131,7 +133,7 @@ async fn orders(session: &Session, me: &Me, file: &Path, yes: bool) -> Result<()
         "Once approved, anyone who has this passkey can sign these kinds of order as {name} on the page: {what}. The \
          page comes from the controller, so a compromised controller could show one order and have you sign another."
     );
-    ask(&sentence, "yes", yes)?;
+    ask(&sentence, yes)?;
     let application = Application::try_confirm(
         (me.id().clone(), name.clone()),
         (me.fleet(), now()),
@@ -165,6 +167,6 @@ fn passkeys(view: &PasskeysView, screen: Screen) -> String {
             plain(screen.time(key.added_at)),
         ]
     };
-    let empty = "No passkeys. Create one on the page, then run: luciactl passkey approve CODE";
+    let empty = "No passkeys. Create one on the page, then run: luciactl account passkey approve CODE";
     listing(&["CODE", "OWNER", "NAME", "ADDED"], view.passkeys.iter().map(row), empty, screen)
 }

@@ -78,7 +78,7 @@ pub(super) async fn script(session: &Session, asked: ScriptVerb) -> Result<(), F
             if let Some(me) = client.me() {
                 Confirmed::update(me, |confirmed| _ = confirmed.scripts.insert(form.name, (interpreter, sha256)));
             }
-            out.say(&saved.line, || format!("Saved {name}. Run it with: luciactl exec --script {name} --node NODE\n"))
+            out.say(&saved.line, || format!("Saved {name}. Run it with: luciactl exec NODE --script {name}\n"))
         }
         ScriptVerb::List => {
             let view = client.call(PeopleCall::Scripts, &"").await?;

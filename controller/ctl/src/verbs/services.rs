@@ -41,18 +41,31 @@ problems! {
     after_help = "Examples:\n  luciactl services web-1\n  luciactl services web-1 nginx\n  luciactl services --all"
 )]
 pub(crate) struct ServicesArgs {
-    /// The node's hostname, or a unique prefix of its id or code.
-    #[arg(required_unless_present_any = ["label", "all"], conflicts_with_all = ["label", "all"])]
-    node: Option<String>,
+    /// The node's hostname, or a unique prefix of its id or code. For several, separated by commas, show their failed units.
+    #[arg(required_unless_present_any = ["node", "label", "all"], conflicts_with_all = ["node", "label", "all"])]
+    nodes: Option<String>,
     /// Show only this unit, even if it is not running.
     #[arg(value_parser = unit_name)]
     unit: Option<UnitName>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',', conflicts_with_all = ["label", "all"])]
+    node: Vec<String>,
     /// Show the failed units of the nodes that have this label. Repeat it to require several labels.
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<LabelSelector>,
     /// Show the failed units of every node.
     #[arg(long, conflicts_with = "label")]
     all: bool,
+}
+
+impl ServicesArgs {
+    fn names(&self) -> Vec<String> {
+        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+    }
+
+    fn is_for_one_node(&self) -> bool {
+        self.names().len() == 1
+    }
 }
 
 fn unit_name(text: &str) -> Result<UnitName, BadUnitName> {
@@ -83,7 +96,7 @@ impl NodeServices {
         let mut found = Self { node_id: id.clone(), hostname: node.hostname, units: None, engine: None, error: None };
         let units =
             client.ask(id, AskKind::Services, &Services { unit: asked.unit.clone() }, |view| view.services).await;
-        if asked.node.is_none() {
+        if !asked.is_for_one_node() {
             found.units = found.unless_refused(units)?.map(|list| UnitList {
                 units: list.units.first.iter().filter(|unit| is_failing(unit)).cloned().collect(),
             });
@@ -129,7 +142,7 @@ impl NodeServices {
 
 pub(super) async fn services(session: &Session, asked: ServicesArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let chosen = to_read(client, asked.node.as_slice(), &asked.label).await?;
+    let chosen = to_read(client, &asked.names(), &asked.label).await?;
     let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
     for node in chosen {
         nodes.push(NodeServices::read(client, node, &asked).await?);
@@ -138,7 +151,7 @@ pub(super) async fn services(session: &Session, asked: ServicesArgs) -> Result<(
     drop(progress);
     let errors: Vec<_> = nodes.iter().filter_map(|node| Some((&node.hostname, node.error.as_ref()?))).collect();
     out.say(&ServicesReport { nodes: &nodes }, || {
-        if asked.node.is_some() {
+        if asked.is_for_one_node() {
             return nodes.iter().map(|node| node.tables(out.screen)).collect();
         }
         let rows =

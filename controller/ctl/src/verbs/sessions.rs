@@ -24,29 +24,31 @@ problems! {
     pub(crate) enum LogoutError {
         NotEnded(code: VerificationCode, why: CallError) = "logout_incomplete", why.exit(),
             ["the session's key was removed from this computer, but the controller could not end the session: {why}"],
-            ["A copy of the key may still work until the session expires. To end it, run: luciactl session end {code}"];
+            ["A copy of the key may still work until the session expires. To end it, run: luciactl account session end {code}"];
     }
 }
 
 /// Start a read-only session, and list and end sessions.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  luciactl session list\n  luciactl session end --all")]
+#[command(after_help = "Examples:\n  luciactl account session list\n  luciactl account session end --all")]
 pub(crate) enum Sessions {
     /// Start a read-only session, so that commands that only read do not ask for your key for 12 h.
     ///
     /// On a terminal, a session without logs starts automatically when you unlock your key. Orders and changes always need
     /// the owner key. The session's key is kept in $XDG_RUNTIME_DIR, and replaces this context's previous one.
-    #[command(after_help = "Examples:\n  luciactl session start\n  luciactl session start --with-logs")]
+    #[command(after_help = "Examples:\n  luciactl account session start\n  luciactl account session start --with-logs")]
     Start {
         /// Also allow reading logs, scripts and job results, which may contain secrets.
         #[arg(long)]
         with_logs: bool,
     },
     /// List your active sessions, or everyone's over the socket.
-    #[command(after_help = "Example:\n  luciactl session list")]
+    #[command(after_help = "Example:\n  luciactl account session list")]
     List,
     /// End one session, or all of yours.
-    #[command(after_help = "Examples:\n  luciactl session end 1a2b-3c4d-5e6f\n  luciactl session end --all")]
+    #[command(
+        after_help = "Examples:\n  luciactl account session end 1a2b-3c4d-5e6f\n  luciactl account session end --all"
+    )]
     End {
         /// The session's code, or a unique prefix of it.
         #[arg(value_name = "CODE", required_unless_present = "all")]
@@ -68,7 +70,7 @@ pub(super) async fn session(session: &Session, asked: Sessions) -> Result<(), Fa
             let view = session.owner("a read-only session")?.start_session(scope).await?;
             let (logs, time) = (if with_logs { "with" } else { "without" }, span(view.expires_at.since(view.since)));
             let text = format!(
-                "Started read-only session {} for {time}, {logs} logs, scripts and job results. End it with luciactl logout.\n",
+                "Started read-only session {} for {time}, {logs} logs, scripts and job results. End it with luciactl account logout.\n",
                 view.code
             );
             return out.say(&view, || text);
@@ -81,12 +83,12 @@ pub(super) async fn session(session: &Session, asked: Sessions) -> Result<(), Fa
                     let read_only = view.read_only.into_iter().map(|session| session.code);
                     Ok(view.sessions.into_iter().map(|session| session.code).chain(read_only).collect())
                 };
-                let code = code.code("luciactl session list", codes).await?;
-                ask(&format!("This ends session {code}."), "yes", yes)?;
+                let code = code.code("luciactl account session list", codes).await?;
+                ask(&format!("This ends session {code}."), yes)?;
                 client.call(PeopleCall::EndSession, &code).await?
             } else {
                 let whose = if client.me().is_some() { "all of your" } else { "everyone's" };
-                ask(&format!("This ends {whose} sessions, on the page and in luciactl."), "yes", yes)?;
+                ask(&format!("This ends {whose} sessions, on the page and in luciactl."), yes)?;
                 client.call(PeopleCall::EndSessions, &"").await?
             }
         }
@@ -96,18 +98,18 @@ pub(super) async fn session(session: &Session, asked: Sessions) -> Result<(), Fa
 
 /// End this context's read-only session, on the controller too.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl logout\nYour owner key and context stay as they are.")]
+#[command(after_help = "Example:\n  luciactl account logout\nYour owner key and context stay as they are.")]
 pub(crate) struct Logout;
 
 pub(super) async fn logout(at: &At, _: Logout) -> Result<(), Failure> {
     let (_, Context::Owner(owner)) = context::chosen(&at.place)? else {
-        return Err(SessionError::OwnersOnly("luciactl logout").into());
+        return Err(SessionError::OwnersOnly("luciactl account logout").into());
     };
     let root = root(&owner.root)?;
     let file = SessionFile::new(&owner.controller, root.sha256(), &owner.key);
     let Some((session, _)) = file.read() else {
         note(
-            "This context has no read-only session in $XDG_RUNTIME_DIR. To see your other sessions: luciactl session list",
+            "This context has no read-only session in $XDG_RUNTIME_DIR. To see your other sessions: luciactl account session list",
         );
         return Ok(());
     };

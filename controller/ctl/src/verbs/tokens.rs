@@ -14,9 +14,9 @@ use crate::tell::note;
 problems! {
     pub(crate) enum TokenError {
         NoToken(name: String) = "not_found", NOT_FOUND, ["unknown token \"{}\"", shown(name)],
-            ["see luciactl token list"];
+            ["see luciactl account token list"];
         TokensAlike(name: String) = "", FAILED, ["more than one token is called {}", shown(name)],
-            ["use its code from luciactl token list"];
+            ["use its code from luciactl account token list"];
         ScopesTwice = "", USAGE, ["--scope lists a scope twice"];
     }
 }
@@ -24,16 +24,16 @@ problems! {
 /// Manage read-only API tokens for unattended programs.
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Examples:\n  luciactl token list\n  luciactl token add prometheus --scope status,nodes --days 90"
+    after_help = "Examples:\n  luciactl account token list\n  luciactl account token add prometheus --scope status,nodes --days 90"
 )]
 pub(crate) enum Token {
     /// Create a token and show it once.
     Add(AddToken),
     /// List your tokens, or everyone's over the socket.
-    #[command(after_help = "Example:\n  luciactl token list")]
+    #[command(after_help = "Example:\n  luciactl account token list")]
     List,
     /// Revoke a token.
-    #[command(after_help = "Example:\n  luciactl token remove prometheus")]
+    #[command(after_help = "Example:\n  luciactl account token remove prometheus")]
     Remove {
         /// The token's name or code.
         name: String,
@@ -43,8 +43,8 @@ pub(crate) enum Token {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  luciactl token add prometheus --scope status,nodes --days 90
-  luciactl --json token add nightly --scope audit --days 7
+  luciactl account token add prometheus --scope status,nodes --days 90
+  luciactl --json account token add nightly --scope audit --days 7
   curl --cacert root.pem -H @header https://controller.lucia.home.arpa:8443/api/host/nodes
 
 Here the file named header contains: Authorization: Bearer t1....
@@ -109,6 +109,6 @@ fn tokens(view: &TokensView, screen: Screen) -> String {
             used,
         ]
     };
-    let empty = "No tokens. Create one with: luciactl token add NAME --scope SCOPE --days N";
+    let empty = "No tokens. Create one with: luciactl account token add NAME --scope SCOPE --days N";
     listing(&["NAME", "CODE", "OWNER", "SCOPES", "EXPIRES", "LAST USED"], view.tokens.iter().map(row), empty, screen)
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeView;
-use lucia_people::labels::LabelSelector;
 use lucia_people::name_order::name_key;
 use lucia_people::update_words::{check_facts, headline, totals, unlisted};
 use lucia_people::updates::{UpdatesLine, UpdatesView};
@@ -24,7 +23,7 @@ use tokio::time::sleep;
 
 use super::jobs::{lifetime, watch};
 use crate::call::CallError;
-use crate::choose::{Selection, to_read};
+use crate::choose::{ChoiceError, NodeChoice, Selection};
 use crate::find::about;
 use crate::follow::NOT_DONE;
 use crate::prefix::IdPrefix;
@@ -43,7 +42,6 @@ problems! {
     enum UpdatesError {
         Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
         NotChecked(nodes: String) = "check_not_done", NOT_DONE, ["the check was not completed on {nodes}"];
-        Misplaced = "", USAGE, ["--node and --label must come after check or install"];
     }
 }
 
@@ -53,17 +51,14 @@ problems! {
 Examples:
   luciactl updates
   luciactl updates --label role=web
-  luciactl updates --node web-1
-  luciactl updates install --node web-1")]
+  luciactl updates web-1
+  luciactl updates install web-1")]
+#[command(mut_arg("nodes", |nodes| nodes.help("Show one node's packages, or the rows of several, separated by commas")))]
 pub(crate) struct UpdatesArgs {
     #[command(subcommand)]
     verb: Option<UpdatesVerb>,
-    /// Show this node's packages. With several nodes, show their rows of the table.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    node: Vec<String>,
-    /// Show the nodes that have this label. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<LabelSelector>,
+    #[command(flatten)]
+    nodes: NodeChoice,
 }
 
 #[derive(Debug, Subcommand)]
@@ -72,14 +67,15 @@ enum UpdatesVerb {
     ///
     /// Nodes check by themselves every 6 hours, and refresh their lists on request at most every 10 minutes. In between they
     /// count again after a failed check or a change of packages. It exits with 2 if a node could not check.
-    #[command(after_help = "Examples:\n  luciactl updates check --node web-1\n  luciactl updates check --all")]
-    Check(UpdateNodes),
+    #[command(after_help = "Examples:\n  luciactl updates check web-1\n  luciactl updates check --all")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
+    Check(NodeChoice),
     /// Install updates, on all chosen nodes at once or in waves.
     ///
     /// Edited configuration files are kept, no package is removed, and no node reboots. Ctrl-C only stops watching.
     #[command(after_help = "\
 Examples:
-  luciactl updates install --node web-1
+  luciactl updates install web-1
   luciactl updates install --all --security
   luciactl updates install --label role=web --first 1 --then 25% --pause 15m --stop-after 1
 
@@ -88,6 +84,7 @@ Exit codes:
   1  it failed on a node, the rollout stopped, or you did not confirm
   2  a node has not run it, or its result is unknown
   See luciactl --help for the others.")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
     Install(InstallArgs),
     /// Cancel the waves of a rollout that have not started. Running installations finish.
     #[command(after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
@@ -97,26 +94,12 @@ Exit codes:
     },
 }
 
-#[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
-struct UpdateNodes {
-    /// A node by hostname, id or verification code. Repeat it, or separate several with commas.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    node: Vec<String>,
-    /// Add the nodes that have this label. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<LabelSelector>,
-    /// Choose every node.
-    #[arg(long, conflicts_with = "label")]
-    all: bool,
-}
-
 const WAVES: &str = "Waves (any of these turns them on)";
 
 #[derive(Debug, Args)]
 struct InstallArgs {
     #[command(flatten)]
-    nodes: UpdateNodes,
+    nodes: NodeChoice,
     /// Install security updates only.
     #[arg(long)]
     security: bool,
@@ -132,7 +115,7 @@ struct InstallArgs {
     /// Print the order's code and exit after signing.
     #[arg(long)]
     no_wait: bool,
-    /// Nodes in the first wave, as a number or a percentage. Those given with --node go first [default: 1].
+    /// Nodes in the first wave, as a number or a percentage. Those given by name go first [default: 1].
     #[arg(long, value_name = "SIZE", help_heading = WAVES)]
     first: Option<WaveSize>,
     /// Nodes in each further wave [default: 100%].
@@ -155,7 +138,7 @@ pub(super) async fn updates(session: &Session, asked: UpdatesArgs) -> Result<(),
     match &asked.verb {
         None => show(session, &asked).await,
         // Ignoring them could update more nodes than were meant.
-        Some(_) if !asked.node.is_empty() || !asked.label.is_empty() => Err(UpdatesError::Misplaced.into()),
+        Some(_) if !asked.nodes.is_empty() => Err(ChoiceError::Misplaced.into()),
         Some(UpdatesVerb::Check(nodes)) => check(session, nodes).await,
         Some(UpdatesVerb::Install(asked)) => install(session, asked).await,
         Some(UpdatesVerb::Cancel { code }) => cancel(session, code).await,
@@ -173,8 +156,8 @@ struct NodeUpdatesReport<'a> {
 
 async fn show(session: &Session, asked: &UpdatesArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let chosen = to_read(client, &asked.node, &asked.label).await?;
-    if let ([node], [_], []) = (chosen.as_slice(), asked.node.as_slice(), asked.label.as_slice()) {
+    let chosen = asked.nodes.to_read(client).await?;
+    if let ([node], [_], []) = (chosen.as_slice(), asked.nodes.names().as_slice(), asked.nodes.label.as_slice()) {
         let view = about(client, &node.node_id).await?;
         let report = NodeUpdatesReport { node_id: &node.node_id, hostname: &node.hostname, updates: &view.updates };
         return out.say(&report, || packages(&view, out.screen));
@@ -186,7 +169,7 @@ async fn show(session: &Session, asked: &UpdatesArgs) -> Result<(), Failure> {
 
 fn fleet(view: &UpdatesView, screen: Screen) -> String {
     if view.nodes.is_empty() {
-        return "No nodes yet. See luciactl onboarding.\n".to_owned();
+        return "No nodes yet. See luciactl machines.\n".to_owned();
     }
     let row = |line: &UpdatesLine| {
         let count = |count: u32, tone| {
@@ -207,7 +190,7 @@ fn fleet(view: &UpdatesView, screen: Screen) -> String {
     let next = if is_unchecked {
         "To check now: luciactl updates check --all"
     } else {
-        "To see a node's packages: luciactl updates --node NODE"
+        "To see a node's packages: luciactl updates NODE"
     };
     format!(
         "{}\n{}{}\n{next}\n",
@@ -221,7 +204,7 @@ fn packages(view: &NodeView, screen: Screen) -> String {
     let name = &view.node.hostname;
     let mut out = format!("{name}: {}\n", headline(view.updates.as_ref()));
     let Some(updates) = &view.updates else {
-        return format!("{out}To check now: luciactl updates check --node {name}\n");
+        return format!("{out}To check now: luciactl updates check {name}\n");
     };
     out += &fact_lines(&check_facts(updates, view.server_time));
     if updates.count > 0 {
@@ -232,15 +215,15 @@ fn packages(view: &NodeView, screen: Screen) -> String {
         out += "\n";
         out += &table(&["PACKAGE", "SECURITY", "INSTALLED", "AVAILABLE"], &rows.collect::<Vec<_>>(), screen);
         out.extend(unlisted(updates.count, updates.packages.len()).map(|more| more + "\n"));
-        out += &format!("\nTo install them: luciactl updates install --node {name}\n");
+        out += &format!("\nTo install them: luciactl updates install {name}\n");
     }
-    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart --node {name}\n")));
+    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart {name}\n")));
     out
 }
 
-async fn check(session: &Session, asked: &UpdateNodes) -> Result<(), Failure> {
+async fn check(session: &Session, asked: &NodeChoice) -> Result<(), Failure> {
     let client = &session.client;
-    let chosen = to_read(client, if asked.all { &[] } else { &asked.node }, &asked.label).await?;
+    let chosen = asked.to_read(client).await?;
     let (mut view, mut open, mut refused, mut recent) =
         (client.updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
     for node in &chosen {
@@ -293,7 +276,7 @@ async fn install(session: &Session, asked: &InstallArgs) -> Result<(), Failure> 
     let (client, me) = (&session.client, session.owner("installing updates")?);
     roster::signer(client, me, &[OrderKind::InstallUpdates]).await?;
     let fleet = client.nodes().await?.nodes;
-    let selection = Selection::new(client, me, &fleet, &asked.nodes.node, &asked.nodes.label).await?;
+    let selection = Selection::new(client, me, &fleet, &asked.nodes.names(), &asked.nodes.label).await?;
     let leaving = crate::choose::leaving(&fleet);
     let mut nodes = client.updates().await?.nodes;
     let is_member = |line: &UpdatesLine| {
@@ -358,7 +341,7 @@ async fn cancel(session: &Session, typed: &IdPrefix) -> Result<(), Failure> {
     let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
     let stopped = view.waves.iter().flat_map(|order| &order.wave).filter(|wave| wave.state == WaveState::Stopped);
     let stopped = counted(stopped.count() as u64, "wave");
-    session
-        .out
-        .say(&view, || format!("{stopped} will not start. Running installations finish; see luciactl result {code}\n"))
+    session.out.say(&view, || {
+        format!("{stopped} will not start. Running installations finish; see luciactl orders result {code}\n")
+    })
 }

@@ -27,6 +27,10 @@ fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_luciactl"))
 }
 
+fn updates_view(lines: &str) -> String {
+    format!(r#"{{"serverTime":"2026-11-29T20:00:00Z","nodes":[{lines}]}}"#)
+}
+
 /// Gives each fake its own directory.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -50,7 +54,7 @@ impl Fake {
         let listener = UnixListener::bind(&path).unwrap();
         let (told, asked) = mpsc::channel();
         let thread = std::thread::spawn(move || {
-            let mut answers = answers.into_iter();
+            let mut answers = answers.into_iter().peekable();
             loop {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut request = Vec::new();
@@ -67,6 +71,10 @@ impl Fake {
                 let form = text.split("\r\n\r\n").nth(1).unwrap_or_default();
                 let (status, body) = if line == "GET /api/host/labels" {
                     (200, r#"{"nodes":[]}"#.to_owned())
+                } else if line == "GET /api/host/updates"
+                    && answers.peek().is_none_or(|(_, body)| !body.contains("keptBack"))
+                {
+                    (200, updates_view(""))
                 } else {
                     let Some(answer) = answers.next() else { return };
                     let _ = told.send(format!("{line} {form}").trim_end().to_owned());
@@ -158,12 +166,12 @@ const NEW: &str = "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b";
 fn what_is_empty_says_what_to_do_next() {
     let mut shown = String::new();
     for (args, answers, says) in [
-        (vec!["onboarding"], vec![(200, onboarding(false, &[]))], "luciactl window open"),
-        (vec!["onboarding"], vec![(200, onboarding(true, &[]))], "30 min"),
-        (vec!["nodes"], vec![(200, nodes(""))], "luciactl onboarding"),
-        (vec!["events"], vec![(200, r#"{"events":[],"lastSequence":0}"#.to_owned())], ""),
+        (vec!["machines"], vec![(200, onboarding(false, &[]))], "luciactl machines window open"),
+        (vec!["machines"], vec![(200, onboarding(true, &[]))], "30 min"),
+        (vec!["nodes"], vec![(200, nodes(""))], "luciactl machines"),
+        (vec!["nodes", "events"], vec![(200, r#"{"events":[],"lastSequence":0}"#.to_owned())], ""),
         (
-            vec!["onboarding"],
+            vec!["machines"],
             vec![(
                 200,
                 onboarding(
@@ -174,9 +182,9 @@ fn what_is_empty_says_what_to_do_next() {
             "lucia-enrollment-worker pending",
         ),
         (
-            vec!["onboarding"],
+            vec!["machines"],
             vec![(200, onboarding(true, &[device("Rejected", "")]))],
-            "luciactl restore 1a2b-3c4d-5e6f",
+            "luciactl machines restore 1a2b-3c4d-5e6f",
         ),
     ] {
         let output = Fake::new(answers).run(&args);
@@ -270,7 +278,7 @@ fn an_approval_in_the_place_of_another_names_it_and_then_the_act_at_the_worker()
 
     let more = format!(r#","enrollmentPendingSince":"2026-11-29T19:59:59Z","replaces":"{OLD}""#);
     let waits = onboarding(true, &[device("AwaitingEnrollment", &task(&more))]);
-    let output = said(&Fake::new(vec![(200, waits)]).run(&["onboarding"]));
+    let output = said(&Fake::new(vec![(200, waits)]).run(&["machines"]));
     let act = format!("lucia-enrollment-worker admit 1a2b-3c4d-5e6f --replaces web-1 --fingerprint {FINGERPRINT}");
     assert!(output.contains(&act) && output.contains(OLD), "{output}");
 }
@@ -293,8 +301,8 @@ fn a_machine_that_runs_is_approved_without_a_disk_and_is_asked_for_none() {
         assert!(said(&output).contains("--disk"), "{}", said(&output));
     }
     // The command that onboarding prints for it works.
-    let text = said(&Fake::new(vec![runs()]).run(&["onboarding"]));
-    assert!(text.contains("luciactl approve 1a2b-3c4d-5e6f --hostname NAME --fingerprint HEX"), "{text}");
+    let text = said(&Fake::new(vec![runs()]).run(&["machines"]));
+    assert!(text.contains("luciactl machines approve 1a2b-3c4d-5e6f --hostname NAME --fingerprint HEX"), "{text}");
 }
 
 // spec: CT-6
@@ -427,12 +435,12 @@ fn columns_makes_tables_fit_where_no_terminal_says_how_wide() {
         said(&program.stdin(Stdio::null()).output().unwrap())
     };
     let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
-    let narrow = run("100", &["nodes"]);
-    assert!(widest(&narrow) <= 100 && narrow.contains("1a2b-3c4d-5e6f") && narrow.contains("-o wide"), "{narrow}");
+    let narrow = run("24", &["nodes"]);
+    assert!(widest(&narrow) <= 24 && narrow.contains("web-1") && narrow.contains("-o wide"), "{narrow}");
     assert!(run("100", &["nodes", "-o", "wide"]).contains(ID));
-    assert!(run("", &["nodes"]).contains(ID));
+    assert!(run("", &["nodes"]).contains("LAST SEEN"));
     // Sentences wrap too, between words.
-    let text = run("40", &["onboarding"]);
+    let text = run("40", &["machines"]);
     assert!(widest(&text) <= 40 && text.split_whitespace().any(|word| word == "lucia-node-agent"), "{text}");
 }
 
@@ -470,10 +478,10 @@ fn manual_and_completions_come_from_the_program_itself() {
     std::fs::create_dir_all(&pages).unwrap();
     let output = program().args(["man", "--into"]).arg(&pages).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    for page in ["luciactl", "luciactl-approve", "luciactl-window-open"] {
+    for page in ["luciactl", "luciactl-machines-approve", "luciactl-machines-window-open"] {
         assert!(pages.join(format!("{page}.1")).exists(), "{page}");
     }
-    let page = std::fs::read_to_string(pages.join("luciactl-approve.1")).unwrap();
+    let page = std::fs::read_to_string(pages.join("luciactl-machines-approve.1")).unwrap();
     let synopsis = page.split(".SH SYNOPSIS\n").nth(1).unwrap().split(".SH").next().unwrap();
     for part in ["\\-\\-disk\\fR \\fIID\\fR", "[\\fB\\-\\-yes\\fR]", "\\fICODE\\fR"] {
         assert!(synopsis.contains(part), "{part}: {synopsis}");
@@ -481,7 +489,7 @@ fn manual_and_completions_come_from_the_program_itself() {
     std::fs::remove_dir_all(&pages).unwrap();
     for shell in ["bash", "zsh", "fish"] {
         let output = program().args(["completions", shell]).output().unwrap();
-        assert!(output.status.success() && said(&output).contains("onboarding"), "{shell}");
+        assert!(output.status.success() && said(&output).contains("machines"), "{shell}");
     }
 }
 

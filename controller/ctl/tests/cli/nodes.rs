@@ -113,7 +113,9 @@ fn both_holders_are_shown() {
             }
         }
     }
-    assert!(shown.contains("luciactl clone keep web-1 --start") && shown.contains("luciactl clone split web-1"));
+    assert!(
+        shown.contains("luciactl nodes clone keep web-1 --start") && shown.contains("luciactl nodes clone split web-1")
+    );
 }
 
 // spec: NN-30, LC-94, LC-104
@@ -162,4 +164,26 @@ fn the_list_says_which_nodes_need_attention() {
     assert!(!list(NODE).contains("attention"));
     let text = list(&NODE.replacen('{', r#"{"attention":"update check failed","#, 1));
     assert!(text.contains("luciactl why") && text.ends_with("\n  web-1  update check failed\n"), "{text}");
+}
+
+// spec: LC-793
+#[test]
+fn the_list_shows_usage_and_updates_only_where_known() {
+    let row = |state: &str, checked: &str| {
+        let updates = format!(
+            r#"{{"nodeId":"{ID}","hostname":"web-1","state":"{state}",{checked}"count":3,"securityCount":1,"keptBack":0,"restartRequired":false}}"#
+        );
+        let view = format!(
+            r#"{{"serverTime":"2026-11-29T20:00:00Z","node":{NODE},"fingerprint":"{FINGERPRINT}",
+            "taskId":"00000000-0000-4000-8000-000000000000","samples":[{{"at":"2026-11-29T19:59:50Z","cpuPercent":7.2,
+            "memoryTotalBytes":2048,"memoryAvailableBytes":1024}}],"usage":{{"network":[],"disks":[
+            {{"mount":"/","totalBytes":100,"availableBytes":90}},{{"mount":"/srv","totalBytes":100,"availableBytes":20}}]}}}}"#
+        );
+        let fake = Fake::new(vec![(200, nodes(NODE)), (200, crate::updates_view(&updates)), (200, view)]);
+        said(&fake.run(&["nodes", "web-1"])).split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+    let known = row("Online", r#""checkedAt":"2026-11-29T19:00:00Z","#);
+    assert!(known.contains(" 7 % 50 % 80 % 3 (1 security) ") && !known.contains(ID), "{known}");
+    let unknown = row("Stale", "");
+    assert!(unknown.contains(" - - - - "), "{unknown}");
 }

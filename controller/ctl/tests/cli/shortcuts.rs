@@ -92,7 +92,13 @@ fn bash_completes_node_names_where_a_node_belongs() {
         ("exec --label a=b --node=w", "web-1"),
         ("keys add alice file --nodes db,w", "db,web-1"),
         ("logs web-1 w", ""),
-        ("wh", "whoami why"),
+        ("restart db,w", "db,web-1"),
+        ("exec w", "web-1"),
+        ("exec db w", ""),
+        ("exec --all w", ""),
+        ("node w", "web-1"),
+        ("nodes sh", "show"),
+        ("wh", "why"),
     ] {
         let fake = Fake::new(vec![two_nodes("db")]);
         let script = r#"source <("$0" completions bash)

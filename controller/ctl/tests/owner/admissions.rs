@@ -1,4 +1,4 @@
-//! `onboarding --approve`: only what was compared is signed.
+//! `machines approve`: only what was compared is signed.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::orders::{add, nodes, onboarding, order, read, signed, who};
 use crate::server::{By, SeenRequest, Server, Step, get, refusal, step};
 use crate::site::{Site, world};
 
-const APPROVE: [&str; 2] = ["onboarding", "--approve"];
+const APPROVE: [&str; 2] = ["machines", "approve"];
 
 fn machine(world: &OrderWorld, number: u8, name: &str) -> DeviceView {
     let device = onboarding(world, "Discovered", "").devices.remove(0);
@@ -140,7 +140,7 @@ fn a_taken_name_is_replaced_only_on_request() {
     let old = &world.node;
     let twin = MachineTwin { hostname: old.hostname.clone(), verification_code: old.fingerprint.verification_code() };
     let new = DeviceView { same_machine_id: Some(twin.clone()), ..machine(&world, 1, old.hostname.as_str()) };
-    for (answer, expected) in [("", vec![]), ("replace", vec![Some(old.node_id.clone())])] {
+    for (answer, expected) in [("", vec![]), ("yes", vec![Some(old.node_id.clone())])] {
         let mut dialogue = Dialogue::new(&world, std::slice::from_ref(&new));
         dialogue.looks(&[&new.fingerprint.to_string(), answer]);
         dialogue.calls.extend([nodes(&world), nodes(&world)]);

@@ -24,14 +24,14 @@ fn contexts_are_listed_used_shown_and_forgotten() {
     ended(&site.run(&["context", "show", "home"]), 0, "owner.key");
     ended(&site.run(&["context", "show"]), 0, "/run/s");
     ended(&site.run(&["nodes"]), 69, "/run/s");
-    ended(&site.run(&["context", "use", "nowhere"]), 64, "luciactl context list");
-    ended(&site.run(&["--context", "nowhere", "nodes"]), 64, "luciactl context list");
+    ended(&site.run(&["context", "use", "nowhere"]), 64, "luciactl account context list");
+    ended(&site.run(&["--context", "nowhere", "nodes"]), 64, "luciactl account context list");
     ended(&site.run(&["context", "remove", "home"]), 0, "luciactl.toml");
     assert!(site.path("owner.key").exists());
     assert!(!site.read("luciactl.toml").contains("home"), "{}", site.read("luciactl.toml"));
     assert_eq!(site.mode("luciactl.toml"), 0o600);
     ended(&site.run(&["context", "remove", "here"]), 0, "");
-    ended(&site.run(&["context", "show"]), 64, "luciactl context use");
+    ended(&site.run(&["context", "show"]), 64, "luciactl account context use");
     ended(&site.run(&["context", "list"]), 0, "luciactl login");
 }
 
@@ -69,7 +69,7 @@ fn files_that_others_could_have_written_are_not_used() {
         (&|site| site.write("luciactl.toml", &"#".repeat(70_000), 0o600), "file_too_long", "luciactl.toml"),
         (&|site| binary(site, "luciactl.toml"), "file_not_text", "luciactl.toml"),
         (&|site| add(site, "verify = false"), "context_invalid", "verify"),
-        (&|site| add(site, "socket = \"/run/s\""), "context_invalid", "luciactl context remove home"),
+        (&|site| add(site, "socket = \"/run/s\""), "context_invalid", "luciactl account context remove home"),
         (&|site| add(site, "[contexts.\"../x\"]"), "context_invalid", "luciactl login"),
         (&|site| add(site, "[contexts.\"\\u001b[2J\"]"), "context_invalid", "luciactl login"),
         (&|site| fs::remove_file(site.path("owner.key")).unwrap(), "config", "luciactl login"),

@@ -51,7 +51,7 @@ fn whoever_may_not_sign_hears_so_before_anything_is_shown() {
             server.done();
         };
         let viewer = changed(&world, |roster| roster.owners[0].role = Role::Viewer);
-        refused(viewer, vec![], &args, "role_required", "luciactl owners");
+        refused(viewer, vec![], &args, "role_required", "luciactl account owners");
         let gone = changed(&world, |roster| drop(roster.owners.remove(0)));
         refused(gone, vec![], &args, "not_in_roster", "luciactl login");
         let forbids = changed(&world, |roster| roster.policy = roster.policy.clone().with(kind, Rule::Forbid));
@@ -153,7 +153,7 @@ fn what_fails_after_an_order_was_shown_says_how_far_it_came() {
     let script = vec![who(&world), seen(), nodes(&world), approved, add(), refuse(sign, 409, "intent_refused")];
     let server = Server::new(world.clone(), script);
     let text = Site::alice(&world, server.port).refused(&args, 77, "intent_refused");
-    assert!(again(&text) && !text.contains("luciactl admit"), "{text}");
+    assert!(again(&text) && !text.contains("luciactl machines admit"), "{text}");
     server.done();
 }
 

@@ -114,7 +114,7 @@ fn exec_signs_what_it_showed_and_follows_every_node_through_a_controller_restart
     let chosen = ["exec", "--node", one.hostname.as_str(), "--node", two.hostname.as_str()];
     let run = site.run(&[&chosen[..], &[arg(&file), "--user", "www", "--timeout", "9", "--yes"]].concat());
     let order = order(&server.done());
-    for command in ["result", "stop", "sign"] {
+    for command in ["orders result", "orders stop", "sign"] {
         ended(&run, 1, &format!("luciactl {command} {}", order.id().code()));
     }
     ended(&run, 1, r"echo \u{1b}[8m");
@@ -290,7 +290,7 @@ fn stop_names_only_a_signed_script_whose_bytes_have_the_typed_code() {
             site.refused(&args, 1, refusal);
             continue;
         }
-        ended(&site.run(&args), 0, &format!("luciactl result {typed}"));
+        ended(&site.run(&args), 0, &format!("luciactl orders result {typed}"));
         let (body, ..) = taken(&world, &order(&server.done()), OrderKind::ExecStop);
         assert!(matches!(body, Body::ExecStop(stop) if stop.order == OrderId::of(&script.intent_json)));
     }
@@ -388,6 +388,6 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     }
     with(Vec::new());
     let (done, text) = site.on_terminal(&["sign", code.as_str()], &["yes"]);
-    assert!(done && text.contains("\n+ Order") && text.contains(&format!("luciactl result {code}")), "{text}");
+    assert!(done && text.contains("\n+ Order") && text.contains(&format!("luciactl orders result {code}")), "{text}");
     assert!(text.split_once("| uptime").unwrap().1.contains("(502 lines, 594 bytes) as root"), "{text}");
 }

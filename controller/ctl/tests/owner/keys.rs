@@ -123,7 +123,7 @@ fn keys_are_ordered_account_by_account_with_a_rising_revision() {
     let site = Site::alice(&world, server.port);
     site.write("new.pub", NEW_KEY, 0o644);
     let file = site.path("new.pub");
-    ended(&site.run(&["keys", "add", "bob", arg(&file), "--label", "desk", "--yes"]), 1, "--nodes NODE,...");
+    ended(&site.run(&["keys", "add", "bob", arg(&file), "--label", "desk", "--yes"]), 1, "--node NODE");
     server.done();
 }
 
@@ -233,7 +233,7 @@ fn an_order_may_add_nodes_to_an_account_but_not_leave_keys_behind() {
             &named,
             "--yes",
         ]);
-        ended(&output, status, if status == 0 { "(ssh-key)" } else { "--nodes" });
+        ended(&output, status, if status == 0 { "(ssh-key)" } else { "--node" });
         server.done();
     }
 }

@@ -130,7 +130,7 @@ fn what_a_controller_says_neither_leads_elsewhere_nor_commands_the_terminal() {
             403,
             "{\"error\":{\"code\":\"role_required\",\"message\":\"no\",\"type\":\"server_error\"}}",
             "role_required",
-            "luciactl owners",
+            "luciactl account owners",
         ),
         (
             403,

@@ -121,7 +121,7 @@ fn a_passkey_is_confirmed_by_an_owner_key_after_a_yes() {
     ended(&site.run(&["passkey", "approve", code, "--yes"]), 0, "laptop");
     ended(&site.run(&["passkey", "list"]), 0, code);
     ended(&site.run(&["passkey", "remove", code]), 64, "--yes");
-    ended(&site.run(&["passkey", "remove", code, "--yes"]), 0, "luciactl passkey approve CODE");
+    ended(&site.run(&["passkey", "remove", code, "--yes"]), 0, "luciactl account passkey approve CODE");
     server.done();
 }
 

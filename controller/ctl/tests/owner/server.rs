@@ -215,8 +215,9 @@ fn serve(
         answer(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
     }
-    let list =
-        [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes")].into_iter().find(|(call, _)| *call == line);
+    let list = [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
+        .into_iter()
+        .find(|(call, _)| *call == line);
     if let Some((_, member)) = list.filter(|_| script.peek().is_none_or(|step| step.line != line)) {
         // An empty list, for scripts that test something else.
         answer(&mut stream, 200, &format!(r#"{{"serverTime":"{}","{member}":[]}}"#, world.now), None);

@@ -56,7 +56,7 @@ fn a_token_is_made_with_the_owner_key_shown_once_and_removed_by_its_name() {
         ended(&site.run(&[&["token", "add", "x"][..], &wrong].concat()), 64, "--");
     }
     ended(&site.run(&["token", "add", "x", "--scope", "nodes,nodes", "--days", "1"]), 64, "--scope");
-    ended(&site.run(&["token", "add", "--help"]), 0, "luciactl token add prometheus");
+    ended(&site.run(&["token", "add", "--help"]), 0, "luciactl account token add prometheus");
 }
 
 // spec: AP-9

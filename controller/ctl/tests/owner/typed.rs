@@ -32,7 +32,7 @@ fn an_admission_is_signed_by_whoever_typed_its_digits_and_by_no_yes() {
     for args in [&["sign", code.as_str(), "--yes"][..], &["sign", code.as_str()]] {
         let server = Server::new(world.clone(), vec![who(&world), look(&draft)]);
         let text = Site::alice(&world, server.port).refused(args, 64, "fingerprint_needed");
-        let cure = format!("luciactl admit {} --fingerprint", print.verification_code());
+        let cure = format!("luciactl machines admit {} --fingerprint", print.verification_code());
         // The text to type is not shown anywhere, so it cannot be copied.
         assert!(text.contains(&cure) && !shows(&text), "{text}");
         server.done();

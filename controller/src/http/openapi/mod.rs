@@ -74,7 +74,7 @@ fn security_schemes() -> Value {
         },
         "token": {
             "type": "http", "scheme": "bearer",
-            "description": "A read-only API token, created with luciactl token add and limited to its scopes.",
+            "description": "A read-only API token, created with luciactl account token add and limited to its scopes.",
         },
     })
 }

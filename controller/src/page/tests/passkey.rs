@@ -92,7 +92,9 @@ fn an_owner_is_told_what_a_passkey_for_orders_would_sign_and_a_viewer_makes_none
     let cure = "lucia-enrollment-worker roster page-kinds";
     assert!(closed.contains(cure) && closed.contains("id=\"orders-form\"") && !closed.contains("<code>ssh-key</code>"));
     assert!(
-        open.contains("<code>ssh-key</code>") && open.contains("luciactl passkey orders -") && !open.contains(cure)
+        open.contains("<code>ssh-key</code>")
+            && open.contains("luciactl account passkey orders -")
+            && !open.contains(cure)
     );
     let viewer = Who { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), None] {

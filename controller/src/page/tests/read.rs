@@ -121,11 +121,11 @@ fn ones_tokens_are_listed_with_how_they_are_made_and_ended() {
         render(&Account::new(frame("/account"), "c.test", (&[], &[]), None).access(&[], tokens)).unwrap()
     };
     let (none, one) = (with(&[]), with(&[token()]));
-    assert!(none.contains("luciactl token add NAME") && !none.contains("remove-token"));
+    assert!(none.contains("luciactl account token add NAME") && !none.contains("remove-token"));
     for words in ["prometheus", "nodes, status", "10 min"] {
         assert!(one.contains(&format!(">{words}</t")), "{words}");
     }
-    assert!(one.contains("luciactl token add NAME") && one.contains("data-act=\"remove-token\""));
+    assert!(one.contains("luciactl account token add NAME") && one.contains("data-act=\"remove-token\""));
 }
 
 /// An order about one node, which was removed.

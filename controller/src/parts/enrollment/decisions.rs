@@ -208,8 +208,8 @@ impl Enrollment {
                 Code::KeyBarred,
                 format!(
                     "This key is permanently barred because its node was removed. Give the machine a new key (run \
-                     lucia-node-agent rekey, or reinstall it) and approve that. Reject this entry: luciactl reject \
-                     {}.",
+                     lucia-node-agent rekey, or reinstall it) and approve that. Reject this entry: luciactl machines \
+                     reject {}.",
                     device.verification_code
                 ),
             )),

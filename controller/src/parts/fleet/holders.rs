@@ -113,11 +113,11 @@ fn refused(id: &NodeId, form: &KeepForm, why: Unkept) -> Refusal {
     match why {
         Unkept::NotFrozen => journal::not_frozen(id),
         Unkept::NoSuch => Refusal::invalid(format!(
-            "startId: node {id} has no instance with start id {start}. List its instances with luciactl node."
+            "startId: node {id} has no instance with start id {start}. List its instances with luciactl nodes show."
         )),
         Unkept::Twice => Refusal::invalid(format!(
             "startId: two instances of node {id} have the start id {start}. Restart the agent on the one to keep, \
-             which gives it a new start id, or use luciactl clone split."
+             which gives it a new start id, or use luciactl nodes clone split."
         )),
     }
 }

@@ -129,7 +129,7 @@ fn refused(kind: AskKind, why: AskRefusal) -> Refusal {
             format!("Node and controller disagree on the format of {kind}. Update both to the same version.")
         }
         AskRefusal::Frozen => {
-            "The node is frozen because its identity was seen twice. See luciactl clone --help".to_owned()
+            "The node is frozen because its identity was seen twice. See luciactl nodes clone --help".to_owned()
         }
     };
     Refusal::new(Code::AskFailed, message)

@@ -114,7 +114,7 @@ fn held_by(journal: &Journal, holder: &NodeId, name: &Hostname) -> String {
             "{name} is still reserved for {holder}, whose rename to {current} is pending. Choose another name, or \
              wait for the rename to complete. If this is the same machine with a new key, use the name that the \
              worker's ledger has for {holder}: either approve it as {current} with --replaces {holder}, or undo the \
-             rename with luciactl rename {current} {name} and then approve it as {name} with --replaces {holder}."
+             rename with luciactl nodes rename {current} {name} and then approve it as {name} with --replaces {holder}."
         ),
         _ => format!(
             "{name} is already used by {holder}. If this is the same machine with a new key, approve it with \
@@ -159,7 +159,7 @@ fn check_disk(device: &DeviceRow, id: Option<&DiskId>) -> Result<(), Refusal> {
         }
         Some(id) => id,
     };
-    let refuse = |why: &str| refuse(&format!("Disk {id} {why}; luciactl onboarding lists the machine's disks."));
+    let refuse = |why: &str| refuse(&format!("Disk {id} {why}; luciactl machines lists the machine's disks."));
     match device.inventory.disk(id) {
         None => refuse("is not in the machine's inventory"),
         Some(disk) if disk.is_removable => refuse("is removable"),

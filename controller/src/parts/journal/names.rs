@@ -63,14 +63,14 @@ fn may_be_called(
     if device.frozen.is_some() {
         return Err(refused(&format!(
             "{current} is frozen, so it is unclear which instance reports the hostname {new}; resolve that first \
-             with luciactl clone keep or luciactl clone split"
+             with luciactl nodes clone keep or luciactl nodes clone split"
         )));
     }
     match (&device.former_hostname, reported) {
         (Some(former), _) if former == new => Ok(()),
         // It may hold a certificate under either name, and a third name would match neither.
         (Some(former), _) => Err(refused(&format!(
-            "the rename from {former} to {current} is still pending; undo it first: luciactl rename {current} \
+            "the rename from {former} to {current} is still pending; undo it first: luciactl nodes rename {current} \
              {former}"
         ))),
         (None, Some(reported)) if reported == new => Ok(()),

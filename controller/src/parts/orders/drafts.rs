@@ -385,7 +385,7 @@ impl Orders {
             }
             let for_nobody = || {
                 let message =
-                    "The order cannot be signed: every node that it names was removed. Discard it with luciactl \
+                    "The order cannot be signed: every node that it names was removed. Discard it with luciactl orders \
                      drop.";
                 Refusal::new(Code::UnknownNode, message)
             };
@@ -458,8 +458,11 @@ impl Orders {
             if there.kind().is_job() && (there.is_begun() || self.is_handed_out(there, now)) {
                 let can_stop =
                     there.kind() == OrderKind::Exec && !there.is_ended(now, |node| self.fleet.is_there(node));
-                let cure =
-                    if can_stop { "To stop the script: luciactl stop" } else { "To see its result: luciactl result" };
+                let cure = if can_stop {
+                    "To stop the script: luciactl orders stop"
+                } else {
+                    "To see its result: luciactl orders result"
+                };
                 let message = format!("The order has already been sent to a node and cannot be dropped. {cure} {code}");
                 return Err(Refusal::new(Code::IntentRefused, message));
             }

@@ -80,7 +80,7 @@ impl OrderBook {
         if own.len() < over {
             let message = format!(
                 "{by} has reached the limit of {DRAFTS_UNSIGNED_PER_PERSON_MAX} unsigned drafts; sign or drop some \
-                 first (luciactl sign --list, luciactl drop CODE)."
+                 first (luciactl sign --list, luciactl orders drop CODE)."
             );
             return Err(Refusal::new(Code::RegistryFull, message));
         }

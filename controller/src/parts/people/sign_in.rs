@@ -62,8 +62,7 @@ pub struct NewSession {
 
 /// Every failed sign-in gets the same code and message.
 fn nobody(log: impl Into<String>) -> Refusal {
-    let message =
-        "This passkey is not registered here. Add a passkey and confirm its code with luciactl passkey approve CODE.";
+    let message = "This passkey is not registered here. Add a passkey and confirm its code with luciactl account passkey approve CODE.";
     Refusal::logged(Code::ActorRequired, message, log)
 }
 
@@ -274,7 +273,7 @@ impl People {
                 passkeys.list().iter().any(is_theirs).then(|| {
                     let message =
                         format!("Passkey {code} is already confirmed, and you can sign in with it. To list yours: \
-                             luciactl passkey list");
+                             luciactl account passkey list");
                     Refusal::invalid(message)
                 })
             };

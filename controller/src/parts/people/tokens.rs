@@ -34,7 +34,7 @@ pub struct TokenHolder {
 
 /// Every invalid token gets the same code and message.
 fn nobody(log: impl Into<String>) -> Refusal {
-    let message = "This API token is invalid or has expired. An owner can create one with luciactl token add.";
+    let message = "This API token is invalid or has expired. An owner can create one with luciactl account token add.";
     Refusal::logged(Code::ActorRequired, message, log)
 }
 

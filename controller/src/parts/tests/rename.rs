@@ -188,7 +188,7 @@ fn a_rename_under_way_can_be_taken_back_and_nothing_else() {
     let before = world.journal();
     let refusal = rename(&world, &machine, "mail").unwrap_err();
     assert_eq!(refusal.code, Code::InvalidOnboardingRequest);
-    assert!(refusal.message.contains("luciactl rename web n1"), "{}", refusal.message);
+    assert!(refusal.message.contains("luciactl nodes rename web n1"), "{}", refusal.message);
     assert!(world.journal() == before);
     // Its former name stays reserved meanwhile.
     let mut other = Machine::new(3);
@@ -229,7 +229,7 @@ fn the_name_that_a_rename_holds_is_refused_with_what_really_cures() {
     for replaces in [None, Some(&old)] {
         let refusal = approve(&world, &new, "n1", replaces).unwrap_err();
         assert_eq!(refusal.code, Code::HostnameInUse);
-        for cure in ["luciactl rename web n1", &format!("--replaces {}", old.id())] {
+        for cure in ["luciactl nodes rename web n1", &format!("--replaces {}", old.id())] {
             assert!(refusal.message.contains(cure), "{cure}: {}", refusal.message);
         }
         assert!(world.journal() == before);
@@ -271,7 +271,7 @@ fn a_frozen_identity_is_given_no_name() {
     world.parts.journal.change(freeze).unwrap();
     let refusal = rename(&world, &machine, "web").unwrap_err();
     assert_eq!(refusal.code, Code::InvalidOnboardingRequest);
-    assert!(refusal.message.contains("luciactl clone"), "{}", refusal.message);
+    assert!(refusal.message.contains("luciactl nodes clone"), "{}", refusal.message);
 }
 
 /// What the page and `luciactl why` say of it.
@@ -292,7 +292,7 @@ fn a_rename_under_way_is_a_finding_with_the_workers_command() {
     // If the worker refuses the name permanently, its reason and the way back are shown instead of the command.
     world.worker_answers(&machine, None);
     let found = findings(&world, &machine);
-    assert!(found.contains(WORKER_REFUSES) && found.contains("luciactl rename web n1"), "{found}");
+    assert!(found.contains(WORKER_REFUSES) && found.contains("luciactl nodes rename web n1"), "{found}");
     assert!(!found.contains("lucia-enrollment-worker rename"), "{found}");
     // Once cancelled, it waits for no one.
     rename(&world, &machine, "n1").unwrap();

@@ -231,7 +231,7 @@ fn a_passkey_signs_in_whoever_confirmed_it_and_nobody_before() {
     // It is confirmed once, by one person, and only they learn that.
     let again = confirm(&world, &asked.code, &fleet.victor).unwrap_err();
     assert_eq!(again.code, Code::InvalidOnboardingRequest);
-    assert!(again.message.contains("luciactl passkey list"), "{again:?}");
+    assert!(again.message.contains("luciactl account passkey list"), "{again:?}");
     assert_eq!(code(confirm(&world, &asked.code, &fleet.alice)), Some(Code::PasskeyNotFound));
     assert_eq!(code(add(&world, 71, &fleet.alice)), Some(Code::InvalidOnboardingRequest));
     assert_eq!(world.parts.people.passkeys(&by(&fleet.alice)).passkeys, []);

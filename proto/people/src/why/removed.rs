@@ -128,9 +128,7 @@ impl Removed {
             }
         };
         let name = self.hostname.as_ref().map_or("the old node", Hostname::as_str);
-        format!(
-            "{key} Nothing is erased. Approve it with luciactl onboarding --approve, which offers to replace {name}."
-        )
+        format!("{key} Nothing is erased. Approve it with luciactl machines approve, which offers to replace {name}.")
     }
 }
 
@@ -160,8 +158,7 @@ mod tests {
         };
         let text = removed.to_string();
         let mut shown = format!("{text}\n");
-        for part in ["web-1", "2026-11-30T20:00:00Z", "alice", "lucia-node-agent join", "luciactl onboarding --approve"]
-        {
+        for part in ["web-1", "2026-11-30T20:00:00Z", "alice", "lucia-node-agent join", "luciactl machines approve"] {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert_eq!(removed.command().as_deref(), Some("lucia-enrollment-worker confirm-removals web-1"));

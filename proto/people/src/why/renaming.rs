@@ -54,16 +54,16 @@ impl fmt::Display for Renaming {
                 "the rename from {from} to {to} is waiting for the worker. Run on the worker's host: \
                  lucia-enrollment-worker rename {from} {to} (not needed if its admission setting is \"journal\"). \
                  The node then requests a new certificate with its next heartbeat, provided its /etc/hostname says \
-                 {to}. To undo the rename: luciactl rename {to} {from}"
+                 {to}. To undo the rename: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Worker => write!(
                 f,
                 "the rename from {from} to {to} is waiting for the worker. Run on the worker's host: \
-                 lucia-enrollment-worker rename {from} {to}. To undo the rename: luciactl rename {to} {from}"
+                 lucia-enrollment-worker rename {from} {to}. To undo the rename: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Refused => write!(
                 f,
-                "the worker refused the rename from {from} to {to}: {}. Undo it with luciactl rename {to} {from}, \
+                "the worker refused the rename from {from} to {to}: {}. Undo it with luciactl nodes rename {to} {from}, \
                  then put {from} back in the node's /etc/hostname, or undo lucia-node-agent join --name",
                 refused.as_deref().unwrap_or("no reason given")
             ),

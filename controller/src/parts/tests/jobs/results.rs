@@ -76,7 +76,7 @@ fn an_order_is_open_until_its_last_node_has_ended() {
     story.end(order, 3, "");
     assert!(!story.state(order).is_over());
     let refusal = story.world.parts.orders.drop_draft(&order.code(), ROOT).unwrap_err();
-    assert!(refusal.message.ends_with(&format!("luciactl stop {}", order.code())));
+    assert!(refusal.message.ends_with(&format!("luciactl orders stop {}", order.code())));
     story.report(&other, &story.ended(order, 0, "")).unwrap();
     assert_eq!(story.state(order), DraftState::Failed);
 }
