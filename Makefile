@@ -8,7 +8,7 @@ BUILT = $(TARGET)$(CARGO_BUILD_TARGET:%=/%)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
 # There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
 BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
-DENY = $(CARGO) deny
+DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
 
 .PHONY: help setup demo quick test soak lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 

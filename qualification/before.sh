@@ -32,6 +32,6 @@ qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || abs
 shared=${CARGO_BUILD_BUILD_DIR:-${CARGO_TARGET_DIR:-$PWD/target}}
 # --workspace gives the dependencies the same features as in our own build.
 env CARGO_BUILD_BUILD_DIR="$shared" CARGO_TARGET_DIR="$PWD/$before" qualification/cargo.sh build --quiet --locked \
-  --manifest-path "$manifest" --workspace --bin={lucia-node-agent,lucia-controller,lucia-enrollment-worker,luciactl}
+  --manifest-path "$manifest" --workspace --examples --bin={lucia-node-agent,lucia-controller,lucia-enrollment-worker,luciactl}
 rm -rf "$before/tree"
 echo "$commit" >"$before/commit"

@@ -7,15 +7,15 @@
 //! |---|---|
 //! | [`host`] | paths, clocks, boot and machine ids, systemd's socket, the private directory, the status file |
 //! | [`apt`] | which updates are waiting, for the check and the installation alike |
-//! | [`units`] | the closed list of programs, and PID 1 that runs them |
-//! | [`engine`] | a read-only client of the Docker engine |
+//! | [`systemd`] | the closed list of programs, and PID 1 that runs them |
+//! | [`docker`] | a read-only client of the Docker engine |
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
 //! | [`identity`] | key, CSR, answer and certificate; when to enroll and renew |
 //! | [`owners`] | who may give this node orders, and their outcomes |
 //! | [`orders`] | what each kind of order does here, and what is in force |
-//! | [`asks`] | reads that need no order |
+//! | [`queries`] | reads that need no order |
 //! | [`inventory`] | what the machine is |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |
 //! | [`join`] | how a running server joins and leaves |
@@ -27,11 +27,10 @@
 //! it.
 
 pub mod apt;
-pub mod asks;
 pub mod cli;
 pub mod client;
 pub mod directory;
-pub mod engine;
+pub mod docker;
 pub mod host;
 pub mod identity;
 pub mod install;
@@ -41,4 +40,5 @@ pub mod keys;
 pub mod managed;
 pub mod orders;
 pub mod owners;
-pub mod units;
+pub mod queries;
+pub mod systemd;

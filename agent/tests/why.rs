@@ -25,7 +25,7 @@ exec "$0" "$@"
 "#;
 
 /// Returns whether this machine lets a test create namespaces. If not, a note marks the test as skipped.
-fn is_possible() -> bool {
+fn can_create_namespaces() -> bool {
     let works = Command::new("unshare").args(["-U", "-r", "-m", "true"]).status().is_ok_and(|status| status.success());
     if !works {
         let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
@@ -36,9 +36,9 @@ fn is_possible() -> bool {
     works
 }
 
-fn on_machine(hot: &str, daemon_runs: bool, verb: &[&str]) -> Output {
-    let held = if daemon_runs { "yes" } else { "no" };
-    let unshare = ["-U", "-r", "-m", "sh", "-c", MACHINE, AGENT, hot, held];
+fn run_in_namespace(hot: &str, daemon_runs: bool, verb: &[&str]) -> Output {
+    let locked = if daemon_runs { "yes" } else { "no" };
+    let unshare = ["-U", "-r", "-m", "sh", "-c", MACHINE, AGENT, hot, locked];
     Command::new("unshare").args(unshare).args(verb).output().unwrap()
 }
 
@@ -48,7 +48,7 @@ fn since_boot() -> u64 {
 }
 
 /// Returns the status of a daemon whose last heartbeat was `age` seconds ago.
-fn heartbeating(boot: &str, age: u64) -> String {
+fn heartbeating_status(boot: &str, age: u64) -> String {
     let now = since_boot();
     let (began, last) = (now.saturating_sub(age + 100), now.saturating_sub(age));
     format!(
@@ -56,7 +56,7 @@ fn heartbeating(boot: &str, age: u64) -> String {
     )
 }
 
-fn cause(output: &Output) -> String {
+fn reported_cause(output: &Output) -> String {
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let healthy = json.pointer("/health/healthy").unwrap().as_bool().unwrap();
     assert_eq!(output.status.code(), Some(if healthy { 0 } else { 1 }), "{json}");
@@ -65,31 +65,31 @@ fn cause(output: &Output) -> String {
 
 // spec: AG-280
 #[test]
-fn why_and_status_know_whether_the_daemon_runs_and_how_old_its_last_heartbeat_is() {
-    if !is_possible() {
+fn why_and_status_detect_daemon_and_heartbeat_age() {
+    if !can_create_namespaces() {
         return;
     }
     let boot = std::fs::read_to_string(BOOT_ID).unwrap().trim().to_owned();
     let other = "00000000-0000-4000-8000-000000000000";
     let rows = [
         ("never started", String::new(), false, "never-started"),
-        ("healthy", heartbeating(&boot, 5), true, "healthy"),
-        ("killed", heartbeating(&boot, 5), false, "not-running"),
-        ("its last heartbeat is old", heartbeating(&boot, 600), true, "silent"),
-        ("from before the boot", heartbeating(other, 5), false, "not-running"),
+        ("healthy", heartbeating_status(&boot, 5), true, "healthy"),
+        ("killed", heartbeating_status(&boot, 5), false, "not-running"),
+        ("its last heartbeat is old", heartbeating_status(&boot, 600), true, "silent"),
+        ("from before the boot", heartbeating_status(other, 5), false, "not-running"),
         ("of an older agent, stopped", r#"{"doing":"heartbeating","heartbeats":3}"#.to_owned(), false, "not-running"),
         ("waiting, stopped", r#"{"doing":"awaiting-certificate"}"#.to_owned(), false, "not-running"),
         ("waiting", r#"{"doing":"awaiting-certificate"}"#.to_owned(), true, "waiting"),
         ("in the installer", r#"{"doing":"awaiting-approval"}"#.to_owned(), false, "onboarding"),
     ];
     for (what, hot, runs, want) in rows {
-        let why = on_machine(&hot, runs, &["why"]);
+        let why = run_in_namespace(&hot, runs, &["why"]);
         let code = if want == "healthy" { 0 } else { 1 };
         assert_eq!(why.status.code(), Some(code), "{what}: {why:?}");
         assert_eq!(String::from_utf8(why.stdout).unwrap().lines().count(), 1, "{what}: one sentence");
-        assert_eq!(on_machine(&hot, runs, &["status"]).status.code(), Some(code), "{what}");
+        assert_eq!(run_in_namespace(&hot, runs, &["status"]).status.code(), Some(code), "{what}");
         for verb in ["why", "status"] {
-            assert_eq!(cause(&on_machine(&hot, runs, &[verb, "--json"])), want, "{what}");
+            assert_eq!(reported_cause(&run_in_namespace(&hot, runs, &[verb, "--json"])), want, "{what}");
         }
     }
 }

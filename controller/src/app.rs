@@ -17,11 +17,11 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::config::Config;
 use crate::failure::{Failure, failed};
 use crate::http::{
-    Edge, Timeouts, beyond_unit, bind_operator, bind_tls, serve_observers, serve_operator, serve_tls, stopped,
-    too_few_connections,
+    AppState, Timeouts, bind_operator, bind_tls, connection_limit_warning, mib_needed_if_over_unit_limit,
+    serve_observers, serve_operator, serve_tls, stopped,
 };
 use crate::parts::Parts;
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 use crate::tls::{EndpointCertificate, server_config};
 
 /// Interval between calls of [`Parts::tick`] and checks of the certificate.
@@ -38,16 +38,16 @@ pub enum AppError {
         "a write to the journal failed, so its state on disk is unknown; check the disk (dmesg). The next start uses \
          whatever is on disk"
     )]
-    Doubtful,
+    DiskStateUnknown,
 }
 
-const NO_KEY: &str = "cannot use the controller's TLS key";
+const TLS_KEY_ERROR: &str = "cannot use the controller's TLS key";
 
 /// A controller that is open and bound, but not yet serving.
 pub struct App {
     controller: Arc<Parts>,
     certificate: Arc<EndpointCertificate>,
-    edge: Edge,
+    state: AppState,
     tls: TcpListener,
     operator: tokio::net::UnixListener,
     metrics: Option<TcpListener>,
@@ -63,19 +63,20 @@ impl App {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(Failure::no_randomness)?;
         let now = clock.now();
-        if let Some(mebibytes) = beyond_unit(config) {
+        if let Some(mebibytes) = mib_needed_if_over_unit_limit(config) {
             tracing::warn!(
                 "with these connections.max and limits.devices the controller may need {mebibytes} MiB of memory, \
                  more than its unit allows: set MemoryMax={mebibytes}M with systemctl edit lucia-controller"
             );
         }
         let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        if let Some(warning) = too_few_connections(config, open_files) {
+        if let Some(warning) = connection_limit_warning(config, open_files) {
             tracing::warn!("{warning}");
         }
         let parts = Parts::open(config, clock, secret).map_err(failed("cannot open the controller's state"))?;
         let controller = Arc::new(parts);
-        let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(failed(NO_KEY))?;
+        let certificate =
+            EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(failed(TLS_KEY_ERROR))?;
         let certificate = Arc::new(certificate.with_root(controller.verifier.root()));
         let operator = bind_operator(&config.socket).map_err(failed("cannot use the operator's socket"))?;
         let no_port = format!(
@@ -94,8 +95,9 @@ impl App {
         let (stop, stop_signal) = watch::channel(false);
         // Use the assigned port if 0 was configured, because the page's origin includes it.
         let bound = Config { listen: tls.local_addr().map_err(failed(no_port))?, ..config.clone() };
-        let edge = Edge::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
-        Ok(Self { controller, certificate, edge, tls, operator, metrics, stop })
+        let state =
+            AppState::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
+        Ok(Self { controller, certificate, state, tls, operator, metrics, stop })
     }
 
     /// Returns the address of the TLS listener, which is useful with port 0.
@@ -114,7 +116,7 @@ impl App {
 
     /// Returns the stop signal. Send `true` to stop the controller.
     #[must_use]
-    pub fn stopper(&self) -> watch::Sender<bool> {
+    pub fn stop_handle(&self) -> watch::Sender<bool> {
         self.stop.clone()
     }
 
@@ -125,20 +127,20 @@ impl App {
     /// # Errors
     /// One of its tasks ended unexpectedly.
     pub async fn serve(self, notify: &Notifier) -> Result<(), AppError> {
-        let Self { controller, certificate, edge, tls, operator, metrics, stop } = self;
-        let tls_config = server_config(Arc::clone(&certificate)).map_err(failed(NO_KEY))?;
+        let Self { controller, certificate, state, tls, operator, metrics, stop } = self;
+        let tls_config = server_config(Arc::clone(&certificate)).map_err(failed(TLS_KEY_ERROR))?;
         let mut stop_signal = stop.subscribe();
         let mut parts = JoinSet::new();
-        parts.spawn(named("the operator's socket", serve_operator(operator, edge.clone())));
-        parts.spawn(named("the page's event stream", edge.clone().live()));
+        parts.spawn(run_named("the operator's socket", serve_operator(operator, state.clone())));
+        parts.spawn(run_named("the page's event stream", state.clone().run_live_updates()));
         if let Some(listener) = metrics {
-            parts.spawn(named("the metrics listener", serve_observers(listener, edge.clone())));
+            parts.spawn(run_named("the metrics listener", serve_observers(listener, state.clone())));
         }
         let mut waiting = Some((tls, tls_config));
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut watchdog = interval(notify.watchdog().unwrap_or(Duration::from_secs(3600)));
-        let mut said = String::new();
+        let mut watchdog = interval(notify.watchdog_interval().unwrap_or(Duration::from_secs(3600)));
+        let mut last_status = String::new();
         notify.ready();
         loop {
             tokio::select! {
@@ -154,9 +156,9 @@ impl App {
                     let what = format!("{part} stopped unexpectedly; see the log above for the reason");
                     return Err(Failure::new(what).into());
                 }
-                _ = watchdog.tick() => notify.alive(),
+                _ = watchdog.tick() => notify.ping_watchdog(),
                 _ = tick.tick() => {
-                    let (status, writes) = turn(&controller, &certificate, &edge).await;
+                    let (status, writes) = run_tick(&controller, &certificate, &state).await;
                     if !writes {
                         let _ = stop.send(true);
                         break;
@@ -164,12 +166,12 @@ impl App {
                     if certificate.not_after().is_some()
                         && let Some((listener, config)) = waiting.take()
                     {
-                        parts.spawn(named("the TLS listener", serve_tls(listener, config, edge.clone())));
+                        parts.spawn(run_named("the TLS listener", serve_tls(listener, config, state.clone())));
                     }
-                    if status != said {
+                    if status != last_status {
                         tracing::info!("{status}");
                         notify.status(&status);
-                        said = status;
+                        last_status = status;
                     }
                 }
             }
@@ -180,31 +182,31 @@ impl App {
         // Flush the writes that heartbeats left pending.
         let writes = tokio::task::spawn_blocking(move || {
             controller.flush();
-            controller.journal.writes()
+            controller.journal.is_writable()
         });
         let writes = writes.await.unwrap_or(true);
         tracing::info!("stopped");
-        if writes { Ok(()) } else { Err(AppError::Doubtful) }
+        if writes { Ok(()) } else { Err(AppError::DiskStateUnknown) }
     }
 }
 
 /// Runs a task and returns its name when it ends.
-async fn named(name: &'static str, part: impl Future<Output = ()>) -> &'static str {
+async fn run_named(name: &'static str, part: impl Future<Output = ()>) -> &'static str {
     part.await;
     name
 }
 
 /// Runs one tick. Returns the endpoint's status and whether the journal is still writable.
-async fn turn(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, edge: &Edge) -> (String, bool) {
-    edge.log_counted();
+async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, state: &AppState) -> (String, bool) {
+    state.log_suppressed_refusals();
     let (controller, certificate) = (Arc::clone(controller), Arc::clone(certificate));
     let status = tokio::task::spawn_blocking(move || {
         controller.tick();
-        if !controller.journal.writes() {
+        if !controller.journal.is_writable() {
             // Another controller may own the state directory by now.
             return ("writing has stopped".to_owned(), false);
         }
-        (renew_endpoint(&controller, &certificate), controller.journal.writes())
+        (renew_tls_certificate(&controller, &certificate), controller.journal.is_writable())
     });
     status.await.unwrap_or_else(|_| ("the last maintenance pass was interrupted".to_owned(), true))
 }
@@ -212,31 +214,31 @@ async fn turn(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, e
 /// Requests the endpoint's certificate, and loads the worker's answer or a manually installed one.
 ///
 /// The request is the same bytes each time, so repeating it is idempotent. The worker signs it again daily.
-fn renew_endpoint(controller: &Parts, certificate: &EndpointCertificate) -> String {
-    let mut trouble = None;
+fn renew_tls_certificate(controller: &Parts, certificate: &EndpointCertificate) -> String {
+    let mut problem = None;
     match certificate.reload() {
         Ok(true) => tracing::info!("reloaded the TLS certificate from its file"),
         Ok(false) => {}
-        Err(error) => trouble = Some(chain(&error)),
+        Err(error) => problem = Some(error_chain(&error)),
     }
-    if let Err(refusal) = controller.enrollment.endpoint_request(certificate.csr()) {
-        trouble = Some(refusal.log);
+    if let Err(refusal) = controller.enrollment.request_endpoint_certificate(certificate.csr()) {
+        problem = Some(refusal.log);
     }
     match controller.enrollment.endpoint_answer() {
-        Ok(Some(answer)) => match certificate.take(&answer) {
+        Ok(Some(answer)) => match certificate.install_if_better(&answer) {
             Ok(true) => tracing::info!("received a new TLS certificate"),
             Ok(false) => {}
-            Err(error) => trouble = Some(chain(&error)),
+            Err(error) => problem = Some(error_chain(&error)),
         },
         Ok(None) => {}
-        Err(refusal) => trouble = Some(refusal.log),
+        Err(refusal) => problem = Some(refusal.log),
     }
     let state = match certificate.not_after() {
         Some(until) => format!("serving, certificate valid until {until}"),
         None => "waiting for the enrollment worker to sign the first TLS certificate".to_owned(),
     };
-    match trouble {
-        Some(trouble) => format!("{state}; {trouble}"),
+    match problem {
+        Some(problem) => format!("{state}; {problem}"),
         None => state,
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use lucia_daemon::clock::SystemClock;
+use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::protect;
-use lucia_daemon::reach::Reach;
-use lucia_proto::base::text::counted;
+use lucia_daemon::process::harden;
+use lucia_proto::base::text::pluralize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
@@ -25,7 +25,7 @@ use crate::config::{Config, DEFAULT_FILE};
 use crate::failure::failed;
 use crate::http::Timeouts;
 use crate::parts::read_root;
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 use crate::store::{AuditReport, Generation, Health, Report, doctor, restore, verify_audit};
 
 /// The Lucia controller: authenticates nodes, relays signed orders, and serves the API and the web page
@@ -33,7 +33,7 @@ use crate::store::{AuditReport, Generation, Health, Report, doctor, restore, ver
 #[command(name = "lucia-controller", version, arg_required_else_help = true, after_help = AFTER_HELP)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Subcommands,
 }
 
 const AFTER_HELP: &str = "\
@@ -56,7 +56,7 @@ Permissions:
 To manage the fleet, use luciactl.";
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Subcommands {
     /// Run the controller until SIGTERM or SIGINT
     Run {
         /// The settings file
@@ -97,12 +97,12 @@ enum Verb {
     /// Work with the audit log of changes and orders
     Audit {
         #[command(subcommand)]
-        verb: AuditVerb,
+        verb: AuditCommand,
     },
 }
 
 #[derive(Debug, Subcommand)]
-enum AuditVerb {
+enum AuditCommand {
     /// Verify the audit log's hash chain, and report the first line that was altered
     Verify {
         /// The settings file
@@ -114,106 +114,108 @@ enum AuditVerb {
 /// Runs the command given by the arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Best effort: the unit also forbids core files.
-    let _ = protect();
+    let _ = harden();
     let verb = match Cli::try_parse_from(args) {
         Ok(cli) => cli.verb,
-        Err(error) => return exit::unparsed(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
-    match act(verb) {
+    match dispatch(verb) {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => exit::report("lucia-controller", &exit),
     }
 }
 
-fn act(verb: Verb) -> Result<(), Exit> {
+fn dispatch(verb: Subcommands) -> Result<(), Exit> {
     match verb {
-        Verb::Run { config, ready_file } => run(&config, ready_file.as_deref()),
-        Verb::CheckConfig { config } => {
-            let settings = load(&config)?;
-            say(&format!("{}: the settings are valid", config.display()));
+        Subcommands::Run { config, ready_file } => run(&config, ready_file.as_deref()),
+        Subcommands::CheckConfig { config } => {
+            let settings = load_config(&config)?;
+            print_line(&format!("{}: the settings are valid", config.display()));
             // Not an error in the settings, but it would be the next thing to prevent a start.
             if let Err(error) = read_root(&settings.root_file) {
-                say(&format!("before it can start: {}", chain(&error)));
+                print_line(&format!("before it can start: {}", error_chain(&error)));
             }
             Ok(())
         }
-        Verb::Man { into } => lucia_manual::run(Cli::command(), into.as_deref())
-            .map_err(|error| Exit::refused(format!("cannot write the manual: {error}"))),
-        Verb::Health { config } => health(&config),
-        Verb::Doctor { config, restore } => examine(&config, restore),
-        Verb::Audit { verb: AuditVerb::Verify { config } } => verify(&config),
+        Subcommands::Man { into } => lucia_manual::run_man_command(Cli::command(), into.as_deref())
+            .map_err(|error| Exit::failed(format!("cannot write the manual: {error}"))),
+        Subcommands::Health { config } => check_health(&config),
+        Subcommands::Doctor { config, restore } => run_doctor(&config, restore),
+        Subcommands::Audit { verb: AuditCommand::Verify { config } } => run_audit_verify(&config),
     }
 }
 
 /// Prints a line. Having no reader is not an error.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn load(path: &Path) -> Result<Config, Exit> {
-    let config = |text| Exit::said(exit::CONFIG, text);
+fn load_config(path: &Path) -> Result<Config, Exit> {
+    let config = |text| Exit::new(exit::CONFIG, text);
     let text = fs::read_to_string(path)
         .map_err(|error| config(format!("cannot read the settings file {}: {error}", path.display())))?;
-    Config::parse(&text).map_err(|error| config(format!("{}: {}", path.display(), chain(&error))))
+    Config::parse(&text).map_err(|error| config(format!("{}: {}", path.display(), error_chain(&error))))
 }
 
 /// Asks `/health/ready`, so that the image needs no HTTP client.
-fn health(path: &Path) -> Result<(), Exit> {
+fn check_health(path: &Path) -> Result<(), Exit> {
     const TIMEOUT: Duration = Duration::from_secs(5);
-    let address = load(path)?.metrics.ok_or_else(|| {
-        let cure = "Set listen = \"127.0.0.1:9464\" under [metrics], and restart the controller.";
-        Exit::said(exit::CONFIG, format!("{} has no health port. {cure}", path.display()))
+    let address = load_config(path)?.metrics.ok_or_else(|| {
+        let hint = "Set listen = \"127.0.0.1:9464\" under [metrics], and restart the controller.";
+        Exit::new(exit::CONFIG, format!("{} has no health port. {hint}", path.display()))
     })?;
-    let mut reach = Reach::new(address.ip().to_string(), address.port());
-    let ask = reach.connect(TIMEOUT, async |_, mut stream: TcpStream| {
+    let mut reach = Dialer::new(address.ip().to_string(), address.port());
+    let probe = reach.connect(TIMEOUT, async |_, mut stream: TcpStream| {
         let mut answer = String::new();
         stream.write_all(b"GET /health/ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
         stream.take(4096).read_to_string(&mut answer).await.map(|_| answer)
     });
     let answer =
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ask).map_err(|error| {
-            Exit::refused(format!("health check failed: {error}. Check that the controller is running."))
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(probe).map_err(|error| {
+            Exit::failed(format!("health check failed: {error}. Check that the controller is running."))
         })?;
     if !answer.starts_with("HTTP/1.1 200 ") {
-        let checks = lucia_proto::base::text::shown(answer.lines().last().unwrap_or_default());
-        let cure = "See the controller's log and lucia-enrollment-worker status.";
-        return Err(Exit::refused(format!("the controller is not ready: {checks}. {cure}")));
+        let checks = lucia_proto::base::text::escape(answer.lines().last().unwrap_or_default());
+        let hint = "See the controller's log and lucia-enrollment-worker status.";
+        return Err(Exit::failed(format!("the controller is not ready: {checks}. {hint}")));
     }
-    say("ready");
+    print_line("ready");
     Ok(())
 }
 
-fn examine(config: &Path, generation: Option<u8>) -> Result<(), Exit> {
-    let config = load(config)?;
+fn run_doctor(config: &Path, generation: Option<u8>) -> Result<(), Exit> {
+    let config = load_config(config)?;
     if let Some(generation) = generation.and_then(Generation::from_number) {
         restore(&config, generation)?;
-        say("restored; you can start the controller now");
+        print_line("restored; you can start the controller now");
         return Ok(());
     }
     let report = doctor(&config)?;
-    say(&described(&report));
+    print_line(&format_report(&report));
     if report.healthy { Ok(()) } else { Err(Exit::silent(exit::FAILED)) }
 }
 
-fn verify(config: &Path) -> Result<(), Exit> {
-    let report = verify_audit(&load(config)?)?;
+fn run_audit_verify(config: &Path) -> Result<(), Exit> {
+    let report = verify_audit(&load_config(config)?)?;
     let AuditReport { path, files, bytes, chain, torn } = report;
-    let files = counted(u64::try_from(files).unwrap_or(u64::MAX), "file");
-    let lines = counted(chain.entries, "line");
-    say(&format!("{}: {lines} verified, head {}; {files}, {bytes} bytes", path.display(), chain.head));
+    let files = pluralize(u64::try_from(files).unwrap_or(u64::MAX), "file");
+    let lines = pluralize(chain.entries, "line");
+    print_line(&format!("{}: {lines} verified, head {}; {files}, {bytes} bytes", path.display(), chain.head));
     if torn > 0 {
-        say(&format!("the last {torn} bytes are an incomplete line: it is still being written, or a crash cut it off"));
+        print_line(&format!(
+            "the last {torn} bytes are an incomplete line: it is still being written, or a crash cut it off"
+        ));
     }
     Ok(())
 }
 
 /// Formats the report for display.
-fn described(report: &Report) -> String {
+fn format_report(report: &Report) -> String {
     let mut lines = Vec::new();
     for finding in &report.findings {
         let health = match &finding.health {
-            Health::Whole { generation, devices, tasks } => {
-                format!("intact: generation {generation}, machines {devices}, tasks {tasks}")
+            Health::Intact { generation, machines, tasks } => {
+                format!("intact: generation {generation}, machines {machines}, tasks {tasks}")
             }
             Health::Missing => "missing".to_owned(),
             Health::Refused(reason) => format!("unreadable: {reason}"),
@@ -222,7 +224,7 @@ fn described(report: &Report) -> String {
         };
         lines.push(format!("{}  {health}", finding.path.display()));
     }
-    lines.extend(report.cures.iter().map(|cure| format!("fix: {cure}")));
+    lines.extend(report.hints.iter().map(|hint| format!("fix: {hint}")));
     if report.healthy {
         lines.push("the controller can start with this state".to_owned());
     }
@@ -230,8 +232,8 @@ fn described(report: &Report) -> String {
 }
 
 fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
-    let config = load(path)?;
-    log::start(config.log.format, config.log.level.into());
+    let config = load_config(path)?;
+    log::init(config.log.format, config.log.level.into());
     let result = tokio::runtime::Builder::new_multi_thread()
         .enable_io()
         .enable_time()
@@ -245,7 +247,7 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
         .map_err(AppError::from)
         .and_then(|runtime| runtime.block_on(serve(&config, ready_file)));
     result.map_err(|error| {
-        tracing::error!("{}", lucia_proto::base::text::shown(&chain(&error)));
+        tracing::error!("{}", lucia_proto::base::text::escape(&error_chain(&error)));
         Exit::silent(exit::FAILED)
     })
 }
@@ -263,7 +265,7 @@ async fn serve(config: &Config, ready_file: Option<&Path>) -> Result<(), AppErro
     if let Some(path) = ready_file {
         fs::write(path, address.to_string()).map_err(failed(format!("cannot write {}", path.display())))?;
     }
-    let stop = app.stopper();
+    let stop = app.stop_handle();
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_daemon::log::LogFormat;
-use lucia_proto::base::limits::{DEVICES_DEFAULT, TASKS_DEFAULT};
-use lucia_proto::files::journal::inventory_room;
+use lucia_proto::base::limits::{MACHINES_DEFAULT, TASKS_DEFAULT};
+use lucia_proto::files::journal::inventory_capacity;
 use lucia_proto::orders::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
@@ -48,7 +48,7 @@ pub struct Config {
     /// Size limits of the journal.
     pub limits: Limits,
     /// Connection limits.
-    pub connections: Connections,
+    pub connections: ConnectionLimits,
     /// How long results of jobs are kept.
     pub results: Retention,
     /// Days of usage history to keep; 0 for none.
@@ -56,7 +56,7 @@ pub struct Config {
     /// Loopback address for metrics and health, or `None` to disable them.
     pub metrics: Option<SocketAddr>,
     /// Log settings.
-    pub log: Log,
+    pub log: LogSettings,
 }
 
 /// How a challenge is bound to the address that requested it.
@@ -76,14 +76,15 @@ pub enum SourceBinding {
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Limits {
     /// Maximum machines, including nodes.
-    pub devices: usize,
+    #[serde(rename = "devices")]
+    pub machines: usize,
     /// Maximum installation tasks, including ended ones.
     pub tasks: usize,
 }
 
 /// Connection limits of the TLS endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connections {
+pub struct ConnectionLimits {
     /// In total.
     pub max: usize,
     /// Per address.
@@ -120,7 +121,7 @@ impl Retention {
 /// Log settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub struct Log {
+pub struct LogSettings {
     /// For people or for programs.
     pub format: LogFormat,
     /// The lowest level that is logged.
@@ -155,7 +156,7 @@ impl From<LogLevel> for tracing::Level {
 /// The settings file before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-struct Raw {
+struct RawConfig {
     listen: SocketAddr,
     names: Vec<String>,
     page_origin: String,
@@ -172,7 +173,7 @@ struct Raw {
     results: Retention,
     history: RawHistory,
     metrics: RawMetrics,
-    log: Log,
+    log: LogSettings,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -191,14 +192,14 @@ struct RawConnections {
 
 impl RawConnections {
     /// By default the reserved share grows with the fleet, and the share of strangers does not.
-    fn for_fleet(&self, devices: usize) -> Connections {
+    fn for_fleet(&self, machines: usize) -> ConnectionLimits {
         const PEOPLE: usize = 256;
         const STRANGERS: usize = 1536;
         // A small fleet gets the room of a default one.
-        let known = CONNECTIONS_PER_NODE * devices.max(DEVICES_DEFAULT) + PEOPLE;
+        let known = CONNECTIONS_PER_NODE * machines.max(MACHINES_DEFAULT) + PEOPLE;
         let max = self.max.unwrap_or(known + STRANGERS);
         let room = max.saturating_sub(STRANGERS).max(max / 4);
-        Connections {
+        ConnectionLimits {
             max,
             per_source: self.per_source.unwrap_or(64),
             reserved: self.reserved.unwrap_or_else(|| known.min(room)),
@@ -218,7 +219,7 @@ impl Config {
     /// # Errors
     /// Invalid TOML, an unknown setting, or an unusable value. The message names the setting.
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let raw: Raw = toml::from_str(text).map_err(failed("cannot parse the settings"))?;
+        let raw: RawConfig = toml::from_str(text).map_err(failed("cannot parse the settings"))?;
         let names = raw
             .names
             .iter()
@@ -228,59 +229,60 @@ impl Config {
             .map_err(|error| Failure::new(format!("invalid names: {error}")))?;
         for (setting, path) in [("state-dir", &raw.state_dir), ("root-file", &raw.root_file), ("socket", &raw.socket)] {
             if !path.is_absolute() {
-                return wrong(setting, "must be an absolute path");
+                return invalid_setting(setting, "must be an absolute path");
             }
         }
-        let Limits { devices, tasks } = raw.limits;
-        if devices == 0 || devices > DEVICES_MAX {
-            return wrong("limits.devices", "must be 1 to 6000");
+        let Limits { machines, tasks } = raw.limits;
+        if machines == 0 || machines > MACHINES_MAX {
+            return invalid_setting("limits.devices", "must be 1 to 6000");
         }
-        if tasks < devices || tasks > TASKS_MAX {
-            return wrong("limits.tasks", "must be at least limits.devices and at most 8192");
+        if tasks < machines || tasks > TASKS_MAX {
+            return invalid_setting("limits.tasks", "must be at least limits.devices and at most 8192");
         }
-        if inventory_room(devices, tasks).is_none() {
-            let most = (1..devices).rev().find(|fewer| inventory_room(*fewer, *fewer).is_some()).unwrap_or_default();
-            return wrong(
+        if inventory_capacity(machines, tasks).is_none() {
+            let most =
+                (1..machines).rev().find(|fewer| inventory_capacity(*fewer, *fewer).is_some()).unwrap_or_default();
+            return invalid_setting(
                 "limits",
                 &format!(
-                    "with devices = {devices} and tasks = {tasks} the journal could exceed its 48 MiB, which would \
+                    "with devices = {machines} and tasks = {tasks} the journal could exceed its 48 MiB, which would \
                      block all changes; set limits.tasks closer to limits.devices, and limits.devices to at most \
                      {most}"
                 ),
             );
         }
         if !(1..=3650).contains(&raw.results.keep_days) {
-            return wrong("results.keep-days", "must be 1 to 3650");
+            return invalid_setting("results.keep-days", "must be 1 to 3650");
         }
         if !(1..=RESULTS_MIB_MAX).contains(&raw.results.max_mib) {
-            return wrong("results.max-mib", "must be 1 to 4096");
+            return invalid_setting("results.max-mib", "must be 1 to 4096");
         }
         let history_days = raw.history.keep_days.unwrap_or(30);
         if history_days > 60 {
-            return wrong("history.keep-days", "must be 0 to 60");
+            return invalid_setting("history.keep-days", "must be 0 to 60");
         }
-        let connections = raw.connections.for_fleet(devices);
-        let Connections { max, per_source, reserved } = connections;
+        let connections = raw.connections.for_fleet(machines);
+        let ConnectionLimits { max, per_source, reserved } = connections;
         if max == 0 || per_source == 0 || per_source > max || reserved >= max {
-            return wrong("connections", "must satisfy 1 <= per-source <= max and reserved < max");
+            return invalid_setting("connections", "must satisfy 1 <= per-source <= max and reserved < max");
         }
         Ok(Self {
             listen: raw.listen,
             names,
-            page: page(&raw.page_origin)?,
+            page: parse_page_origin(&raw.page_origin)?,
             state_dir: raw.state_dir,
             root_file: raw.root_file,
             socket: raw.socket,
             group: Some(raw.group).filter(|name| !name.is_empty()),
             worker_user: Some(raw.worker_user).filter(|name| !name.is_empty()),
             source_binding: raw.source_binding,
-            trusted_proxies: networks("trusted-proxies", &raw.trusted_proxies)?,
-            allowed_networks: networks("allowed-networks", &raw.allowed_networks)?,
+            trusted_proxies: parse_networks("trusted-proxies", &raw.trusted_proxies)?,
+            allowed_networks: parse_networks("allowed-networks", &raw.allowed_networks)?,
             limits: raw.limits,
             connections,
             results: raw.results,
             history_days,
-            metrics: metrics(&raw.metrics.listen)?,
+            metrics: parse_metrics_address(&raw.metrics.listen)?,
             log: raw.log,
         })
     }
@@ -313,7 +315,7 @@ impl Config {
     }
 }
 
-fn page(text: &str) -> Result<Option<PageOrigin>, Failure> {
+fn parse_page_origin(text: &str) -> Result<Option<PageOrigin>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -322,13 +324,13 @@ fn page(text: &str) -> Result<Option<PageOrigin>, Failure> {
 }
 
 /// The port is unauthenticated, so only this machine may reach it.
-fn metrics(text: &str) -> Result<Option<SocketAddr>, Failure> {
+fn parse_metrics_address(text: &str) -> Result<Option<SocketAddr>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
     match text.parse::<SocketAddr>() {
         Ok(address) if address.ip().to_canonical().is_loopback() => Ok(Some(address)),
-        _ => wrong(
+        _ => invalid_setting(
             "metrics.listen",
             "must be empty, or a loopback address with a port, such as \"127.0.0.1:9464\"; to scrape from another \
              machine, put an authenticating proxy in front",
@@ -336,7 +338,7 @@ fn metrics(text: &str) -> Result<Option<SocketAddr>, Failure> {
     }
 }
 
-fn networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network>, Failure> {
+fn parse_networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network>, Failure> {
     texts
         .iter()
         .map(|text| text.parse::<Network>())
@@ -344,13 +346,13 @@ fn networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network>, Fai
         .map_err(|error| Failure::new(format!("invalid {setting}: {error}")))
 }
 
-fn wrong<T>(setting: &'static str, rule: &str) -> Result<T, Failure> {
+fn invalid_setting<T>(setting: &'static str, rule: &str) -> Result<T, Failure> {
     Err(Failure::new(format!("{setting} {rule}")))
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { devices: DEVICES_DEFAULT, tasks: TASKS_DEFAULT }
+        Self { machines: MACHINES_DEFAULT, tasks: TASKS_DEFAULT }
     }
 }
 
@@ -360,13 +362,13 @@ impl Default for Retention {
     }
 }
 
-impl Default for Log {
+impl Default for LogSettings {
     fn default() -> Self {
         Self { format: LogFormat::Text, level: LogLevel::Info }
     }
 }
 
-impl Default for Raw {
+impl Default for RawConfig {
     fn default() -> Self {
         Self {
             listen: SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, 8443)),
@@ -386,7 +388,7 @@ impl Default for Raw {
             results: Retention::default(),
             history: RawHistory::default(),
             metrics: RawMetrics::default(),
-            log: Log::default(),
+            log: LogSettings::default(),
         }
     }
 }
@@ -397,7 +399,7 @@ const PRIVATE_NETWORKS: [&str; 7] =
     ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "fc00::/7", "fe80::/10", "::1/128"];
 
 /// The highest configurable number of machines. Whether the journal can hold them also depends on the tasks.
-const DEVICES_MAX: usize = 6000;
+const MACHINES_MAX: usize = 6000;
 /// Tasks are small, so allow twice as many as machines, as in the defaults.
 const TASKS_MAX: usize = 8192;
 

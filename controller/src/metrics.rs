@@ -15,7 +15,7 @@ pub(crate) struct MetricsInput<'a> {
     pub(crate) readings: &'a Readings,
     /// Refusals since the start, by code.
     pub(crate) refusals: &'a [(Code, u64)],
-    pub(crate) places: Places,
+    pub(crate) connections: ConnectionCounts,
     pub(crate) started_at: UnixTime,
     /// Expiry of the endpoint's certificate, once there is one.
     pub(crate) certificate_until: Option<UnixTime>,
@@ -24,7 +24,7 @@ pub(crate) struct MetricsInput<'a> {
 
 /// Connection counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Places {
+pub(crate) struct ConnectionCounts {
     /// Open connections.
     pub(crate) all: usize,
     /// Those from addresses where no node recently authenticated.
@@ -36,7 +36,7 @@ pub(crate) struct Places {
 
 /// What the controller needs in order to serve nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Health {
+pub(crate) struct Readiness {
     /// The journal is open, and writing has not been stopped by a failure.
     journal: bool,
     /// The worker reported within 45 s that it can issue.
@@ -45,7 +45,7 @@ pub(crate) struct Health {
     certificate: bool,
 }
 
-impl Health {
+impl Readiness {
     pub(crate) const fn is_ready(self) -> bool {
         self.journal && self.worker && self.certificate
     }
@@ -58,9 +58,9 @@ impl Health {
 }
 
 impl MetricsInput<'_> {
-    pub(crate) fn health(&self) -> Health {
-        Health {
-            journal: self.readings.journal_writes,
+    pub(crate) fn health(&self) -> Readiness {
+        Readiness {
+            journal: self.readings.journal_writable,
             worker: self.readings.worker_ready,
             certificate: self.certificate_until.is_some_and(|until| self.now < until),
         }
@@ -68,97 +68,109 @@ impl MetricsInput<'_> {
 }
 
 /// Renders `/metrics`.
-pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
-    let MetricsInput { readings, refusals, places, started_at, certificate_until, .. } = seen;
-    let (nodes, health, counters) = (&readings.nodes, seen.health(), &readings.counters);
-    let mut page = Page(String::with_capacity(8192));
+pub(crate) fn render(input: &MetricsInput<'_>) -> String {
+    let MetricsInput { readings, refusals, connections, started_at, certificate_until, .. } = input;
+    let (nodes, health, counters) = (&readings.nodes, input.health(), &readings.counters);
+    let mut page = MetricsWriter(String::with_capacity(8192));
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
-    page.by("build_info", "version", "Version of the running controller; always 1.", version);
-    page.one("start_time_seconds", "Unix time at which the controller started.", started_at.secs());
-    page.one("ready", "Whether /health/ready reports ready.", u8::from(health.is_ready()));
+    page.write_labeled("build_info", "version", "Version of the running controller; always 1.", version);
+    page.write_value("start_time_seconds", "Unix time at which the controller started.", started_at.secs());
+    page.write_value("ready", "Whether /health/ready reports ready.", u8::from(health.is_ready()));
 
     let states = [
         ("online", nodes.online),
         ("stale", nodes.stale),
         ("awaiting_heartbeat", nodes.awaiting),
-        ("barred", nodes.barred),
+        ("barred", nodes.revoked),
         ("left", nodes.left),
     ];
-    page.by("nodes", "state", "Nodes by state. A node is online for 2 min after each heartbeat.", states);
-    page.one("nodes_frozen", "Nodes that are frozen because their identity was seen twice.", nodes.frozen);
-    page.one("nodes_lapsed", "Nodes whose last known certificate has expired.", nodes.lapsed);
+    page.write_labeled("nodes", "state", "Nodes by state. A node is online for 2 min after each heartbeat.", states);
+    page.write_value("nodes_frozen", "Nodes that are frozen because their identity was seen twice.", nodes.frozen);
+    page.write_value("nodes_lapsed", "Nodes whose last known certificate has expired.", nodes.expired);
     let states =
         [("ready", nodes.directory_ready), ("waiting", nodes.directory_waiting), ("failed", nodes.directory_failed)];
-    page.by("nodes_directory", "state", "Nodes by directory state, if the fleet has a directory.", states);
-    page.one("nodes_updates_pending", "Nodes with package updates to install.", nodes.updates_pending);
-    page.one("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
-    page.one(
+    page.write_labeled("nodes_directory", "state", "Nodes by directory state, if the fleet has a directory.", states);
+    page.write_value("nodes_updates_pending", "Nodes with package updates to install.", nodes.updates_pending);
+    page.write_value("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
+    page.write_value(
         "nodes_updates_failed",
         "Nodes whose last attempt to check or install updates failed.",
         nodes.updates_failed,
     );
-    page.one("nodes_updates_unchecked", "Nodes whose number of updates is unknown.", nodes.updates_unchecked);
-    page.one("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
-    page.one(
+    page.write_value("nodes_updates_unchecked", "Nodes whose number of updates is unknown.", nodes.updates_unchecked);
+    page.write_value("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
+    page.write_value(
         "nodes_disk_full",
         "Nodes with a file system whose space or inodes are at least 90% used.",
         nodes.disk_full,
     );
-    page.one("history_failures_total", "Failed writes of usage history.", readings.history_failures);
-    page.one("records_unwritten", "Nodes whose last heartbeat has not been written to disk yet.", nodes.unwritten);
-    let phases = readings.phases.iter().map(|(phase, count)| (snake(&format!("{phase:?}")), count));
-    page.by("devices", "phase", "Machines in the journal, including nodes, by phase.", phases);
-    page.one("devices_limit", "Maximum number of machines (limits.devices).", readings.limits.devices);
-    page.one("tasks", "Installation tasks in the journal, including finished ones.", readings.tasks);
-    page.one("tasks_limit", "Maximum number of tasks (limits.tasks).", readings.limits.tasks);
-    page.one("window_open", "Whether the discovery window is open.", u8::from(readings.window_open));
+    page.write_value("history_failures_total", "Failed writes of usage history.", readings.history_failures);
+    page.write_value(
+        "records_unwritten",
+        "Nodes whose last heartbeat has not been written to disk yet.",
+        nodes.unwritten,
+    );
+    let phases = readings.phases.iter().map(|(phase, count)| (snake_case(&format!("{phase:?}")), count));
+    page.write_labeled("devices", "phase", "Machines in the journal, including nodes, by phase.", phases);
+    page.write_value("devices_limit", "Maximum number of machines (limits.devices).", readings.limits.machines);
+    page.write_value("tasks", "Installation tasks in the journal, including finished ones.", readings.tasks);
+    page.write_value("tasks_limit", "Maximum number of tasks (limits.tasks).", readings.limits.tasks);
+    page.write_value("window_open", "Whether the discovery window is open.", u8::from(readings.window_open));
 
-    page.one("events_total", "Events added to the journal.", readings.events);
-    page.one("journal_writes_total", "Writes to the journal.", readings.writes);
+    page.write_value("events_total", "Events added to the journal.", readings.events);
+    page.write_value("journal_writes_total", "Writes to the journal.", readings.writes);
     let help = "Generation of the journal. It decreases only after a restore.";
-    page.one("journal_generation", help, readings.generation);
-    page.one("journal_writable", "Whether the journal is writable; 0 after a failed write.", u8::from(health.journal));
+    page.write_value("journal_generation", help, readings.generation);
+    page.write_value(
+        "journal_writable",
+        "Whether the journal is writable; 0 after a failed write.",
+        u8::from(health.journal),
+    );
     let (lines, bytes) = readings.audit;
-    page.one("audit_lines", "Lines in the audit log.", lines);
-    page.one("audit_bytes", "Total size of the audit log in bytes. It is never deleted automatically.", bytes);
-    page.one(
+    page.write_value("audit_lines", "Lines in the audit log.", lines);
+    page.write_value("audit_bytes", "Total size of the audit log in bytes. It is never deleted automatically.", bytes);
+    page.write_value(
         "worker_ready",
         "Whether the worker was seen recently and can issue certificates.",
         u8::from(health.worker),
     );
     if let Some(at) = readings.worker_checked_at {
-        page.one("worker_status_timestamp_seconds", "Unix time of the worker's last status.", at.secs());
+        page.write_value("worker_status_timestamp_seconds", "Unix time of the worker's last status.", at.secs());
     }
     if let Some(until) = certificate_until {
         let help = "Unix time at which the controller's TLS certificate expires.";
-        page.one("certificate_expiry_timestamp_seconds", help, until.secs());
+        page.write_value("certificate_expiry_timestamp_seconds", help, until.secs());
     }
 
-    page.one("heartbeats_total", "Heartbeats accepted.", counters.heartbeats);
+    page.write_value("heartbeats_total", "Heartbeats accepted.", counters.heartbeats);
     let help = "Signatures and certificate chains verified.";
-    page.one("public_key_operations_total", help, counters.public_key_operations);
-    page.one("used_challenges", "Used challenges currently remembered.", counters.used_challenges);
+    page.write_value("public_key_operations_total", help, counters.public_key_operations);
+    page.write_value("used_challenges", "Used challenges currently remembered.", counters.used_challenges);
     let codes = refusals.iter().map(|(code, count)| (code.as_str(), count));
-    page.by("refusals_total", "code", "Calls refused, by code.", codes);
-    let known = places.all.saturating_sub(places.unknown);
-    let sources = [("known", known), ("unknown", places.unknown)];
-    page.by(
+    page.write_labeled("refusals_total", "code", "Calls refused, by code.", codes);
+    let known = connections.all.saturating_sub(connections.unknown);
+    let sources = [("known", known), ("unknown", connections.unknown)];
+    page.write_labeled(
         "connections",
         "source",
         "Open connections. A source is known if a node recently authenticated from it.",
         sources,
     );
-    page.one("connections_limit", "Maximum number of connections (connections.max).", places.max);
+    page.write_value("connections_limit", "Maximum number of connections (connections.max).", connections.max);
     let help = "Connections rejected because a limit was reached.";
-    page.one("connections_refused_total", help, places.refused);
+    page.write_value("connections_refused_total", help, connections.refused);
 
     let jobs = readings.jobs;
-    page.one("requests_held", "Nodes with an open long poll, which receive orders immediately.", jobs.held_calls);
-    page.one("wakes_total", "Times a waiting node was woken.", jobs.wakes);
-    page.one("asks_open", "Queries waiting for a node's response.", jobs.open_asks);
-    page.one("results_total", "Job results stored.", jobs.results);
-    page.one("results_bytes", "Bytes of stored results.", jobs.result_bytes);
-    page.one(
+    page.write_value(
+        "requests_held",
+        "Nodes with an open long poll, which receive orders immediately.",
+        jobs.open_polls,
+    );
+    page.write_value("wakes_total", "Times a waiting node was woken.", jobs.wakes);
+    page.write_value("asks_open", "Queries waiting for a node's response.", jobs.open_queries);
+    page.write_value("results_total", "Job results stored.", jobs.results);
+    page.write_value("results_bytes", "Bytes of stored results.", jobs.result_bytes);
+    page.write_value(
         "results_limit_bytes",
         "Maximum size of stored results in bytes (results.max-mib).",
         jobs.result_bytes_max,
@@ -167,29 +179,29 @@ pub(crate) fn page(seen: &MetricsInput<'_>) -> String {
 }
 
 /// The output buffer. Writing to a String cannot fail.
-struct Page(String);
+struct MetricsWriter(String);
 
-impl Page {
+impl MetricsWriter {
     /// Counters, and nothing else, have names that end in `_total`.
-    fn family(&mut self, name: &str, help: &str) {
+    fn write_header(&mut self, name: &str, help: &str) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.0, "# HELP lucia_controller_{name} {help}\n# TYPE lucia_controller_{name} {kind}");
     }
 
-    fn one(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, help);
+    fn write_value(&mut self, name: &str, help: &str, value: impl Display) {
+        self.write_header(name, help);
         let _ = writeln!(self.0, "lucia_controller_{name} {value}");
     }
 
     /// Writes one series per value of `label`. The values are our own words and need no escaping.
-    fn by(
+    fn write_labeled(
         &mut self,
         name: &str,
         label: &str,
         help: &str,
         rows: impl IntoIterator<Item = (impl Display, impl Display)>,
     ) {
-        self.family(name, help);
+        self.write_header(name, help);
         for (word, value) in rows {
             let _ = writeln!(self.0, "lucia_controller_{name}{{{label}=\"{word}\"}} {value}");
         }
@@ -197,7 +209,7 @@ impl Page {
 }
 
 /// `AwaitingEnrollment` as `awaiting_enrollment`.
-fn snake(name: &str) -> String {
+fn snake_case(name: &str) -> String {
     let mut out = String::new();
     for c in name.chars() {
         if c.is_ascii_uppercase() && !out.is_empty() {

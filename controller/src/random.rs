@@ -1,7 +1,7 @@
 //! Randomness from the system.
 
 use lucia_proto::base::code::Code;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
@@ -17,11 +17,11 @@ pub(crate) fn bytes<const N: usize>() -> Result<[u8; N], Refusal> {
 }
 
 /// A new private key.
-pub(crate) fn key() -> Result<NodeKey, Failure> {
+pub(crate) fn key() -> Result<PrivateKey, Failure> {
     let mut bytes = Zeroizing::new([0; 32]);
     loop {
         getrandom::fill(bytes.as_mut_slice()).map_err(Failure::no_randomness)?;
-        if let Some(key) = NodeKey::from_random(&bytes) {
+        if let Some(key) = PrivateKey::from_random(&bytes) {
             return Ok(key);
         }
     }

@@ -2,7 +2,7 @@
 
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-pub(crate) use lucia_proto::base::text::chain;
+pub(crate) use lucia_proto::base::text::error_chain;
 use thiserror::Error as ThisError;
 
 /// Why a call is refused.
@@ -49,12 +49,12 @@ impl Refusal {
     }
 
     /// All identity failures get the same code and message.
-    pub(crate) fn identity(log: impl Into<String>) -> Self {
+    pub(crate) fn invalid_identity(log: impl Into<String>) -> Self {
         Self::logged(Code::NodeIdentityInvalid, "This identity is not accepted.", log)
     }
 
     /// All callers outside the roster get the same code and message.
-    pub(crate) fn actor(log: impl Into<String>) -> Self {
+    pub(crate) fn actor_required(log: impl Into<String>) -> Self {
         let message = "This call requires a member of the roster; sign it with your owner key (luciactl login).";
         Self::logged(Code::ActorRequired, message, log)
     }
@@ -65,7 +65,7 @@ impl Refusal {
     }
 
     /// Refuses any unusable challenge.
-    pub(crate) fn challenge(log: impl Into<String>) -> Self {
+    pub(crate) fn bad_challenge(log: impl Into<String>) -> Self {
         Self::logged(Code::ChallengeRefused, "Sign the request again with the challenge in Lucia-Challenge.", log)
     }
 
@@ -79,13 +79,13 @@ impl Refusal {
         Self::logged(
             Code::PersistenceFailed,
             "The controller cannot read that file; see its log for the reason.",
-            chain(&error),
+            error_chain(&error),
         )
     }
 
     /// For a disk failure.
     pub(crate) fn persistence(error: impl std::error::Error) -> Self {
         let message = "The controller cannot write its state; see its log for the reason.";
-        Self::logged(Code::PersistenceFailed, message, chain(&error))
+        Self::logged(Code::PersistenceFailed, message, error_chain(&error))
     }
 }

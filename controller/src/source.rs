@@ -19,7 +19,7 @@ use crate::refusal::Refusal;
 pub(crate) struct Source(IpAddr);
 
 impl Source {
-    pub(crate) fn of(from: IpAddr) -> Self {
+    pub(crate) fn from_address(from: IpAddr) -> Self {
         Self(match from.to_canonical() {
             IpAddr::V4(v4) => IpAddr::V4(v4),
             IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX))),
@@ -103,7 +103,7 @@ impl<K: Ord + Clone> Buckets<K> {
         }
         if self.each.len() >= self.max && now >= self.swept.saturating_add(SWEEP) {
             self.swept = now;
-            self.forget(now);
+            self.drop_full_buckets(now);
         }
         if self.each.len() >= self.max {
             return self.others.take(self.rate, now);
@@ -112,19 +112,19 @@ impl<K: Ord + Clone> Buckets<K> {
     }
 
     /// Forgets keys with a full bucket, which holds no information.
-    pub(crate) fn forget(&mut self, now: Duration) {
+    pub(crate) fn drop_full_buckets(&mut self, now: Duration) {
         self.each.retain(|_, bucket| !bucket.is_full(now));
     }
 }
 
 /// A rate limit per source.
 #[derive(Debug)]
-pub(crate) struct Rates {
+pub(crate) struct SourceRateLimiter {
     rate: Rate,
     buckets: Mutex<Buckets<Source>>,
 }
 
-impl Rates {
+impl SourceRateLimiter {
     pub(crate) const fn new(most: u32, window: Duration) -> Self {
         let rate = Rate::new(most, window);
         Self { rate, buckets: Mutex::new(Buckets::new(rate, SOURCES_MAX)) }
@@ -136,7 +136,7 @@ impl Rates {
     /// `too_many_requests`.
     pub(crate) fn allow(&self, from: IpAddr, now: Duration) -> Result<(), Refusal> {
         let mut buckets = lock(&self.buckets);
-        if buckets.take(&Source::of(from), now) {
+        if buckets.take(&Source::from_address(from), now) {
             return Ok(());
         }
         let Rate { most, window } = self.rate;
@@ -147,7 +147,7 @@ impl Rates {
 
 /// Picks the entry of a full list to evict for `newcomer`: the first of the source with the most entries, provided that
 /// it keeps as many as the newcomer will have. A source's only entry is never evicted.
-pub(crate) fn gives_way<S: Ord, T>(entries: impl IntoIterator<Item = (S, T)>, newcomer: &S) -> Option<T> {
+pub(crate) fn pick_eviction<S: Ord, T>(entries: impl IntoIterator<Item = (S, T)>, newcomer: &S) -> Option<T> {
     let mut sources: BTreeMap<S, (usize, usize, T)> = BTreeMap::new();
     for (at, (source, entry)) in entries.into_iter().enumerate() {
         sources.entry(source).or_insert((0, at, entry)).0 += 1;
@@ -167,9 +167,9 @@ mod tests {
 
     // spec: CO-5
     #[test]
-    fn each_source_has_its_own_count_and_a_flood_of_sources_shares_one() {
+    fn sources_have_own_buckets_and_overflow_shares_one() {
         let second = Duration::from_secs(1);
-        let rates = Rates::new(3, second);
+        let rates = SourceRateLimiter::new(3, second);
         let taken = |from: &str, now| (0..10).filter(|_| rates.allow(ip(from), now).is_ok()).count();
         assert_eq!(taken("192.0.2.1", second), 3);
         assert_eq!(taken("::ffff:192.0.2.1", second), 0, "IPv4-mapped is IPv4");
@@ -186,7 +186,7 @@ mod tests {
 
     // spec: CO-220
     #[test]
-    fn a_rate_slides() {
+    fn bucket_refills_evenly() {
         let rate = Rate::new(10, Duration::from_secs(1));
         let bucket = Bucket::default();
         let taken = |millis| (0..50).filter(|_| bucket.take(rate, Duration::from_millis(millis))).count();
@@ -199,9 +199,9 @@ mod tests {
 
     // spec: CO-221
     #[test]
-    fn in_a_full_list_the_source_with_most_entries_gives_way_and_never_a_single_one() {
+    fn eviction_picks_busiest_source_never_a_sole_entry() {
         let check = |sources: &[u8], newcomer: u8, want: Option<usize>| {
-            assert_eq!(gives_way(sources.iter().zip(0..), &&newcomer), want, "{sources:?} {newcomer}");
+            assert_eq!(pick_eviction(sources.iter().zip(0..), &&newcomer), want, "{sources:?} {newcomer}");
         };
         check(&[1, 2, 2, 3, 3, 3], 9, Some(3));
         check(&[1, 3, 3, 2, 2], 9, Some(1));

@@ -16,7 +16,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
@@ -28,8 +28,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 use crate::failure::{Failure, failed};
 use crate::lock::{read, write};
 use crate::random;
-use crate::refusal::chain;
-use crate::store::layout::name;
+use crate::refusal::error_chain;
+use crate::store::layout::file_name;
 
 /// Mode of both files.
 const MODE: u32 = 0o600;
@@ -46,26 +46,26 @@ pub struct EndpointCertificate {
     dir: PrivateDir,
     file: FileName,
     names: EndpointNames,
-    key: NodeKey,
+    key: PrivateKey,
     csr: String,
     root: Option<CertificateDer<'static>>,
     signing: Arc<dyn rustls::sign::SigningKey>,
-    current: RwLock<Option<Current>>,
+    current: RwLock<Option<ServedCertificate>>,
 }
 
-struct Current {
+struct ServedCertificate {
     pem: String,
     certified: CertifiedKey,
     not_after: UnixTime,
     /// Whether it covers all configured names.
-    ours: bool,
+    covers_names: bool,
 }
 
-impl Current {
+impl ServedCertificate {
     /// Covering the configured names outranks a later expiry: a newly added name must be served however long the
     /// previous certificate lasts.
-    const fn worth(&self) -> (bool, UnixTime) {
-        (self.ours, self.not_after)
+    const fn preference(&self) -> (bool, UnixTime) {
+        (self.covers_names, self.not_after)
     }
 }
 
@@ -80,14 +80,22 @@ impl EndpointCertificate {
             .map_err(failed("cannot use the directory of the controller's TLS key"))?;
         let key = load_key(&dir)?;
         let pkcs8 = key.to_pem().map_err(failed(NO_TLS))?;
-        let der = pem::one(&pkcs8, "PRIVATE KEY", usize::MAX).map_err(failed(NO_TLS))?;
+        let der = pem::decode_one(&pkcs8, "PRIVATE KEY", usize::MAX).map_err(failed(NO_TLS))?;
         let signing =
             ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).map_err(failed(NO_TLS))?;
-        let csr = csr::endpoint_build(&names, &key);
-        let endpoint =
-            Self { dir, file: name("endpoint.pem")?, names, key, csr, root: None, signing, current: RwLock::new(None) };
+        let csr = csr::build_endpoint(&names, &key);
+        let endpoint = Self {
+            dir,
+            file: file_name("endpoint.pem")?,
+            names,
+            key,
+            csr,
+            root: None,
+            signing,
+            current: RwLock::new(None),
+        };
         if let Err(error) = endpoint.reload() {
-            tracing::warn!("ignoring the TLS certificate file: {}", chain(&error));
+            tracing::warn!("ignoring the TLS certificate file: {}", error_chain(&error));
         }
         Ok(endpoint)
     }
@@ -119,10 +127,10 @@ impl EndpointCertificate {
         let loaded = self.dir.read(&self.file, max, FileRules::private()).map_err(failed(UNREADABLE))?;
         let Loaded::Found(bytes) = loaded else { return Ok(false) };
         let text = String::from_utf8(bytes).map_err(failed(NOT_OURS))?;
-        if self.serves(&text) {
+        if self.is_serving(&text) {
             return Ok(false);
         }
-        self.serve(self.certified(text)?);
+        self.set_current(self.parse_chain(text)?);
         Ok(true)
     }
 
@@ -130,28 +138,28 @@ impl EndpointCertificate {
     ///
     /// # Errors
     /// It is not a certificate for our key, or cannot be written. The served certificate stays.
-    pub fn take(&self, chain: &str) -> Result<bool, Failure> {
-        if self.serves(chain) {
+    pub fn install_if_better(&self, chain: &str) -> Result<bool, Failure> {
+        if self.is_serving(chain) {
             return Ok(false);
         }
-        let current = self.certified(chain.to_owned())?;
-        let served = read(&self.current).as_ref().map(Current::worth);
-        if served.is_some_and(|served| current.worth() <= served) {
+        let current = self.parse_chain(chain.to_owned())?;
+        let served = read(&self.current).as_ref().map(ServedCertificate::preference);
+        if served.is_some_and(|served| current.preference() <= served) {
             // No better than the current certificate, whether installed by hand or from an earlier answer.
             return Ok(false);
         }
         crash_point!("controller/endpoint-answered", self.dir.path()).map_err(failed(UNWRITABLE))?;
         self.dir.replace(&self.file, chain.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
-        self.serve(current);
+        self.set_current(current);
         Ok(true)
     }
 
-    fn serves(&self, pem: &str) -> bool {
+    fn is_serving(&self, pem: &str) -> bool {
         let current = read(&self.current);
         current.as_ref().is_some_and(|current| current.pem == pem)
     }
 
-    fn serve(&self, current: Current) {
+    fn set_current(&self, current: ServedCertificate) {
         *write(&self.current) = Some(current);
     }
 
@@ -167,8 +175,8 @@ impl EndpointCertificate {
         })
     }
 
-    fn certified(&self, chain: String) -> Result<Current, Failure> {
-        let ders = pem::many(&chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX)
+    fn parse_chain(&self, chain: String) -> Result<ServedCertificate, Failure> {
+        let ders = pem::decode_many(&chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX)
             .map_err(failed("the controller's TLS certificate is not a PEM chain"))?;
         let leaf = ders.first().ok_or_else(|| Failure::new(NOT_OURS))?;
         let leaf = x509_cert::Certificate::from_der(leaf).map_err(failed(NOT_OURS))?;
@@ -177,7 +185,7 @@ impl EndpointCertificate {
         let certificates = ders.into_iter().map(CertificateDer::from).collect();
         let certified = CertifiedKey::new(certificates, Arc::clone(&self.signing));
         certified.keys_match().map_err(failed(NOT_OURS))?;
-        Ok(Current { pem: chain, certified, not_after: UnixTime::from_secs(not_after), ours })
+        Ok(ServedCertificate { pem: chain, certified, not_after: UnixTime::from_secs(not_after), covers_names: ours })
     }
 }
 
@@ -190,8 +198,8 @@ impl fmt::Debug for EndpointCertificate {
 impl ResolvesServerCert for EndpointCertificate {
     /// Returns the certificate, unless the client asks for a name that is not ours (H-10).
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if let Some(asked) = hello.server_name()
-            && !self.names.iter().any(|name| matches!(name, EndpointName::Dns(name) if name.as_str() == asked))
+        if let Some(requested) = hello.server_name()
+            && !self.names.iter().any(|name| matches!(name, EndpointName::Dns(name) if name.as_str() == requested))
         {
             return None;
         }
@@ -202,17 +210,17 @@ impl ResolvesServerCert for EndpointCertificate {
     }
 }
 
-fn load_key(dir: &PrivateDir) -> Result<NodeKey, Failure> {
-    let file = name("endpoint.key")?;
-    let cure =
+fn load_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
+    let file = file_name("endpoint.key")?;
+    let hint =
         format!("{} is not a private key; move it away, and a new one will be created", dir.path_of(&file).display());
     if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).map_err(failed(UNREADABLE))? {
         let text = zeroize::Zeroizing::new(bytes);
-        let text = std::str::from_utf8(&text).map_err(failed(&cure))?;
-        return NodeKey::from_pem(text).map_err(failed(cure));
+        let text = std::str::from_utf8(&text).map_err(failed(&hint))?;
+        return PrivateKey::from_pem(text).map_err(failed(hint));
     }
     let key = random::key()?;
-    let text = key.to_pem().map_err(failed(cure))?;
+    let text = key.to_pem().map_err(failed(hint))?;
     dir.create_new(&file, text.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
     Ok(key)
 }
@@ -253,26 +261,26 @@ mod tests {
 
     // spec: HT-200
     #[test]
-    fn a_name_that_was_added_is_served_at_once_whatever_the_former_end() {
+    fn certificate_with_added_name_replaces_longer_lived_one() {
         let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join("lucia-tls-XXXXXX")).unwrap();
         let before = ["controller.test", "192.0.2.7"];
         let after = ["controller.test", "192.0.2.7", "2001:db8::7", "other.test"];
         let endpoint = EndpointCertificate::open(&dir, names(&before)).unwrap();
-        assert!(endpoint.take(&signed(&endpoint, 2090)).unwrap());
-        assert!(!endpoint.take(&signed(&endpoint, 2089)).unwrap(), "an older answer for the same names");
+        assert!(endpoint.install_if_better(&signed(&endpoint, 2090)).unwrap());
+        assert!(!endpoint.install_if_better(&signed(&endpoint, 2089)).unwrap(), "an older answer for the same names");
         let former = signed(&endpoint, 2095);
 
         let endpoint = EndpointCertificate::open(&dir, names(&after)).unwrap();
-        assert!(endpoint.take(&signed(&endpoint, 2030)).unwrap());
-        let asked = UnixTime::from_secs(1_893_456_000);
-        assert_eq!(endpoint.not_after(), Some(asked), "2030-01-01");
-        assert!(!endpoint.take(&former).unwrap(), "an answer for the names before, with a later end");
-        assert_eq!(endpoint.not_after(), Some(asked));
+        assert!(endpoint.install_if_better(&signed(&endpoint, 2030)).unwrap());
+        let expected = UnixTime::from_secs(1_893_456_000);
+        assert_eq!(endpoint.not_after(), Some(expected), "2030-01-01");
+        assert!(!endpoint.install_if_better(&former).unwrap(), "an answer for the names before, with a later end");
+        assert_eq!(endpoint.not_after(), Some(expected));
 
         // After a name is removed the certificate has one name too many, and may be used until it expires.
         let endpoint = EndpointCertificate::open(&dir, names(&before)).unwrap();
-        assert!(!endpoint.take(&signed(&endpoint, 2029)).unwrap());
-        assert!(endpoint.take(&signed(&endpoint, 2031)).unwrap());
+        assert!(!endpoint.install_if_better(&signed(&endpoint, 2029)).unwrap());
+        assert!(endpoint.install_if_better(&signed(&endpoint, 2031)).unwrap());
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -28,7 +28,7 @@ fn run(args: &[&str]) -> Output {
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let guard = std::thread::spawn(move || {
         // Nothing is ever sent. The sender is dropped once the program has exited.
-        if is_done.recv_timeout(PATIENCE) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+        if is_done.recv_timeout(TIMEOUT) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             let _ = kill(pid, Signal::SIGKILL);
         }
     });
@@ -38,7 +38,7 @@ fn run(args: &[&str]) -> Output {
     output
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Scratch(PathBuf);
 
@@ -77,14 +77,14 @@ impl Drop for Running {
 }
 
 impl Running {
-    fn end(&mut self) -> Option<i32> {
+    fn terminate(&mut self) -> Option<i32> {
         kill(Pid::from_raw(i32::try_from(self.0.id()).unwrap()), Signal::SIGTERM).unwrap();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(Instant::now() < until, "no end within {PATIENCE:?} of SIGTERM");
+            assert!(Instant::now() < until, "no end within {TIMEOUT:?} of SIGTERM");
             std::thread::park_timeout(Duration::from_millis(5));
         }
     }
@@ -104,7 +104,7 @@ fn wait_for(path: &Path) -> String {
 
 // spec: CT-3
 #[test]
-fn exit_codes_say_what_kind_of_failure_it_was() {
+fn exit_codes_distinguish_failures() {
     let dir = Scratch::new();
     let settings = dir.file("controller.toml");
     std::fs::write(dir.0.join("wrong.toml"), "no-such-setting = 1\n").unwrap();
@@ -130,16 +130,16 @@ fn exit_codes_say_what_kind_of_failure_it_was() {
         (vec!["audit", "verify", "--config", &settings], 1, "audit"),
     ] {
         let output = run(&args);
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {said}");
-        assert!(said.contains(says), "{args:?}: {said}");
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text);
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
+        assert!(text.contains(says), "{args:?}: {text}");
     }
 }
 
 // spec: HT-25
 #[test]
-fn it_starts_tells_systemd_and_ends_in_order_on_sigterm() {
+fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
     let dir = Scratch::new();
     let socket = UnixDatagram::bind(dir.0.join("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -160,8 +160,8 @@ fn it_starts_tells_systemd_and_ends_in_order_on_sigterm() {
             break;
         }
         let count = socket.recv(&mut buffer).unwrap();
-        let said = String::from_utf8_lossy(&buffer[..count]).into_owned();
-        wanted.retain(|want| !said.starts_with(want));
+        let text = String::from_utf8_lossy(&buffer[..count]).into_owned();
+        wanted.retain(|want| !text.starts_with(want));
     }
     assert!(wanted.is_empty(), "systemd was never told {wanted:?}");
     assert!(wait_for(Path::new(&ready)).starts_with("127.0.0.1:"));
@@ -175,7 +175,7 @@ fn it_starts_tells_systemd_and_ends_in_order_on_sigterm() {
     assert_eq!(second.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&second.stderr).contains(&running.0.id().to_string()), "{second:?}");
 
-    assert_eq!(running.end(), Some(0));
+    assert_eq!(running.terminate(), Some(0));
     let mut log = String::new();
     running.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     assert!(log.contains("stopping") && log.contains("stopped"), "{log}");
@@ -202,11 +202,11 @@ fn it_starts_tells_systemd_and_ends_in_order_on_sigterm() {
     let mut running = Running(child);
     wait_for(Path::new(&ready));
     assert_eq!(std::fs::read_to_string(dir.0.join("state/tls/endpoint.key")).unwrap(), key);
-    assert_eq!(running.end(), Some(0));
+    assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
-fn a_log_that_cannot_be_written_ends_nothing() {
+fn unwritable_log_is_not_fatal() {
     let dir = Scratch::new();
     let ready = dir.file("ready");
     let full = || std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
@@ -218,5 +218,5 @@ fn a_log_that_cannot_be_written_ends_nothing() {
         .unwrap();
     let mut running = Running(child);
     wait_for(Path::new(&ready));
-    assert_eq!(running.end(), Some(0));
+    assert_eq!(running.terminate(), Some(0));
 }

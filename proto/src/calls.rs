@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::base::code::Code;
-use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, REQUESTS_HELD, RESULTS_CALL_MAX};
+use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
 use crate::node::{answer, challenge, first_contact, heartbeat, report, requests};
 
 /// One call; `W` says who may make it.
@@ -19,26 +19,26 @@ pub struct CallSpec<W> {
     /// The path, with any `{id}` or `{code}` placeholder.
     pub path: &'static str,
     /// The allowed query parameters.
-    pub query: &'static [Query],
+    pub query: &'static [QueryParam],
     /// Who may call.
-    pub who: W,
+    pub access: W,
     /// Maximum body size in bytes; 0 means no body.
     pub body_max: usize,
     /// How the response is delivered.
-    pub answer: Delivery,
+    pub delivery: Delivery,
     /// Error codes that it can return, in addition to those common to all calls.
-    pub refuses: &'static [Code],
+    pub error_codes: &'static [Code],
     /// A description of the call.
-    pub words: &'static str,
+    pub description: &'static str,
 }
 
 /// How a response is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// Sent immediately, in one piece.
-    Whole,
+    Immediate,
     /// Sent in one piece, after waiting up to this long for something to send.
-    Held(Duration),
+    LongPoll(Duration),
     /// Server-Sent Events, which never end.
     Events,
     /// Streamed at the reader's pace for at most this long, and never held in memory in full.
@@ -47,7 +47,7 @@ pub enum Delivery {
 
 /// A query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Query {
+pub enum QueryParam {
     /// `after`: entries with a higher number.
     AfterNumber,
     /// `after`: entries with a later name.
@@ -60,7 +60,7 @@ pub enum Query {
     Wait(u64),
 }
 
-impl Query {
+impl QueryParam {
     /// Returns the parameter's name.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -72,7 +72,7 @@ impl Query {
     }
 }
 
-impl fmt::Display for Query {
+impl fmt::Display for QueryParam {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())?;
         match self {
@@ -118,14 +118,14 @@ macro_rules! calls {
             pub const fn row(self) -> $crate::calls::CallSpec<$by> {
                 match self {
                     $(Self::$name => {
-                        let query: &[$crate::calls::Query] = &[];
-                        $(let _ = query; let query: &[$crate::calls::Query] = &$query;)?
-                        let refuses: &[$crate::base::code::Code] = &[];
-                        $(let _ = refuses; let refuses: &[$crate::base::code::Code] = &$refuses;)?
-                        let answer = $crate::calls::Delivery::Whole;
-                        $(let _ = answer; let answer = $ends;)?
-                        let words = concat!($($doc),*);
-                        $crate::calls::CallSpec { method: $method, path: $path, query, who: $who, body_max: $max, answer, refuses, words }
+                        let query: &[$crate::calls::QueryParam] = &[];
+                        $(let _ = query; let query: &[$crate::calls::QueryParam] = &$query;)?
+                        let error_codes: &[$crate::base::code::Code] = &[];
+                        $(let _ = error_codes; let error_codes: &[$crate::base::code::Code] = &$refuses;)?
+                        let delivery = $crate::calls::Delivery::Immediate;
+                        $(let _ = delivery; let delivery = $ends;)?
+                        let description = concat!($($doc),*);
+                        $crate::calls::CallSpec { method: $method, path: $path, query, access: $who, body_max: $max, delivery, error_codes, description }
                     })*
                 }
             }
@@ -158,13 +158,13 @@ macro_rules! calls {
             /// Who may call.
             #[must_use]
             pub const fn caller(self) -> $by {
-                self.row().who
+                self.row().access
             }
 
             /// Returns the schemas of the request and the response.
             #[$schemas]
-            pub fn schemas(self, all: &mut schemars::SchemaGenerator) -> [schemars::Schema; 2] {
-                match self { $(Self::$name => [all.subschema_for::<$request>(), all.subschema_for::<$answer>()],)* }
+            pub fn schemas(self, generator: &mut schemars::SchemaGenerator) -> [schemars::Schema; 2] {
+                match self { $(Self::$name => [generator.subschema_for::<$request>(), generator.subschema_for::<$answer>()],)* }
             }
         }
 
@@ -195,12 +195,12 @@ pub enum Caller {
     /// Anyone, while the discovery window is open.
     WindowOpen,
     /// A machine in the journal, authenticated by its proof.
-    Device,
+    Machine,
     /// A managed node, authenticated by its proof and certificate.
     Node,
 }
 
-use Caller::{Anyone, Device, Node, WindowOpen};
+use Caller::{Anyone, Machine, Node, WindowOpen};
 
 calls! {
     /// Every call of machines and nodes.
@@ -211,27 +211,27 @@ calls! {
     /// Introduces a machine to the controller.
     Discover: "POST" "/api/boot/discover", WindowOpen, DISCOVER_BODY_MAX, report::DiscoverCall => first_contact::Discovered;
     /// Returns a challenge for one machine.
-    DeviceChallenge: "GET" "/api/boot/devices/{id}/challenge", Anyone, 0, () => challenge::Challenge;
+    MachineChallenge: "GET" "/api/boot/devices/{id}/challenge", Anyone, 0, () => challenge::Challenge;
     /// Returns the machine's current phase.
-    DeviceState: "GET" "/api/boot/devices/{id}", Device, 0, () => first_contact::DeviceState;
+    MachineState: "GET" "/api/boot/devices/{id}", Machine, 0, () => first_contact::MachineState;
     /// Returns the installation that was approved for the machine.
-    Installation: "GET" "/api/boot/devices/{id}/installation", Device, 0, () => first_contact::Installation;
+    Installation: "GET" "/api/boot/devices/{id}/installation", Machine, 0, () => first_contact::Installation;
     /// Claims the one-time permission to install.
-    Grant: "POST" "/api/boot/devices/{id}/grant", Device, BODY_MAX, report::DeviceCall => first_contact::Grant;
+    Grant: "POST" "/api/boot/devices/{id}/grant", Machine, BODY_MAX, report::MachineCall => first_contact::Grant;
     /// Reports the installer's progress.
-    Progress: "POST" "/api/boot/devices/{id}/progress", Device, BODY_MAX, report::DeviceCall => first_contact::Accepted;
+    Progress: "POST" "/api/boot/devices/{id}/progress", Machine, BODY_MAX, report::MachineCall => first_contact::Accepted;
     /// Requests the first certificate; 202 until the worker has answered.
-    Enroll: "POST" "/api/boot/devices/{id}/enroll", Device, BODY_MAX, report::DeviceCall => answer::SignedAnswer;
+    Enroll: "POST" "/api/boot/devices/{id}/enroll", Machine, BODY_MAX, report::MachineCall => answer::SignedAnswer;
     /// Returns a challenge for one node.
     NodeChallenge: "GET" "/api/nodes/{id}/challenge", Anyone, 0, () => challenge::Challenge;
     /// Reports that the node is online, and fetches its orders.
     Heartbeat: "POST" "/api/nodes/{id}/heartbeat", Node, BODY_MAX, report::NodeCall => heartbeat::HeartbeatReply;
     /// Renews the certificate; 202 until the worker has answered. The only call that accepts an expired certificate.
     Renew: "POST" "/api/nodes/{id}/renew", Node, BODY_MAX, report::NodeCall => answer::SignedAnswer;
-    /// A node leaves the fleet; its report is a [`report::Question`]. Safe to repeat.
+    /// A node leaves the fleet; its report is a [`report::BareReport`]. Safe to repeat.
     Leave: "POST" "/api/nodes/{id}/leave", Node, BODY_MAX, report::NodeCall => first_contact::Accepted;
     /// A node waits for its owners; its report is a [`requests::RequestsReport`].
-    Requests: "POST" "/api/nodes/{id}/requests", Node, BODY_MAX, report::NodeCall => requests::RequestsReply as Delivery::Held(REQUESTS_HELD);
+    Requests: "POST" "/api/nodes/{id}/requests", Node, BODY_MAX, report::NodeCall => requests::RequestsReply as Delivery::LongPoll(REQUESTS_LONG_POLL);
     /// A node reports on jobs and answers asks; the body is a [`ResultsBody`](crate::node::results::ResultsBody). Safe to repeat.
     Results: "POST" "/api/nodes/{id}/results", Node, RESULTS_CALL_MAX, report::BodyCall => first_contact::Accepted;
 }
@@ -243,17 +243,17 @@ mod tests {
 
     // spec: HT-1
     #[test]
-    fn no_two_rows_share_method_and_path_and_only_posts_take_bodies() {
+    fn routes_are_unique_and_only_posts_take_bodies() {
         let mut seen = std::collections::BTreeSet::new();
-        for row in Endpoint::ALL {
-            assert!(seen.insert((row.method(), row.path())), "{row:?}");
-            assert!(row.method() == "POST" || row.body_max() == 0, "{row:?}");
-            assert!(row.path().starts_with("/api/"), "{row:?}");
+        for spec in Endpoint::ALL {
+            assert!(seen.insert((spec.method(), spec.path())), "{spec:?}");
+            assert!(spec.method() == "POST" || spec.body_max() == 0, "{spec:?}");
+            assert!(spec.path().starts_with("/api/"), "{spec:?}");
         }
     }
 
     #[test]
-    fn ids_take_their_place() {
+    fn path_for_fills_in_the_id() {
         let id: NodeId = "0123456789abcdef0123456789abcdef".parse().unwrap();
         assert_eq!(Endpoint::Heartbeat.path_for(&id), format!("/api/nodes/{id}/heartbeat"));
     }

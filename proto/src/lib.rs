@@ -2,7 +2,7 @@
 //!
 //! The protocol in brief:
 //!
-//! 1. A machine makes a P-256 key ([`pki::key::NodeKey`]). The SHA-256 of its public key is the
+//! 1. A machine makes a P-256 key ([`pki::key::PrivateKey`]). The SHA-256 of its public key is the
 //!    [`pki::key::Fingerprint`]; the first 32 hex digits of that are the [`base::ids::NodeId`].
 //! 2. The controller issues a stateless [`node::challenge::Challenge`].
 //! 3. The machine signs `lucia-discovery-v1\n{challengeId}\n{nonce}\n{reportJson}` and sends the

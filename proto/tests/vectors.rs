@@ -16,13 +16,13 @@ use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::answer::{AnswerExpectation, AnswerPayload, SignedAnswer};
 use lucia_proto::node::challenge::{Challenge, NextChallenge, signed_text};
 use lucia_proto::node::enrollment::{
-    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal, agrees,
-    request_hash,
+    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal,
+    check_against_journal, request_hash,
 };
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{
-    BodyProof, DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, Progress, Proof,
-    Purpose, Question,
+    BareReport, BodyProof, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, NodeCall,
+    Progress, Proof, Purpose,
 };
 use lucia_proto::node::{first_contact, requests, results};
 use lucia_proto::pki::bundle::{Bundle, SignedBundle};
@@ -79,10 +79,10 @@ round_trips! {
     "requests-report.json": requests::RequestsReport,
     "results-body.json": results::ResultsBody,
     "challenge.json": Challenge,
-    "device-call.json": DeviceCall,
-    "device-state-new.json": first_contact::DeviceState,
-    "device-state-report.json": Question,
-    "device-state.json": first_contact::DeviceState,
+    "device-call.json": MachineCall,
+    "device-state-new.json": first_contact::MachineState,
+    "device-state-report.json": BareReport,
+    "device-state.json": first_contact::MachineState,
     "discover-call.json": DiscoverCall,
     "discover-report-join.json": Discover,
     "discover-report-running.json": Discover,
@@ -115,7 +115,7 @@ round_trips! {
     "identity-record-new.json": IdentityRecord,
     "identity-record.json": IdentityRecord,
     "installation-join.json": first_contact::Installation,
-    "installation-report.json": Question,
+    "installation-report.json": BareReport,
     "installation.json": first_contact::Installation,
     "journal-empty.json": Journal,
     "journal-frozen.json": Journal,
@@ -123,7 +123,7 @@ round_trips! {
     "journal-renamed-names.json": Journal,
     "journal-renamed.json": Journal,
     "journal.json": Journal,
-    "leave-report.json": Question,
+    "leave-report.json": BareReport,
     "next-challenge.json": NextChallenge,
     "node-call.json": NodeCall,
     "pending.json": first_contact::Pending,
@@ -164,12 +164,12 @@ fn the_signed_text_and_its_signatures_are_golden() {
     assert_eq!(text, vector!("signed-text.txt").as_bytes());
     assert_eq!(call.proof.report_json, vector!("heartbeat-full.json"));
     call.proof.verify::<Heartbeat>(&challenge.nonce, &key, &id, Purpose::Heartbeat).unwrap();
-    let call: DeviceCall = read(vector!("device-call.json"));
+    let call: MachineCall = read(vector!("device-call.json"));
     assert_eq!(call.proof.report_json, vector!("grant-report.json"));
     call.proof.verify::<GrantRequest>(&challenge.nonce, &key, &id, Purpose::Grant).unwrap();
     let call: HeaderProof = read(vector!("header-proof.json"));
     assert_eq!(call.proof.report_json, vector!("device-state-report.json"));
-    call.proof.verify::<Question>(&challenge.nonce, &key, &id, Purpose::DeviceState).unwrap();
+    call.proof.verify::<BareReport>(&challenge.nonce, &key, &id, Purpose::MachineState).unwrap();
     let DiscoverCall { challenge_id, report_json, signature, .. } = read(vector!("discover-call.json"));
     assert_eq!(report_json, vector!("discover-report.json"));
     let proof = Proof { challenge_id, report_json, signature };
@@ -178,10 +178,10 @@ fn the_signed_text_and_its_signatures_are_golden() {
 
 // spec: GB-4 (J-8)
 #[test]
-fn the_same_value_in_other_bytes_is_not_what_was_signed() {
+fn reencoded_report_fails_verification() {
     let challenge: Challenge = read(vector!("challenge.json"));
     let (key, id) = (key(), key().fingerprint().node_id());
-    let call: DeviceCall = read(vector!("device-call.json"));
+    let call: MachineCall = read(vector!("device-call.json"));
     for (from, to) in [
         (",\"", ", \""),
         ("\"grant\"", "\"gr\\u0061nt\""),
@@ -201,7 +201,7 @@ fn the_same_value_in_other_bytes_is_not_what_was_signed() {
 
 // spec: EN-20
 #[test]
-fn the_golden_files_tell_one_story() {
+fn golden_files_are_mutually_consistent() {
     let journal = Journal::from_bytes(vector!("journal.json").as_bytes()).unwrap();
     assert_eq!(journal.to_bytes().unwrap(), vector!("journal.json").as_bytes());
     assert_eq!(Journal::from_bytes(vector!("journal-empty.json").as_bytes()), Ok(Journal::empty()));
@@ -213,11 +213,11 @@ fn the_golden_files_tell_one_story() {
     assert_eq!(named.to_bytes().unwrap(), vector!("journal-renamed-names.json").as_bytes());
     assert!(named.events.last().unwrap().names.is_some() && renamed.events.last().unwrap().names.is_none());
     let request: EnrollmentRequest = read(vector!("enrollment-request.json"));
-    assert_eq!(agrees(&request, &journal, NOW), Ok(()));
+    assert_eq!(check_against_journal(&request, &journal, NOW), Ok(()));
     let file: EnrollmentAnswerFile = read(vector!("enrollment-answer.json"));
     assert_eq!(file.request_hash, request_hash(vector!("enrollment-request.json").as_bytes()));
     let signed = file.answer.unwrap();
-    let csr = pem::one(request.csr_pem.as_str(), "CERTIFICATE REQUEST", MAX).unwrap();
+    let csr = pem::decode_one(request.csr_pem.as_str(), "CERTIFICATE REQUEST", MAX).unwrap();
     let answer: AnswerPayload = read(vector!("answer.json"));
     let accepted = signed.accept(&AnswerExpectation {
         root: &Root::from_pem(&answer.ca_pem).unwrap(),

@@ -17,12 +17,12 @@ pub struct Hierarchy {
     /// Last part of its mount point, as `memory` or `cpu,cpuacct`; for cgroup2 alone it is `cgroup`.
     pub label: String,
     /// Which kind, and what to mount inside the node.
-    pub kind: Kind,
+    pub kind: HierarchyKind,
 }
 
 /// The kind of a hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum HierarchyKind {
     /// cgroup v1 with the options that select it: `memory`, or `none,name=systemd`.
     V1 {
         /// Mount options.
@@ -35,24 +35,24 @@ pub enum Kind {
 }
 
 /// Parses a host's hierarchies from `/proc/self/mountinfo` and `/proc/self/cgroup`.
-pub fn hierarchies(mountinfo: &str, own: &str) -> Vec<Hierarchy> {
+pub fn parse_hierarchies(mountinfo: &str, own: &str) -> Vec<Hierarchy> {
     let mut found: Vec<Hierarchy> = Vec::new();
     for line in mountinfo.lines() {
-        let Some(hierarchy) = hierarchy(line, own) else { continue };
+        let Some(hierarchy) = parse_hierarchy(line, own) else { continue };
         if found.iter().all(|known| known.kind != hierarchy.kind) {
             found.push(hierarchy);
         }
     }
-    let has_v1 = found.iter().any(|h| matches!(h.kind, Kind::V1 { .. }));
+    let has_v1 = found.iter().any(|h| matches!(h.kind, HierarchyKind::V1 { .. }));
     for hierarchy in &mut found {
-        if !has_v1 && hierarchy.kind == Kind::Hybrid {
-            hierarchy.kind = Kind::Unified;
+        if !has_v1 && hierarchy.kind == HierarchyKind::Hybrid {
+            hierarchy.kind = HierarchyKind::Unified;
         }
     }
     found
 }
 
-fn hierarchy(line: &str, own: &str) -> Option<Hierarchy> {
+fn parse_hierarchy(line: &str, own: &str) -> Option<Hierarchy> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(3);
     let (root, point) = (left.next()?, PathBuf::from(left.next()?));
@@ -60,13 +60,13 @@ fn hierarchy(line: &str, own: &str) -> Option<Hierarchy> {
     let (fstype, options) = (right.next()?, right.nth(1)?);
     let label = point.file_name()?.to_str()?.to_owned();
     let (kind, path) = match fstype {
-        "cgroup2" => (Kind::Hybrid, own_path(own, "")?),
+        "cgroup2" => (HierarchyKind::Hybrid, own_path(own, "")?),
         "cgroup" => {
-            let selected: Vec<&str> = options.split(',').filter(|option| selects(option)).collect();
+            let selected: Vec<&str> = options.split(',').filter(|option| is_selector_option(option)).collect();
             let named = selected.iter().any(|option| option.starts_with("name="));
             let path = own_path(own, selected.first()?)?;
             let selected = selected.join(",");
-            (Kind::V1 { options: if named { format!("none,{selected}") } else { selected } }, path)
+            (HierarchyKind::V1 { options: if named { format!("none,{selected}") } else { selected } }, path)
         }
         _ => return None,
     };
@@ -75,7 +75,7 @@ fn hierarchy(line: &str, own: &str) -> Option<Hierarchy> {
 }
 
 /// Filters out mount options that are neither a controller nor a name.
-fn selects(option: &str) -> bool {
+fn is_selector_option(option: &str) -> bool {
     !matches!(option, "rw" | "ro" | "xattr" | "noprefix" | "clone_children") && !option.starts_with("release_agent=")
 }
 
@@ -89,8 +89,8 @@ fn own_path<'a>(own: &'a str, controller: &str) -> Option<&'a str> {
 }
 
 /// The hierarchies of this host, as this process sees them.
-pub fn of_host() -> io::Result<Vec<Hierarchy>> {
-    Ok(hierarchies(&fs::read_to_string("/proc/self/mountinfo")?, &fs::read_to_string("/proc/self/cgroup")?))
+pub fn host_hierarchies() -> io::Result<Vec<Hierarchy>> {
+    Ok(parse_hierarchies(&fs::read_to_string("/proc/self/mountinfo")?, &fs::read_to_string("/proc/self/cgroup")?))
 }
 
 /// A subtree with the same name in each hierarchy. Removed on drop.
@@ -101,12 +101,12 @@ pub struct Subtree {
 
 impl Subtree {
     /// Creates the directories, and rolls back if one fails.
-    pub fn make(hierarchies: &[Hierarchy], name: &str) -> io::Result<Self> {
+    pub fn create(hierarchies: &[Hierarchy], name: &str) -> io::Result<Self> {
         let mut tree = Self { directories: Vec::new() };
         for hierarchy in hierarchies {
-            sweep(&hierarchy.home);
+            remove_stale_subtrees(&hierarchy.home);
             let directory = hierarchy.home.join(name);
-            if let Err(err) = make_one(hierarchy, &directory) {
+            if let Err(err) = create_cgroup(hierarchy, &directory) {
                 tree.directories.push(directory);
                 return Err(err);
             }
@@ -131,23 +131,23 @@ pub fn name_for(node: &str, owner: u32, number: u32) -> String {
 }
 
 /// Removes subtrees left behind by keepers that were killed before they could clean up.
-fn sweep(home: &Path) {
+fn remove_stale_subtrees(home: &Path) {
     for entry in fs::read_dir(home).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        if owner(&name.to_string_lossy()).is_some_and(|owner| !Path::new(&format!("/proc/{owner}")).exists()) {
+        if owner_pid(&name.to_string_lossy()).is_some_and(|owner| !Path::new(&format!("/proc/{owner}")).exists()) {
             let _ = remove_tree(&entry.path()); // refused by the kernel while a process is inside
         }
     }
 }
 
 /// Parses the owning process from a subtree's name.
-fn owner(name: &str) -> Option<u32> {
+fn owner_pid(name: &str) -> Option<u32> {
     let (node_and_owner, _number) = name.strip_prefix("lucia-")?.rsplit_once('-')?;
     node_and_owner.rsplit_once('-')?.1.parse().ok()
 }
 
-fn make_one(hierarchy: &Hierarchy, directory: &Path) -> io::Result<()> {
-    if hierarchy.kind == Kind::Unified {
+fn create_cgroup(hierarchy: &Hierarchy, directory: &Path) -> io::Result<()> {
+    if hierarchy.kind == HierarchyKind::Unified {
         // Delegating controllers can fail if other processes are in the cgroup; limits are then not enforced.
         let _ = fs::read_to_string(hierarchy.home.join("cgroup.controllers")).and_then(|controllers| {
             let wanted: Vec<String> = controllers.split_whitespace().map(|c| format!("+{c}")).collect();
@@ -157,7 +157,7 @@ fn make_one(hierarchy: &Hierarchy, directory: &Path) -> io::Result<()> {
     fs::create_dir(directory)?;
     // A new v1 cpuset is empty, and nothing can join an empty one.
     for file in ["cpuset.cpus", "cpuset.mems"] {
-        if matches!(hierarchy.kind, Kind::V1 { .. }) && directory.join(file).exists() {
+        if matches!(hierarchy.kind, HierarchyKind::V1 { .. }) && directory.join(file).exists() {
             fs::write(directory.join(file), fs::read(hierarchy.home.join(file))?)?;
         }
     }
@@ -193,10 +193,10 @@ mod tests {
     }
 
     #[test]
-    fn a_name_tells_its_owner_and_foreign_names_have_none() {
-        assert_eq!(owner(&name_for("web-1", 4711, 0)), Some(4711));
+    fn only_our_subtree_names_have_an_owner() {
+        assert_eq!(owner_pid(&name_for("web-1", 4711, 0)), Some(4711));
         for foreign in ["lucia-web", "web-4711-0", "lucia.slice", "lucia-web-x-0", "system.slice"] {
-            assert_eq!(owner(foreign), None, "{foreign}");
+            assert_eq!(owner_pid(foreign), None, "{foreign}");
         }
     }
 
@@ -204,7 +204,7 @@ mod tests {
     fn hybrid_hosts_have_each_controller_by_its_options() {
         let own = "4:cpu,cpuacct:/job\n2:name=systemd:/\n0::/\n";
         assert_eq!(
-            names(&hierarchies(HYBRID, own)),
+            names(&parse_hierarchies(HYBRID, own)),
             [
                 r#"/sys/fs/cgroup/cpu,cpuacct/job V1 { options: "cpu,cpuacct" } cpu,cpuacct"#,
                 r#"/sys/fs/cgroup/systemd/ V1 { options: "none,name=systemd" } systemd"#,
@@ -217,16 +217,16 @@ mod tests {
     fn cgroup2_alone_is_unified_and_starts_at_our_own_cgroup() {
         let line = "30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
         assert_eq!(
-            names(&hierarchies(line, "0::/user.slice/run-1.scope\n")),
+            names(&parse_hierarchies(line, "0::/user.slice/run-1.scope\n")),
             ["/sys/fs/cgroup/user.slice/run-1.scope Unified cgroup"]
         );
     }
 
     #[test]
-    fn a_mount_that_shows_only_our_part_is_used_from_there() {
+    fn partial_mount_is_used_from_its_root() {
         let line = "30 23 0:26 /docker/ab /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n";
         assert_eq!(
-            names(&hierarchies(line, "5:pids:/docker/ab/x\n")),
+            names(&parse_hierarchies(line, "5:pids:/docker/ab/x\n")),
             [r#"/sys/fs/cgroup/pids/x V1 { options: "pids" } pids"#]
         );
     }

@@ -27,36 +27,36 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::network::NetworkError;
-use crate::node::{Missing, NodeError};
-use crate::possible::site_possible;
+use crate::node::{MissingPrerequisite, NodeError};
+use crate::preflight::check_site_support;
 use crate::skip::workspace;
 use crate::wait::wait_every;
 
-use self::door::Door;
-use self::machine::Managed;
+use self::demo_dir::{DemoDir, GROUP, STEP_CA};
+use self::machine::ManagedNode;
 use self::page::Page;
-use self::place::{GROUP, Place, STEP_CA};
-use self::screen::{Screen, Who};
-use self::second::Second;
+use self::port_forward::PortForward;
+use self::second_machine::SecondMachine;
 use self::site::Site;
+use self::timeline::{Actor, Timeline};
 
+mod cleanup;
 mod daemon;
+mod demo_dir;
 mod directory;
-mod door;
-mod left;
 mod login;
 mod machine;
 pub mod measure;
 mod owner;
 mod page;
-mod place;
-pub mod screen;
-mod second;
+mod port_forward;
+mod second_machine;
 mod site;
 mod step_ca;
+pub mod timeline;
 
 /// How often the second machine is polled while the demo stays up.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The demo's options.
 #[derive(Debug, Clone, Default)]
@@ -78,7 +78,7 @@ pub struct Options {
 pub enum DemoError {
     /// The machine cannot run nodes.
     #[error(transparent)]
-    Missing(#[from] Missing),
+    Missing(#[from] MissingPrerequisite),
     /// A program was not built.
     #[error("{} is not built. Fix: run cargo build --workspace --bins, or make demo", path.display())]
     NoProgram {
@@ -115,7 +115,7 @@ pub enum DemoError {
     },
     /// An I/O error in the demo's directory.
     #[error("cannot create or read {}", path.display())]
-    Place {
+    Io {
         /// The file or directory.
         path: PathBuf,
         /// The cause.
@@ -127,7 +127,7 @@ pub enum DemoError {
         "cannot serve the page on 127.0.0.1 port {port}. Fix: run the demo as root, on a machine with a loopback \
          interface"
     )]
-    Door {
+    PortForward {
         /// The port.
         port: u16,
         /// The cause.
@@ -153,47 +153,47 @@ pub enum DemoError {
         err: io::Error,
     },
     /// A command failed.
-    #[error("{command} ({status}): {said}")]
-    Refused {
+    #[error("{command} ({status}): {output}")]
+    CommandFailed {
         /// The command.
         command: String,
         /// Its exit status.
         status: String,
         /// Its output.
-        said: String,
+        output: String,
     },
     /// A command's output could not be parsed.
-    #[error("unexpected answer {said:?}")]
-    Answer {
+    #[error("unexpected answer {output:?}")]
+    BadOutput {
         /// The output.
-        said: String,
+        output: String,
         /// What is wrong with it.
         #[source]
         err: serde_json::Error,
     },
     /// The worker or the controller exited.
-    #[error("the {name} exited ({status}). {said}")]
-    Ended {
+    #[error("the {name} exited ({status}). {output}")]
+    Exited {
         /// The program's name.
         name: &'static str,
         /// Its exit status.
         status: String,
         /// The end of its log.
-        said: String,
+        output: String,
     },
     /// A wait timed out.
-    #[error("timed out after {seconds} s waiting for {what}. {said}")]
-    Waited {
+    #[error("timed out after {seconds} s waiting for {what}. {output}")]
+    TimedOut {
         /// What was waited for.
         what: &'static str,
         /// The timeout.
         seconds: u64,
         /// The programs' last output.
-        said: String,
+        output: String,
     },
     /// The two ends show different values.
     #[error("{what} does not match: {one} at one end, {other} at the other; nothing was approved")]
-    Differ {
+    Mismatch {
         /// What was compared.
         what: &'static str,
         /// The value on the machine.
@@ -202,36 +202,36 @@ pub enum DemoError {
         other: String,
     },
     /// Expected output is missing.
-    #[error("{what} is missing from the output: {said}")]
+    #[error("{what} is missing from the output: {output}")]
     NotShown {
         /// What is missing.
         what: &'static str,
         /// What was shown.
-        said: String,
+        output: String,
     },
 }
 
-pub use page::possible as page_possible;
+pub use page::check_browser as page_possible;
 
 /// A running fleet with one Managed node.
 pub struct RunningDemo {
-    node: Managed,
-    second: Option<Second>,
+    node: ManagedNode,
+    second: Option<SecondMachine>,
     site: Site,
 }
 
 /// Brings everything up to the node's first heartbeat.
-pub fn raise(options: &Options, screen: &Screen) -> Result<RunningDemo, DemoError> {
-    site_possible()?;
-    let helper = std::env::current_exe().map_err(|err| DemoError::Place { path: "/proc/self/exe".into(), err })?;
+pub fn start_fleet(options: &Options, screen: &Timeline) -> Result<RunningDemo, DemoError> {
+    check_site_support()?;
+    let helper = std::env::current_exe().map_err(|err| DemoError::Io { path: "/proc/self/exe".into(), err })?;
     let beside = helper.parent().map(PathBuf::from).unwrap_or_default();
     let bin = options.bin.clone().unwrap_or(beside);
     let dir = options.dir.clone().unwrap_or_else(|| workspace().join("target/demo"));
-    let door = Door::take().map_err(|err| DemoError::Door { port: 0, err })?;
-    let place = Place::prepare(&dir, &bin, &helper, options.step_ca.clone(), &door.origin())?;
-    screen.say(Who::Demo, &format!("everything runs in {} and in its own namespaces", place.dir.display()));
-    let mut site = Site::start(place, door, screen)?;
-    owner::first(&mut site, screen)?;
+    let forward = PortForward::bind().map_err(|err| DemoError::PortForward { port: 0, err })?;
+    let place = DemoDir::prepare(&dir, &bin, &helper, options.step_ca.clone(), &forward.origin())?;
+    screen.print_entry(Actor::Demo, &format!("everything runs in {} and in its own namespaces", place.dir.display()));
+    let mut site = Site::start(place, forward, screen)?;
+    owner::add_first_owner(&mut site, screen)?;
     let order = machine::install(&mut site, screen)?;
     let node = machine::boot_managed(&mut site, order, options.late_directory, screen)?;
     Ok(RunningDemo { node, second: None, site })
@@ -239,34 +239,34 @@ pub fn raise(options: &Options, screen: &Screen) -> Result<RunningDemo, DemoErro
 
 /// Runs the whole demo.
 pub fn demo(options: &Options) -> Result<(), DemoError> {
-    let screen = Screen::stdout();
+    let screen = Timeline::stdout();
     if options.once {
-        page::possible()?;
+        page::check_browser()?;
     }
-    let mut demo = raise(options, &screen)?;
+    let mut demo = start_fleet(options, &screen)?;
     let page = if options.once { Some(Page::open(&demo.site, &screen)?) } else { None };
-    login::story(&mut demo, page.as_ref(), &screen)?;
+    login::run_scenario(&mut demo, page.as_ref(), &screen)?;
     match page {
         Some(page) => page.admit_second(&mut demo, &screen)?,
-        None => demo.second = Some(Second::boot(&demo.site, &screen)?),
+        None => demo.second = Some(SecondMachine::boot(&demo.site, &screen)?),
     }
-    screen.plain(&demo.node.last_line());
+    screen.print_plain(&demo.node.last_line());
     if !options.once {
-        screen.plain(&try_next(&demo.site, demo.second.as_ref())?);
+        screen.print_plain(&suggestions(&demo.site, demo.second.as_ref())?);
         wait_for_ctrl_c(demo.second.as_ref(), &screen);
-        screen.say(Who::Demo, "stopping");
+        screen.print_entry(Actor::Demo, "stopping");
     }
     let dir = demo.site.place.dir.clone();
-    demo.end()?;
+    demo.shut_down()?;
     if !options.once {
-        screen.say(Who::Demo, &left::last_word(&left::running(&dir)));
+        screen.print_entry(Actor::Demo, &cleanup::closing_message(&cleanup::running_programs(&dir)));
     }
     Ok(())
 }
 
 impl RunningDemo {
     /// Shuts the node down, then controller and worker.
-    pub fn end(self) -> Result<(), DemoError> {
+    pub fn shut_down(self) -> Result<(), DemoError> {
         drop(self.second);
         self.node.node.stop()?;
         drop(self.site);
@@ -274,9 +274,9 @@ impl RunningDemo {
     }
 }
 
-fn try_next(site: &Site, second: Option<&Second>) -> Result<String, DemoError> {
+fn suggestions(site: &Site, second: Option<&SecondMachine>) -> Result<String, DemoError> {
     let place = &site.place;
-    let dir = place::word(&place.dir);
+    let dir = demo_dir::shell_word(&place.dir);
     Ok(format!(
         "\nThe demo keeps running until you press Ctrl-C.\n\n{page}\nIn another terminal, as root:\n\x20 \
          {dir}/luciactl nodes\n\x20 {dir}/luciactl nodes show {host}\n\x20 {dir}/luciactl nodes events --follow\n\x20 \
@@ -284,27 +284,33 @@ fn try_next(site: &Site, second: Option<&Second>) -> Result<String, DemoError> {
          systemctl status lucia-node-agent\n\x20 {dir}/node                    a shell on the node\n{login}\x20 \
          {dir}/{owner} remove {host}    order the node to wipe its identity and the fleet's access\nLogs: {dir}/log; \
          settings: {dir}/etc",
-        host = place::HOSTNAME,
-        login = login::try_next(place),
+        host = demo_dir::HOSTNAME,
+        login = login::suggestions(place),
         owner = owner::OWNER,
-        page = page::try_next(site, second)?,
+        page = page::instructions(site, second)?,
     ))
 }
 
 /// Waits for Ctrl-C, and announces once when the second machine is approved. The demo's programs are in their own
 /// process groups and keep running.
-fn wait_for_ctrl_c(second: Option<&Second>, screen: &Screen) {
+fn wait_for_ctrl_c(second: Option<&SecondMachine>, screen: &Timeline) {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
     if signals.thread_block().is_ok() {
-        let asked = || SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC);
-        if let (Some(second), Ok(asked)) = (second, asked()) {
-            let mut is_told = false;
-            while wait_every(LOOK_EVERY, LOOK_EVERY, || asked.read_signal().unwrap_or_default()).is_none() {
-                if !is_told && second.is_granted() {
-                    is_told = true;
-                    let what = format!("{} is approved and authorized to install, {}", second::SECOND, second::SCREEN);
-                    screen
-                        .say(Who::Console, &format!("{what} confirms it; the demo goes no further with this machine"));
+        let open_signal_fd = || SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC);
+        if let (Some(second), Ok(signal_fd)) = (second, open_signal_fd()) {
+            let mut is_announced = false;
+            while wait_every(POLL_INTERVAL, POLL_INTERVAL, || signal_fd.read_signal().unwrap_or_default()).is_none() {
+                if !is_announced && second.is_granted() {
+                    is_announced = true;
+                    let what = format!(
+                        "{} is approved and authorized to install, {}",
+                        second_machine::SECOND,
+                        second_machine::SCREEN
+                    );
+                    screen.print_entry(
+                        Actor::Console,
+                        &format!("{what} confirms it; the demo goes no further with this machine"),
+                    );
                 }
             }
         } else {

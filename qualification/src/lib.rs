@@ -4,14 +4,14 @@
 
 pub mod cgroup;
 pub mod demo;
-pub mod keeper;
 pub mod network;
 pub mod node;
 pub mod packages;
-pub mod possible;
+pub mod preflight;
 pub mod program;
 pub mod quickstart;
-pub mod seat;
+pub mod run_as;
 pub mod skip;
+pub mod supervisor;
 pub mod terminal;
 pub mod wait;

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use lucia_qualification::demo::screen::{Screen, Who};
+use lucia_qualification::demo::timeline::{Actor, Timeline};
 use lucia_qualification::demo::{self, Options};
-use lucia_qualification::keeper::{Plan, become_init, keep};
-use lucia_qualification::node::{Node, NodeSpec, node_root, possible};
+use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::quickstart::{Lab, Quickstart, QuickstartFigures};
-use lucia_qualification::seat::Seat;
+use lucia_qualification::run_as::RunAs;
+use lucia_qualification::supervisor::{BootPlan, become_init, supervise};
 use lucia_qualification::{network, skip};
 
 #[derive(Parser)]
@@ -82,11 +82,11 @@ enum Verb {
     /// Check whether this machine can run container nodes; exit 1 if it cannot
     NodePossible,
     #[command(hide = true)]
-    NodeKeeper { plan: String },
+    NodeSupervisor { plan: String },
     #[command(hide = true)]
     NodeInit { plan: String },
     #[command(hide = true)]
-    NetworkKeeper,
+    NetworkSupervisor,
     #[command(hide = true)]
     TakeSeat {
         seat: String,
@@ -121,23 +121,26 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
         }
         Verb::MeasureAgent { json, dir, bin } => measure_agent(json, dir, bin)?,
         Verb::NodePossible => {
-            possible()?;
+            check_node_support()?;
             println!("container nodes can run here");
         }
-        Verb::NodeKeeper { plan } => keep(&serde_json::from_str::<Plan>(&plan)?)?,
-        Verb::NodeInit { plan } => become_init(&serde_json::from_str::<Plan>(&plan)?)?,
-        Verb::NetworkKeeper => network::hold()?,
+        Verb::NodeSupervisor { plan } => supervise(&serde_json::from_str::<BootPlan>(&plan)?)?,
+        Verb::NodeInit { plan } => become_init(&serde_json::from_str::<BootPlan>(&plan)?)?,
+        Verb::NetworkSupervisor => network::supervise()?,
         Verb::TakeSeat { seat, program, arguments } => {
-            serde_json::from_str::<Seat>(&seat)?.take(&program, &arguments)?;
+            serde_json::from_str::<RunAs>(&seat)?.exec(&program, &arguments)?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<(), Failure> {
-    possible()?;
-    let (helper, screen) = (std::env::current_exe()?, Screen::stdout());
-    screen.say(Who::Demo, &format!("Preparing packages and bare {suite:?} machines for the README's first block."));
+    check_node_support()?;
+    let (helper, screen) = (std::env::current_exe()?, Timeline::stdout());
+    screen.print_entry(
+        Actor::Demo,
+        &format!("Preparing packages and bare {suite:?} machines for the README's first block."),
+    );
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
     let figures =
@@ -146,7 +149,7 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<
         });
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
-    screen.plain(&format!(
+    screen.print_plain(&format!(
         "quickstart: {lines} lines in {total:.1?}; the site took {setup:.1?}, signature to managed {admission:.1?}"
     ));
     Ok(())
@@ -180,8 +183,8 @@ fn shell(
     bind: Vec<PathBuf>,
     command: &[String],
 ) -> Result<ExitCode, Failure> {
-    possible()?;
-    let kept = upper.is_some();
+    check_node_support()?;
+    let is_persistent = upper.is_some();
     let upper = upper.unwrap_or_else(|| skip::workspace().join(format!("target/node-shell-{}", std::process::id())));
     let node = Node::boot(NodeSpec {
         helper: std::env::current_exe()?,
@@ -196,7 +199,7 @@ fn shell(
         if command.is_empty() { vec!["bash"] } else { command.iter().map(String::as_str).collect() };
     let status = node.command(&arguments).env("TERM", "xterm").status()?;
     node.stop()?;
-    if !kept {
+    if !is_persistent {
         std::fs::remove_dir_all(upper)?;
     }
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

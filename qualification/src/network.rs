@@ -32,24 +32,25 @@ pub enum NetworkError {
         err: io::Error,
     },
     /// The helper exited before the network was up.
-    #[error("cannot create the network namespace: {said}")]
+    #[error("cannot create the network namespace: {output}")]
     Ended {
         /// The helper's output.
-        said: String,
+        output: String,
     },
 }
 
 /// A running network. Dropping it stops its helper process; nodes still plugged in lose their link.
 #[derive(Debug)]
 pub struct Network {
-    holder: Child,
+    helper_process: Child,
 }
 
 /// How a node is plugged in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Plug {
     /// The id of the process that owns the network namespace.
-    pub holder: u32,
+    #[serde(rename = "holder")]
+    pub netns_pid: u32,
     /// The node's address.
     pub address: Ipv4Addr,
 }
@@ -57,9 +58,9 @@ pub struct Plug {
 impl Network {
     /// Creates the namespace and its bridge. `helper` is the built `lucia-qualification`.
     pub fn start(helper: &Path) -> Result<Self, NetworkError> {
-        let mut holder = Program::Built(helper.to_owned())
+        let mut helper_process = Program::Built(helper.to_owned())
             .command()
-            .arg("network-keeper")
+            .arg("network-supervisor")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -67,18 +68,18 @@ impl Network {
             .spawn()
             .map_err(|err| NetworkError::Helper { helper: helper.to_owned(), err })?;
         let mut line = String::new();
-        if let Some(out) = holder.stdout.take() {
+        if let Some(out) = helper_process.stdout.take() {
             let _ = BufReader::new(out).read_line(&mut line);
         }
         if line.trim() == "up" {
-            return Ok(Self { holder });
+            return Ok(Self { helper_process });
         }
-        let mut said = String::new();
-        if let Some(mut err) = holder.stderr.take() {
-            let _ = err.read_to_string(&mut said);
+        let mut output = String::new();
+        if let Some(mut err) = helper_process.stderr.take() {
+            let _ = err.read_to_string(&mut output);
         }
-        let _ = holder.wait();
-        Err(NetworkError::Ended { said: said.trim().to_owned() })
+        let _ = helper_process.wait();
+        Err(NetworkError::Ended { output: output.trim().to_owned() })
     }
 
     /// Returns the bridge's address, which every node can reach.
@@ -87,37 +88,37 @@ impl Network {
     }
 
     /// Returns the id of the process that owns the network namespace.
-    pub fn holder_pid(&self) -> u32 {
-        self.holder.id()
+    pub fn netns_pid(&self) -> u32 {
+        self.helper_process.id()
     }
 
     /// A plug with address 10.73.0.(10 + `number`). Two nodes need two numbers.
     pub fn plug(&self, number: u8) -> Plug {
         let [a, b, c, _] = HOST.octets();
-        Plug { holder: self.holder.id(), address: Ipv4Addr::new(a, b, c, number.saturating_add(10)) }
+        Plug { netns_pid: self.helper_process.id(), address: Ipv4Addr::new(a, b, c, number.saturating_add(10)) }
     }
 
     /// A command that runs `program` inside the network, with the host's files.
     pub fn command(&self, program: &Program) -> Command {
         let mut command = Program::Nsenter.command();
-        command.arg(enter(self.holder.id())).arg("--").arg(program.path());
+        command.arg(netns_flag(self.helper_process.id())).arg("--").arg(program.path());
         command
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        drop(self.holder.stdin.take()); // the holder ends when its input does
-        let _ = self.holder.wait();
+        drop(self.helper_process.stdin.take()); // the holder ends when its input does
+        let _ = self.helper_process.wait();
     }
 }
 
-fn enter(holder: u32) -> String {
-    format!("--net=/proc/{holder}/ns/net")
+fn netns_flag(netns_pid: u32) -> String {
+    format!("--net=/proc/{netns_pid}/ns/net")
 }
 
 /// Creates the namespace, prints `up`, and keeps it alive until standard input closes.
-pub fn hold() -> io::Result<()> {
+pub fn supervise() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)?;
     ip(&["link", "set", "lo", "up"])?;
     ip(&["link", "add", BRIDGE, "type", "bridge"])?;
@@ -134,19 +135,19 @@ pub fn plug_in(plug: &Plug) -> io::Result<()> {
     let peer = format!("node{last}");
     // The kernel removes a powered-off node's namespace, and its end of the link, asynchronously.
     let mut former = Program::Nsenter.command();
-    former.args([&enter(plug.holder), "ip", "link", "delete", &peer]);
+    former.args([&netns_flag(plug.netns_pid), "ip", "link", "delete", &peer]);
     let _ = run(former);
-    ip(&["link", "add", "eth0", "type", "veth", "peer", "name", &peer, "netns", &plug.holder.to_string()])?;
+    ip(&["link", "add", "eth0", "type", "veth", "peer", "name", &peer, "netns", &plug.netns_pid.to_string()])?;
     ip(&["address", "add", &format!("{}/{PREFIX}", plug.address), "dev", "eth0"])?;
     ip(&["link", "set", "eth0", "up"])?;
     ip(&["route", "add", "default", "via", &HOST.to_string()])?;
     let mut command = Program::Nsenter.command();
-    command.args([&enter(plug.holder), "ip", "link", "set", &peer, "master", BRIDGE, "up"]);
+    command.args([&netns_flag(plug.netns_pid), "ip", "link", "set", &peer, "master", BRIDGE, "up"]);
     run(command)
 }
 
 /// Brings up the loopback interface in the current namespace.
-pub fn loopback() -> io::Result<()> {
+pub fn bring_up_loopback() -> io::Result<()> {
     ip(&["link", "set", "lo", "up"])
 }
 

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::cgroup;
-use crate::keeper::{Layers, Plan, WITHHELD};
 use crate::network::Plug;
-pub use crate::possible::{Missing, host_runs_systemd, node_root, possible};
+pub use crate::preflight::{MissingPrerequisite, check_node_support, host_runs_systemd, node_root};
 use crate::program::Program;
+use crate::supervisor::{BootPlan, DROPPED_CAPABILITIES, Layers};
 use crate::wait::wait_for;
 
 /// A node's configuration.
@@ -40,7 +40,7 @@ pub struct NodeSpec {
 pub enum NodeError {
     /// The machine cannot run nodes.
     #[error(transparent)]
-    Missing(#[from] Missing),
+    Missing(#[from] MissingPrerequisite),
     /// The specification is invalid.
     #[error("{what}: {}", path.display())]
     Spec {
@@ -68,12 +68,12 @@ pub enum NodeError {
         err: io::Error,
     },
     /// The node's keeper exited before init responded.
-    #[error("node {name} did not start: {said}")]
+    #[error("node {name} did not start: {output}")]
     NotStarted {
         /// The node.
         name: String,
         /// The keeper's output.
-        said: String,
+        output: String,
     },
     /// The node should have rebooted, but kept running.
     #[error("node {name} did not shut down")]
@@ -96,7 +96,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Node {
     spec: NodeSpec,
-    keeper: Child,
+    supervisor: Child,
     leader: u32,
     boot_id: String,
 }
@@ -104,19 +104,19 @@ pub struct Node {
 impl Node {
     /// Boots a node and waits until its init has finished starting (`running` or `degraded`).
     pub fn boot(spec: NodeSpec) -> Result<Self, NodeError> {
-        Self::boot_by(spec, host_runs_systemd())
+        Self::boot_with(spec, host_runs_systemd())
     }
 
     /// Like [`Node::boot`], with or without systemd-nspawn.
-    pub fn boot_by(spec: NodeSpec, nspawn: bool) -> Result<Self, NodeError> {
+    pub fn boot_with(spec: NodeSpec, nspawn: bool) -> Result<Self, NodeError> {
         let plan = prepare(&spec, nspawn)?;
-        let said_in = spec.upper.join("keeper.log");
-        let log = fs::File::create(&said_in).map_err(|err| NodeError::Prepare { path: said_in.clone(), err })?;
+        let log_path = spec.upper.join("keeper.log");
+        let log = fs::File::create(&log_path).map_err(|err| NodeError::Prepare { path: log_path.clone(), err })?;
         let helper = Program::Built(spec.helper.clone());
         let not_run = |err| NodeError::Run { program: spec.helper.clone(), err };
-        let mut keeper = helper
+        let mut supervisor = helper
             .command()
-            .arg("node-keeper")
+            .arg("node-supervisor")
             .arg(serde_json::to_string(&plan).map_err(|err| not_run(err.into()))?)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -125,26 +125,26 @@ impl Node {
             .spawn()
             .map_err(not_run)?;
         let mut line = String::new();
-        if let Some(out) = keeper.stdout.take() {
+        if let Some(out) = supervisor.stdout.take() {
             let _ = BufReader::new(out).read_line(&mut line); // an error is an early end, told below
         }
         let leader = line.trim().strip_prefix("leader ").and_then(|pid| pid.parse().ok());
         let Some(leader) = leader else {
-            drop(keeper.stdin.take());
-            let _ = keeper.wait();
-            let said = fs::read_to_string(&said_in).unwrap_or_default().trim().to_owned();
-            return Err(NodeError::NotStarted { name: spec.name, said });
+            drop(supervisor.stdin.take());
+            let _ = supervisor.wait();
+            let output = fs::read_to_string(&log_path).unwrap_or_default().trim().to_owned();
+            return Err(NodeError::NotStarted { name: spec.name, output });
         };
         let boot_id = fs::read_to_string(format!("/proc/{leader}/root/proc/sys/kernel/random/boot_id"));
         let boot_id = boot_id.unwrap_or_default().trim().to_owned();
-        let mut node = Self { spec, keeper, leader, boot_id };
+        let mut node = Self { spec, supervisor, leader, boot_id };
         node.wait_until_started()?;
         Ok(node)
     }
 
     fn wait_until_started(&mut self) -> Result<(), NodeError> {
         let started = wait_for(BOOT_LIMIT, || {
-            if let Ok(Some(_)) = self.keeper.try_wait() {
+            if let Ok(Some(_)) = self.supervisor.try_wait() {
                 return Some(false);
             }
             let state = self.exec(&["systemctl", "is-system-running", "--wait"]).ok()?;
@@ -167,7 +167,7 @@ impl Node {
         command.arg(format!("--target={}", self.leader)).args(["--all", "--"]);
         // A process that enters keeps the host's capabilities; without this, `date -s` in a node would set the host's
         // clock.
-        command.arg(Program::Setpriv.path()).arg(format!("--bounding-set={WITHHELD}")).args(arguments);
+        command.arg(Program::Setpriv.path()).arg(format!("--bounding-set={DROPPED_CAPABILITIES}")).args(arguments);
         command
     }
 
@@ -195,28 +195,28 @@ impl Node {
 
     /// Cuts the node's power and boots it again.
     pub fn power_cycle(&mut self) -> Result<(), NodeError> {
-        drop(self.keeper.stdin.take());
-        let _ = self.keeper.wait();
+        drop(self.supervisor.stdin.take());
+        let _ = self.supervisor.wait();
         Self::boot(self.spec.clone()).map(|node| *self = node)
     }
 
     /// Shuts the node down as its own `poweroff` would, within 20 s, and cleans up.
     pub fn stop(mut self) -> Result<(), NodeError> {
         self.exec(&["systemctl", "--no-block", "poweroff"])?;
-        wait_for(STOP_LIMIT, || self.keeper.try_wait().ok().flatten());
+        wait_for(STOP_LIMIT, || self.supervisor.try_wait().ok().flatten());
         Ok(())
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        drop(self.keeper.stdin.take()); // the keeper kills what is left and clears up
-        let _ = self.keeper.wait();
+        drop(self.supervisor.stdin.take()); // the keeper kills what is left and clears up
+        let _ = self.supervisor.wait();
     }
 }
 
 /// Creates the node's directory and the plan for its keeper.
-fn prepare(spec: &NodeSpec, nspawn: bool) -> Result<Plan, NodeError> {
+fn prepare(spec: &NodeSpec, nspawn: bool) -> Result<BootPlan, NodeError> {
     let named = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if spec.name.is_empty() || spec.name.len() > 63 || !spec.name.chars().all(named) {
         return Err(NodeError::Spec { what: "not a host name", path: spec.name.clone().into() });
@@ -248,7 +248,7 @@ fn prepare(spec: &NodeSpec, nspawn: bool) -> Result<Plan, NodeError> {
     let boot_id = spec.upper.join("boot_id");
     let uuid = fs::read("/proc/sys/kernel/random/uuid").and_then(|uuid| fs::write(&boot_id, uuid));
     uuid.map_err(|err| NodeError::Prepare { path: boot_id.clone(), err })?;
-    Ok(Plan {
+    Ok(BootPlan {
         name: spec.name.clone(),
         lower,
         own,

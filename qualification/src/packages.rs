@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::node::NodeSpec;
-use crate::possible::{Missing, node_root};
+use crate::preflight::{MissingPrerequisite, node_root};
 use crate::program::Program;
 use crate::skip::workspace;
 
-/// Where a [`bare`] node sees the repository.
+/// Where a [`bare_spec`] node sees the repository.
 pub const REPOSITORY: &str = "/srv/lucia";
 
 /// The packages, each named after its program.
@@ -34,7 +34,7 @@ const SOURCES: [&str; 9] = [
 ];
 
 /// How long an outdated repository stays, since another test may still use it.
-const KEEP: Duration = Duration::from_secs(3600);
+const CACHE_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A release of Debian that the packages support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,31 +56,31 @@ impl Suite {
 }
 
 /// Whether nodes of both suites can run the programs in `programs`, which were linked against this machine's libc.
-pub fn possible(programs: &Path) -> Result<(), Missing> {
-    crate::possible::possible()?;
+pub fn check_prerequisites(programs: &Path) -> Result<(), MissingPrerequisite> {
+    crate::preflight::check_node_support()?;
     let libraries = Suite::Bookworm.root().join("usr/lib/x86_64-linux-gnu");
     let mut loader = Program::Built(libraries.join("ld-linux-x86-64.so.2")).command();
     loader.arg("--library-path").arg(&libraries).arg("--list").arg(programs.join("lucia-enrollment-worker"));
-    let (what, cure) = match loader.output() {
+    let (what, hint) = match loader.output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(_) => ("programs built here need a newer libc than bookworm's", "run the tests on bookworm"),
         Err(_) => ("there is no bookworm file system for amd64", "make setup"),
     };
-    Err(Missing { what: what.to_owned(), cure: cure.to_owned() })
+    Err(MissingPrerequisite { what: what.to_owned(), hint: hint.to_owned() })
 }
 
 /// The flat, signed repository of the programs in the directory `programs`. Made by debian/rules once, and again after a change.
 pub fn repository(programs: &Path) -> io::Result<PathBuf> {
-    cached(programs, None)
+    cached_repository(programs, None)
 }
 
 /// As [`repository`], with the same programs posing as another version.
 pub fn repository_as(programs: &Path, version: &str) -> io::Result<PathBuf> {
-    cached(programs, Some(version))
+    cached_repository(programs, Some(version))
 }
 
 /// Turns `spec` into a Debian without Lucia that sees `repository` at [`REPOSITORY`].
-pub fn bare(mut spec: NodeSpec, suite: Suite, repository: &Path) -> io::Result<NodeSpec> {
+pub fn bare_spec(mut spec: NodeSpec, suite: Suite, repository: &Path) -> io::Result<NodeSpec> {
     // Nodes reach no mirror, and apt would wait for it.
     let apt = spec.upper.join("root/etc/apt");
     fs::create_dir_all(&apt)?;
@@ -90,7 +90,7 @@ pub fn bare(mut spec: NodeSpec, suite: Suite, repository: &Path) -> io::Result<N
     Ok(spec)
 }
 
-fn cached(programs: &Path, version: Option<&str>) -> io::Result<PathBuf> {
+fn cached_repository(programs: &Path, version: Option<&str>) -> io::Result<PathBuf> {
     let (programs, cache) = (fs::canonicalize(programs)?, workspace().join("target/test-packages"));
     fs::create_dir_all(&cache)?;
     let lock = File::open(&cache)?;
@@ -98,33 +98,33 @@ fn cached(programs: &Path, version: Option<&str>) -> io::Result<PathBuf> {
     let mut stamp = DefaultHasher::new();
     version.hash(&mut stamp);
     for path in PACKAGES.map(|name| programs.join(name)).into_iter().chain(SOURCES.map(|name| workspace().join(name))) {
-        add_times(&path, &mut stamp)?;
+        hash_mtimes(&path, &mut stamp)?;
     }
     let out = cache.join(format!("{:016x}", stamp.finish()));
     if !out.exists() {
         let mut script = Program::Built(workspace().join("debian/packages.sh")).command();
         let output = script.arg("from").args([&programs, &out]).args(version).output()?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            return Err(io::Error::other(format!("cannot build packages (`make setup` installs the tools): {said}")));
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(io::Error::other(format!("cannot build packages (`make setup` installs the tools): {stderr}")));
         }
     }
     // Marks it as in use.
     fs::create_dir_all(out.join("used")).and_then(|()| fs::remove_dir(out.join("used")))?;
     for entry in fs::read_dir(&cache)? {
         let path = entry?.path();
-        if path.is_dir() && path.metadata()?.modified()?.elapsed().is_ok_and(|age| age > KEEP) {
+        if path.is_dir() && path.metadata()?.modified()?.elapsed().is_ok_and(|age| age > CACHE_LIFETIME) {
             fs::remove_dir_all(path)?;
         }
     }
     Ok(out)
 }
 
-fn add_times(path: &Path, stamp: &mut DefaultHasher) -> io::Result<()> {
+fn hash_mtimes(path: &Path, stamp: &mut DefaultHasher) -> io::Result<()> {
     (path, path.metadata()?.modified()?).hash(stamp);
     if path.is_dir() {
         for entry in fs::read_dir(path)? {
-            add_times(&entry?.path(), stamp)?;
+            hash_mtimes(&entry?.path(), stamp)?;
         }
     }
     Ok(())

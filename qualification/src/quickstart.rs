@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::demo::screen::{Screen, Who, now};
+use crate::demo::timeline::{Actor, Timeline, now};
 use crate::network::Network;
 use crate::node::{Node, NodeSpec};
 use crate::packages::{self, Suite};
@@ -24,9 +24,9 @@ const OWNER: &str = "alice";
 pub const PASSPHRASE: &str = "correct horse battery";
 /// Shell functions that make an apt repository on a node.
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
-const ASKS_PASSPHRASE: &str = "Passphrase of ";
-const ASKS_FINGERPRINT: &str = "'s own screen (Enter to skip): ";
-const ASKS_YES: &str = "Type yes to ";
+const PASSPHRASE_PROMPT: &str = "Passphrase of ";
+const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
+const CONFIRM_PROMPT: &str = "Type yes to ";
 
 /// Boots bare machines on one network.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Lab {
         fs::write(etc.join("hosts"), "127.0.0.1 localhost\n10.73.0.11 controller.example.org\n")?;
         let (helper, name) = (self.helper.clone(), name.to_owned());
         let spec = NodeSpec { helper, name, lower: suite.root(), upper, extra_bind: Vec::new(), network, target: None };
-        packages::bare(spec, suite, &self.repository)
+        packages::bare_spec(spec, suite, &self.repository)
     }
 
     /// Boots such a machine.
@@ -92,12 +92,13 @@ pub struct QuickstartFigures {
 }
 
 /// Each line of a document's first block, and where the comment above it says to type it.
-pub fn first_block(document: &str) -> io::Result<Vec<(Who, String)>> {
+pub fn first_block(document: &str) -> io::Result<Vec<(Actor, String)>> {
     let text = fs::read_to_string(workspace().join(document))?;
     let (mut lines, mut place) = (Vec::new(), None);
     for line in text.split("```").nth(1).unwrap_or_default().lines().skip(1).filter(|line| !line.is_empty()) {
         if line.starts_with('#') {
-            let places = [("site's host", Who::Operator), ("your computer", Who::Person), ("each server", Who::Node)];
+            let places =
+                [("site's host", Actor::Operator), ("your computer", Actor::Person), ("each server", Actor::Node)];
             place = places.into_iter().find(|(words, _)| line.contains(words)).map(|(_, who)| who);
         } else {
             lines.push((
@@ -116,7 +117,7 @@ fn abridged(screen: &str) -> &str {
 
 impl Quickstart {
     /// Boots the machines and types the lines. Each command appears on `screen` once it has ended.
-    pub fn run(lab: &Lab, suite: Suite, servers: u8, screen: Option<&Screen>) -> io::Result<Self> {
+    pub fn run(lab: &Lab, suite: Suite, servers: u8, screen: Option<&Timeline>) -> io::Result<Self> {
         let mut fleet = Self::boot(lab, suite, servers)?;
         fleet.type_lines(first_block("README.md")?, screen).map(|()| fleet)
     }
@@ -139,51 +140,51 @@ impl Quickstart {
     }
 
     /// Types each line on its machine, and answers the prompts.
-    pub fn type_lines(&mut self, lines: Vec<(Who, String)>, screen: Option<&Screen>) -> io::Result<()> {
+    pub fn type_lines(&mut self, lines: Vec<(Actor, String)>, screen: Option<&Timeline>) -> io::Result<()> {
         let show = |who, terminal: Terminal| {
-            terminal.finish().map(|text| screen.map_or((), |screen| screen.say(who, abridged(&text))))
+            terminal.finish().map(|text| screen.map_or((), |screen| screen.print_entry(who, abridged(&text))))
         };
         let out_of_order = || io::Error::other("the lines of README.md are out of order");
-        let (start, mut login, mut onboarding) = (now(), None, None);
+        let (start, mut login, mut approval) = (now(), None, None);
         for (who, line) in lines {
             self.figures.lines += 1;
             let line = line.replace("HEX", &self.root_sha256);
             let as_root = |node| Terminal::open(node, "root", line.trim_start_matches("sudo "));
             match who {
-                Who::Person if line.starts_with("sudo ") => show(who, as_root(&self.laptop)?)?,
-                Who::Person if line.contains(" login ") => {
+                Actor::Person if line.starts_with("sudo ") => show(who, as_root(&self.laptop)?)?,
+                Actor::Person if line.contains(" login ") => {
                     let mut terminal = self.as_owner(&line)?;
-                    terminal.until(": ")?;
+                    terminal.read_until(": ")?;
                     terminal.answer(PASSPHRASE)?;
-                    login = Some((terminal.fingerprint("fingerprint ")?, terminal));
+                    login = Some((terminal.read_fingerprint("fingerprint ")?, terminal));
                 }
-                Who::Person if line.contains(" onboarding ") => onboarding = Some(self.as_owner(&line)?),
-                Who::Person => show(who, self.as_owner(&line)?)?,
-                Who::Node if line.contains(" join ") => {
+                Actor::Person if line.contains(" machines approve") => approval = Some(self.as_owner(&line)?),
+                Actor::Person => show(who, self.as_owner(&line)?)?,
+                Actor::Node if line.contains(" join ") => {
                     let (mut joins, mut screens) = (Vec::new(), BTreeMap::new());
                     for (name, server) in &self.servers {
                         let mut join = as_root(server)?;
-                        screens.insert(name.clone(), join.fingerprint("Fingerprint:")?);
+                        screens.insert(name.clone(), join.read_fingerprint("Fingerprint:")?);
                         joins.push(join);
                     }
-                    let mut terminal = onboarding.take().ok_or_else(out_of_order)?;
-                    let signed = approve(&mut terminal, &screens)?;
-                    show(Who::Person, terminal)?;
+                    let mut terminal = approval.take().ok_or_else(out_of_order)?;
+                    let signed = answer_approval_prompts(&mut terminal, &screens)?;
+                    show(Actor::Person, terminal)?;
                     joins.into_iter().try_for_each(|join| show(who, join))?;
                     self.figures.admission = signed.elapsed();
                 }
-                Who::Node => self.servers.values().try_for_each(|server| show(who, as_root(server)?))?,
+                Actor::Node => self.servers.values().try_for_each(|server| show(who, as_root(server)?))?,
                 _ if line.contains(" setup ") => {
                     let mut terminal = as_root(&self.site)?;
-                    self.root_sha256 = terminal.fingerprint("--root-sha256 ")?;
+                    self.root_sha256 = terminal.read_fingerprint("--root-sha256 ")?;
                     show(who, terminal)?;
                     self.figures.setup = start.elapsed();
                 }
                 _ if line.contains(" approve") => {
                     let (fingerprint, waiting) = login.take().ok_or_else(out_of_order)?;
                     let mut terminal = as_root(&self.site)?;
-                    approve(&mut terminal, &[(OWNER.to_owned(), fingerprint)].into())?;
-                    show(Who::Person, waiting)?;
+                    answer_approval_prompts(&mut terminal, &[(OWNER.to_owned(), fingerprint)].into())?;
+                    show(Actor::Person, waiting)?;
                     show(who, terminal)?;
                 }
                 _ => show(who, as_root(&self.site)?)?,
@@ -194,8 +195,8 @@ impl Quickstart {
     }
 
     /// Runs a script on all servers, stops another, and restarts `web-1`. Returns the time from signature to results.
-    pub fn show_jobs(&mut self, screen: &Screen) -> io::Result<Duration> {
-        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.say(Who::Person, text));
+    pub fn show_jobs(&mut self, screen: &Timeline) -> io::Result<Duration> {
+        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.print_entry(Actor::Person, text));
         let nodes: String = self.servers.keys().map(|name| format!(" --node {name}")).collect();
         let long = show(self.sign(&format!("luciactl exec{nodes} --no-wait -c 'echo started; exec sleep 600'"))?)?;
         let code = long.split_whitespace().find(|word| word.parse::<VerificationCode>().is_ok()).unwrap_or_default();
@@ -206,7 +207,7 @@ impl Quickstart {
         let (terminal, signed) = (self.sign(&format!("luciactl exec{nodes} -c 'hostname; uptime'"))?, now());
         show(terminal)?;
         let took = signed.elapsed();
-        screen.say(Who::Demo, &format!("All results arrived {took:.2?} after the signature."));
+        screen.print_entry(Actor::Demo, &format!("All results arrived {took:.2?} after the signature."));
 
         show(self.sign(&format!("luciactl orders stop {code}"))?)?;
         show(self.as_owner(&format!("luciactl orders result {code} --wait; test $? = 1"))?)?;
@@ -217,48 +218,48 @@ impl Quickstart {
     }
 
     /// Checks `web-1` for updates, installs two, and follows a unit's log. Returns what the owner saw.
-    pub fn show_updates(&self, screen: &Screen) -> io::Result<String> {
-        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.say(Who::Person, text));
+    pub fn show_updates(&self, screen: &Timeline) -> io::Result<String> {
+        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.print_entry(Actor::Person, text));
         let server = self.servers.get("web-1").ok_or(io::ErrorKind::NotFound)?;
         let prepare = "have shop libcart; echo 'port 8080' >>/etc/shop.conf; sample shop 2; SUITE=stable-security sample libcart 1.1; \
             publish; mkfifo /run/shop; systemd-run -u shop sh -c 'echo listening on port 8080; exec cat <>/run/shop'";
         Terminal::open(server, "root", &format!("{SAMPLE_PACKAGES}{prepare}"))?.finish()?;
-        screen.say(Who::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
+        screen.print_entry(Actor::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
         let check = show(self.as_owner("luciactl updates check web-1")?)?;
         let install = show(self.sign("luciactl updates install web-1")?)?;
 
         let mut log = self.as_owner("luciactl logs web-1 shop.service --follow")?;
-        log.until("listening on")?;
+        log.read_until("listening on")?;
         for request in ["GET /cart 200", "POST /checkout 201"] {
             Terminal::open(server, "root", &format!("echo {request} >/run/shop"))?.finish()?;
-            log.until(request)?;
+            log.read_until(request)?;
         }
         let log = log.interrupt()?;
-        screen.say(Who::Person, &log);
+        screen.print_entry(Actor::Person, &log);
         Ok([check, install, log].join("\n"))
     }
 
     fn sign(&self, line: &str) -> io::Result<Terminal> {
         let mut terminal = self.as_owner(line)?;
-        terminal.until(ASKS_YES)?;
+        terminal.read_until(CONFIRM_PROMPT)?;
         terminal.answer("yes").map(|()| terminal)
     }
 
     /// Types a `luciactl` line on the owner's computer, and her passphrase.
     pub fn as_owner(&self, line: &str) -> io::Result<Terminal> {
         let mut terminal = Terminal::open(&self.laptop, OWNER, line)?;
-        terminal.until(ASKS_PASSPHRASE)?;
-        terminal.until(": ")?;
+        terminal.read_until(PASSPHRASE_PROMPT)?;
+        terminal.read_until(": ")?;
         terminal.answer(PASSPHRASE)?;
         Ok(terminal)
     }
 }
 
 /// Answers a command that asks for fingerprints, from `screens` by name, until it ends. Returns when it last answered.
-pub fn approve(terminal: &mut Terminal, screens: &BTreeMap<String, String>) -> io::Result<Instant> {
+pub fn answer_approval_prompts(terminal: &mut Terminal, screens: &BTreeMap<String, String>) -> io::Result<Instant> {
     let mut answered = now();
-    while let Some(shown) = terminal.until_any(&[ASKS_FINGERPRINT, ASKS_YES])? {
-        terminal.answer(match shown.strip_suffix(ASKS_FINGERPRINT).and_then(|text| text.rsplit(' ').next()) {
+    while let Some(shown) = terminal.read_until_any(&[FINGERPRINT_PROMPT, CONFIRM_PROMPT])? {
+        terminal.answer(match shown.strip_suffix(FINGERPRINT_PROMPT).and_then(|text| text.rsplit(' ').next()) {
             Some(name) => screens.get(name).map_or("", String::as_str),
             None => "yes",
         })?;

@@ -8,7 +8,7 @@ pub fn directory() -> PathBuf {
 }
 
 /// Notes that `test` was skipped and why. A note that cannot be written fails the test: it must not count as passed.
-pub fn note(test: &str, why: &str) -> std::io::Result<()> {
+pub fn record(test: &str, why: &str) -> std::io::Result<()> {
     let directory = directory();
     std::fs::create_dir_all(&directory)?;
     std::fs::write(directory.join(test.replace("::", "-")), format!("{test}: {why}\n"))

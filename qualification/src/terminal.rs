@@ -5,11 +5,11 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::demo::screen::now;
+use crate::demo::timeline::now;
 use crate::node::Node;
 
 /// Generous, since tests share the machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const READ_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A line that is running.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Terminal {
     }
 
     /// Reads up to and including the first of `texts`. Returns nothing if the line ends first.
-    pub fn until_any(&mut self, texts: &[&str]) -> io::Result<Option<String>> {
+    pub fn read_until_any(&mut self, texts: &[&str]) -> io::Result<Option<String>> {
         let start = now();
         loop {
             let unread = self.screen.get(self.read..).unwrap_or_default();
@@ -51,7 +51,7 @@ impl Terminal {
                 self.read += end;
                 return Ok(unread.get(..end).map(str::to_owned));
             }
-            match self.output.recv_timeout(PATIENCE.saturating_sub(start.elapsed())) {
+            match self.output.recv_timeout(READ_TIMEOUT.saturating_sub(start.elapsed())) {
                 Ok(more) => self.screen.push_str(&more),
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => return Err(self.failure(&format!("timed out waiting for {texts:?}"))),
@@ -60,16 +60,16 @@ impl Terminal {
     }
 
     /// Reads up to and including `text`.
-    pub fn until(&mut self, text: &str) -> io::Result<String> {
-        self.until_any(&[text])?.ok_or_else(|| self.failure(&format!("ended without showing {text:?}")))
+    pub fn read_until(&mut self, text: &str) -> io::Result<String> {
+        self.read_until_any(&[text])?.ok_or_else(|| self.failure(&format!("ended without showing {text:?}")))
     }
 
     /// Reads the fingerprint that follows `label`, in one row or two.
-    pub fn fingerprint(&mut self, label: &str) -> io::Result<String> {
-        self.until(label)?;
+    pub fn read_fingerprint(&mut self, label: &str) -> io::Result<String> {
+        self.read_until(label)?;
         let mut digits = String::new();
         while digits.len() < 64 {
-            digits.extend(self.until("\n")?.chars().filter(char::is_ascii_hexdigit));
+            digits.extend(self.read_until("\n")?.chars().filter(char::is_ascii_hexdigit));
         }
         Ok(digits)
     }
@@ -81,7 +81,7 @@ impl Terminal {
 
     /// Waits for the line to succeed, and returns its whole screen.
     pub fn finish(mut self) -> io::Result<String> {
-        self.until_any(&[])?;
+        self.read_until_any(&[])?;
         let status = self.child.wait()?;
         if status.success() { Ok(self.transcript()) } else { Err(self.failure(&status.to_string())) }
     }
@@ -89,7 +89,7 @@ impl Terminal {
     /// Presses Ctrl-C, waits for the line to end, and returns its whole screen.
     pub fn interrupt(mut self) -> io::Result<String> {
         self.answer("\u{3}")?;
-        self.until_any(&[]).map(|_| self.transcript())
+        self.read_until_any(&[]).map(|_| self.transcript())
     }
 
     /// The screen without what a carriage return overwrote.

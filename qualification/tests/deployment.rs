@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use common::{Scratch, built, said, skipped};
+use common::{Scratch, built_program, skipped, stdout_of};
 use lucia_qualification::network::Network;
 use lucia_qualification::node::{Node, NodeSpec};
 use lucia_qualification::program::Program;
@@ -18,29 +18,29 @@ mod common;
 
 /// Runs a shell line on a node, and asserts that it succeeds.
 #[track_caller]
-fn does(node: &Node, line: &str) -> String {
+fn sh(node: &Node, line: &str) -> String {
     let output = node.exec(&["sh", "-c", line]).unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{line}: {said}{}", String::from_utf8_lossy(&output.stderr));
-    said
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{line}: {printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
 }
 
 /// Repeats a shell line until its output contains `word`.
 #[track_caller]
-fn shows(node: &Node, line: &str, word: &str) -> String {
+fn wait_for_output(node: &Node, line: &str, word: &str) -> String {
     let mut last = String::new();
     let found = wait_every(Duration::from_millis(300), Duration::from_secs(40), || {
-        last = said(node, &["sh", "-c", line]);
+        last = stdout_of(node, &["sh", "-c", line]);
         last.contains(word).then_some(())
     });
     let units = "journalctl --no-pager -n 40 -o cat -u lucia-controller -u lucia-enrollment-worker -u lucia-node-agent";
-    assert!(found.is_some(), "{line} never showed {word:?}: {last}\n{}", said(node, &["sh", "-c", units]));
+    assert!(found.is_some(), "{line} never showed {word:?}: {last}\n{}", stdout_of(node, &["sh", "-c", units]));
     last
 }
 
 /// Writes the host's files as `make install` does.
-fn lay_host(root: &Path) {
-    let bin = built("lucia-controller");
+fn write_host_files(root: &Path) {
+    let bin = built_program("lucia-controller");
     let installed = Program::Built(workspace().join("debian/install.sh"))
         .command()
         .args([bin.parent().unwrap(), root, Path::new("/usr")])
@@ -50,17 +50,17 @@ fn lay_host(root: &Path) {
 }
 
 /// Writes the installer's medium: the agent, the controller's URL and name, and the root, obtained out of band.
-fn lay_installer(root: &Path, pem: &str) {
+fn write_installer_files(root: &Path, pem: &str) {
     fs::create_dir_all(root.join("usr/bin")).unwrap();
     fs::create_dir_all(root.join("etc/lucia")).unwrap();
-    fs::copy(built("lucia-node-agent"), root.join("usr/bin/lucia-node-agent")).unwrap();
+    fs::copy(built_program("lucia-node-agent"), root.join("usr/bin/lucia-node-agent")).unwrap();
     let settings = "controller-url = \"https://10.73.0.11:8443\"\ncontroller-name = \"controller.lucia.home.arpa\"\n";
     fs::write(root.join("etc/lucia/agent.toml"), settings).unwrap();
     fs::write(root.join("etc/lucia/root.pem"), pem).unwrap();
 }
 
 /// Fakes a disk for the machine, whatever disks the host has.
-fn lay_disk(disks: &Path) {
+fn write_fake_disk(disks: &Path) {
     fs::create_dir_all(disks.join("vda")).unwrap();
     for (name, value) in [("size", "134217728"), ("removable", "0"), ("ro", "0"), ("serial", "TEST")] {
         fs::write(disks.join("vda").join(name), value).unwrap();
@@ -72,7 +72,7 @@ fn fingerprint_after(text: &str, label: &str) -> String {
     text.split(label).nth(1).unwrap().chars().filter(char::is_ascii_hexdigit).take(64).collect()
 }
 
-fn after<'a>(text: &'a str, label: &str) -> &'a str {
+fn word_after<'a>(text: &'a str, label: &str) -> &'a str {
     text.split(label).nth(1).unwrap().split_whitespace().next().unwrap()
 }
 
@@ -85,45 +85,45 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
     let scratch = Scratch::new("deployment");
     let network = Network::start(Path::new(env!("CARGO_BIN_EXE_lucia-qualification"))).unwrap();
     let disks = scratch.0.join("disks");
-    lay_disk(&disks);
+    write_fake_disk(&disks);
     let spec = |name, number| NodeSpec {
         network: Some(network.plug(number)),
         extra_bind: vec![(disks.clone(), "/sys/block".into())],
         ..scratch.spec(name)
     };
     let host = spec("host", 1);
-    lay_host(&host.upper.join("root"));
+    write_host_files(&host.upper.join("root"));
     let host = Node::boot(host).unwrap();
-    does(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
+    sh(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
     set_up(&host);
-    shows(&host, "luciactl status", "expires");
-    does(&host, "luciactl machines window open --minutes 30");
+    wait_for_output(&host, "luciactl status", "expires");
+    sh(&host, "luciactl machines window open --minutes 30");
 
     let medium = NodeSpec { target: Some(scratch.0.join("web-1")), ..spec("installer", 2) };
-    lay_installer(&medium.upper.join("root"), &does(&host, "cat /etc/lucia/root.pem"));
+    write_installer_files(&medium.upper.join("root"), &sh(&host, "cat /etc/lucia/root.pem"));
     let machine = Node::boot(medium).unwrap();
-    let console = does(&machine, "lucia-node-agent discover");
-    let (code, hex) = (after(&console, "Verification code:"), fingerprint_after(&console, "Fingerprint:"));
-    let onboarding = does(&host, "luciactl machines");
+    let console = sh(&machine, "lucia-node-agent discover");
+    let (code, hex) = (word_after(&console, "Verification code:"), fingerprint_after(&console, "Fingerprint:"));
+    let onboarding = sh(&host, "luciactl machines");
     assert_eq!(fingerprint_after(&onboarding, "fingerprint "), hex);
-    let disk = after(&onboarding, "disk ");
-    does(&host, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --disk {disk} --yes"));
-    does(&machine, "lucia-node-agent wait-install && lucia-node-agent installation-guard");
-    does(&machine, "lucia-node-agent stage-managed --root /target");
+    let disk = word_after(&onboarding, "disk ");
+    sh(&host, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --disk {disk} --yes"));
+    sh(&machine, "lucia-node-agent wait-install && lucia-node-agent installation-guard");
+    sh(&machine, "lucia-node-agent stage-managed --root /target");
     machine.stop().unwrap();
 
     let node = Node::boot(spec("web-1", 2)).unwrap();
-    shows(&host, "runuser -u lucia-worker -- lucia-enrollment-worker pending", code);
-    does(&host, &format!("runuser -u lucia-worker -- lucia-enrollment-worker admit {code} --fingerprint {hex}"));
-    shows(&host, "luciactl nodes", "Online");
-    shows(&node, "lucia-node-agent why", "Healthy");
-    when_something_waits(&host);
+    wait_for_output(&host, "runuser -u lucia-worker -- lucia-enrollment-worker pending", code);
+    sh(&host, &format!("runuser -u lucia-worker -- lucia-enrollment-worker admit {code} --fingerprint {hex}"));
+    wait_for_output(&host, "luciactl nodes", "Online");
+    wait_for_output(&node, "lucia-node-agent why", "Healthy");
+    check_troubleshooting_commands(&host);
     for (node, units) in [(&host, &["lucia-controller", "lucia-enrollment-worker"][..]), (&node, &["lucia-node-agent"])]
     {
-        assert_eq!(said(node, &["systemctl", "is-system-running"]), "running", "{}", failed(node));
+        assert_eq!(stdout_of(node, &["systemctl", "is-system-running"]), "running", "{}", failed_units(node));
         for unit in units {
             let state = ["systemctl", "show", "--value", "-p", "ActiveState", "-p", "NRestarts", unit];
-            assert_eq!(said(node, &state).lines().collect::<String>(), "0active", "{unit}");
+            assert_eq!(stdout_of(node, &state).lines().collect::<String>(), "0active", "{unit}");
         }
     }
     node.stop().unwrap();
@@ -133,67 +133,70 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
 const SETUP: &str = "lucia-enrollment-worker setup --name controller.lucia.home.arpa";
 const ROOT_KEY: &str = "/var/lib/lucia/worker/ca/root.key";
 
-/// `setup` refuses, names `cure`, and changes no file.
+/// `setup` refuses, names `hint`, and changes no file.
 #[track_caller]
-fn refuses(host: &Node, line: &str, cure: &str) {
+fn assert_setup_refuses(host: &Node, line: &str, hint: &str) {
     let before = settings_and_ca(host);
-    let said = does(host, &format!("! {line} 2>&1"));
-    assert!(said.contains(cure), "{said}");
+    let printed = sh(host, &format!("! {line} 2>&1"));
+    assert!(printed.contains(hint), "{printed}");
     assert_eq!(settings_and_ca(host), before);
 }
 
 fn settings_and_ca(host: &Node) -> String {
-    does(host, "find /etc/lucia /var/lib/lucia/worker/ca -type f -exec sha256sum {} + 2>/dev/null | sort")
+    sh(host, "find /etc/lucia /var/lib/lucia/worker/ca -type f -exec sha256sum {} + 2>/dev/null | sort")
 }
 
 /// Runs `setup` against each obstacle it can meet.
 fn set_up(host: &Node) {
-    assert!(does(host, &format!("{SETUP} --dry-run")).contains("/etc/lucia/controller.toml"));
+    assert!(sh(host, &format!("{SETUP} --dry-run")).contains("/etc/lucia/controller.toml"));
     assert_eq!(settings_and_ca(host), "");
-    refuses(host, "lucia-enrollment-worker setup", "--name");
-    refuses(host, &format!("runuser -u lucia-worker -- {SETUP}"), "root");
-    refuses(host, &format!("{SETUP} --root-key-to /media/unmounted/lucia"), "/media/unmounted");
+    assert_setup_refuses(host, "lucia-enrollment-worker setup", "--name");
+    assert_setup_refuses(host, &format!("runuser -u lucia-worker -- {SETUP}"), "root");
+    assert_setup_refuses(host, &format!("{SETUP} --root-key-to /media/unmounted/lucia"), "/media/unmounted");
     for file in ["controller.toml", "root.pem"] {
-        does(host, &format!("mkdir -p /etc/lucia && cp /usr/share/lucia/controller.toml /etc/lucia/{file}"));
-        refuses(host, "lucia-enrollment-worker setup --name other.example.org", file);
-        does(host, "rm -r /etc/lucia");
+        sh(host, &format!("mkdir -p /etc/lucia && cp /usr/share/lucia/controller.toml /etc/lucia/{file}"));
+        assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", file);
+        sh(host, "rm -r /etc/lucia");
     }
     // Stopped halfway, and under a umask that would hide the settings from the services.
-    does(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));
+    sh(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));
     let made = settings_and_ca(host);
-    let said = does(host, &format!("systemctl unmask lucia-enrollment-worker && {SETUP}"));
+    let printed = sh(host, &format!("systemctl unmask lucia-enrollment-worker && {SETUP}"));
     assert_eq!(settings_and_ca(host), made);
-    let hash = does(host, "grep -v ^- /etc/lucia/root.pem | base64 -d | sha256sum | head -c 64");
-    assert!(said.contains(&format!("join https://controller.lucia.home.arpa:8443 --root-sha256 {hash}")), "{said}");
-    let status = does(host, "lucia-enrollment-worker status");
+    let hash = sh(host, "grep -v ^- /etc/lucia/root.pem | base64 -d | sha256sum | head -c 64");
+    assert!(
+        printed.contains(&format!("join https://controller.lucia.home.arpa:8443 --root-sha256 {hash}")),
+        "{printed}"
+    );
+    let status = sh(host, "lucia-enrollment-worker status");
     assert!(status.contains(&hash) && status.contains(ROOT_KEY), "{status}");
 
-    refuses(host, "lucia-enrollment-worker setup --name other.example.org", "endpoint-names");
-    does(host, "install -D -m 600 /etc/passwd /mnt/taken/root.key");
+    assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", "endpoint-names");
+    sh(host, "install -D -m 600 /etc/passwd /mnt/taken/root.key");
     for dir in ["/mnt/taken", "/tmp", "/var/lib/lucia/worker/ca"] {
-        refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);
+        assert_setup_refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);
     }
-    let key = does(host, &format!("sha256sum <{ROOT_KEY}"));
+    let key = sh(host, &format!("sha256sum <{ROOT_KEY}"));
     for moves_it in [true, false] {
-        let said = does(host, "lucia-enrollment-worker setup --root-key-to /mnt/key 2>&1");
-        assert_eq!(said.contains("WARNING"), moves_it, "/mnt is on the host's own drive: {said}");
-        assert_eq!(does(host, &format!("test ! -e {ROOT_KEY} && sha256sum </mnt/key/root.key")), key);
+        let printed = sh(host, "lucia-enrollment-worker setup --root-key-to /mnt/key 2>&1");
+        assert_eq!(printed.contains("WARNING"), moves_it, "/mnt is on the host's own drive: {printed}");
+        assert_eq!(sh(host, &format!("test ! -e {ROOT_KEY} && sha256sum </mnt/key/root.key")), key);
     }
-    assert!(!does(host, "lucia-enrollment-worker status").contains(ROOT_KEY));
+    assert!(!sh(host, "lucia-enrollment-worker status").contains(ROOT_KEY));
 }
 
 // spec: ST-604
 #[test]
-fn setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works() {
-    if skipped("setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works") {
+fn killed_setup_resumes_or_gives_a_working_hint() {
+    if skipped("killed_setup_resumes_or_gives_a_working_hint") {
         return;
     }
     let scratch = Scratch::new("setup-cut");
     let spec = scratch.spec("host");
-    lay_host(&spec.upper.join("root"));
+    write_host_files(&spec.upper.join("root"));
     let host = Node::boot(spec).unwrap();
     // Setup stops at the masked unit, after its last write. That saves starting the services in every round.
-    does(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl mask lucia-controller");
+    sh(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl mask lucia-controller");
     let setup = format!("{SETUP} --root-key-to /mnt/key");
     // strace counts per process, so each start lets another part of setup reach the count first.
     let no_fleet = "rm -rf /etc/lucia/root.pem /var/lib/lucia/worker* /mnt/key && systemd-tmpfiles --create --prefix /var/lib/lucia";
@@ -201,7 +204,7 @@ fn setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works() {
         [("rm -rf /etc/lucia", "Create the fleet"), ("true", "Copy"), ("lucia-enrollment-worker init", "Check")]
     {
         for cut in 1.. {
-            does(&host, &format!("{no_fleet} && {start}"));
+            sh(&host, &format!("{no_fleet} && {start}"));
             let inside = host.command(&["sh", "-c", &setup]);
             let mut strace = Program::Built("strace".into()).command();
             strace.args([
@@ -211,16 +214,16 @@ fn setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works() {
             ]);
             let killed = strace.arg(inside.get_program()).args(inside.get_args()).output().unwrap();
 
-            let mut again = does(&host, &format!("! {setup} 2>&1"));
-            if let Some(cure) = again.lines().find(|line| line.starts_with("  mv ")) {
-                again = does(&host, &format!("{cure} && ! {setup} 2>&1"));
+            let mut again = sh(&host, &format!("! {setup} 2>&1"));
+            if let Some(repair) = again.lines().find(|line| line.starts_with("  mv ")) {
+                again = sh(&host, &format!("{repair} && ! {setup} 2>&1"));
             }
             assert!(again.contains("masked"), "{start}, cut {cut}: {again}");
-            does(
+            sh(
                 &host,
                 &format!("test -s /mnt/key/root.key && test ! -e {ROOT_KEY} && lucia-enrollment-worker audit anchors"),
             );
-            does(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
+            sh(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
             if String::from_utf8_lossy(&killed.stdout).contains(end) {
                 println!("{start}: {} cuts", cut - 1);
                 assert!(cut > 3, "{killed:?}");
@@ -229,45 +232,45 @@ fn setup_that_is_killed_at_any_sync_continues_or_names_a_cure_that_works() {
             assert!(String::from_utf8_lossy(&killed.stderr).contains("SIGKILL"), "{killed:?}");
         }
     }
-    does(&host, &format!("systemctl unmask lucia-controller && {setup}"));
+    sh(&host, &format!("systemctl unmask lucia-controller && {setup}"));
 }
 
 // spec: ST-603
 #[test]
-fn setup_does_the_workers_half_for_a_controller_that_runs_elsewhere() {
-    if skipped("setup_does_the_workers_half_for_a_controller_that_runs_elsewhere") {
+fn setup_configures_the_worker_for_a_remote_controller() {
+    if skipped("setup_configures_the_worker_for_a_remote_controller") {
         return;
     }
     let scratch = Scratch::new("workers-half");
     let spec = scratch.spec("host");
     let root = spec.upper.join("root");
-    lay_host(&root);
+    write_host_files(&root);
     for dir in ["sysusers.d", "tmpfiles.d"] {
         fs::remove_file(root.join("usr/lib").join(dir).join("lucia-controller.conf")).unwrap();
     }
     let host = Node::boot(spec).unwrap();
-    does(&host, "mv /usr/bin/lucia-controller /opt && systemd-sysusers && systemd-tmpfiles --create");
-    refuses(&host, SETUP, "--controller-uid");
-    refuses(&host, &format!("{SETUP} --controller-uid $(id -u lucia-worker)"), "--controller-uid");
-    does(&host, &format!("{SETUP} --controller-uid 4711 && {SETUP} && test ! -e /etc/lucia/controller.toml"));
-    does(
+    sh(&host, "mv /usr/bin/lucia-controller /opt && systemd-sysusers && systemd-tmpfiles --create");
+    assert_setup_refuses(&host, SETUP, "--controller-uid");
+    assert_setup_refuses(&host, &format!("{SETUP} --controller-uid $(id -u lucia-worker)"), "--controller-uid");
+    sh(&host, &format!("{SETUP} --controller-uid 4711 && {SETUP} && test ! -e /etc/lucia/controller.toml"));
+    sh(
         &host,
         "install -d -o 4711 /run/lucia && systemd-run setpriv --reuid 4711 --regid lucia-enrollment --clear-groups \
          /opt/lucia-controller run --config /usr/share/lucia/controller.toml",
     );
-    shows(&host, "luciactl status", "expires");
-    shows(&host, "lucia-enrollment-worker status --json", "\"ready\": true");
+    wait_for_output(&host, "luciactl status", "expires");
+    wait_for_output(&host, "lucia-enrollment-worker status --json", "\"ready\": true");
     host.stop().unwrap();
 }
 
 /// Runs the commands that docs/operation.md suggests on the host when something is waiting.
 #[track_caller]
-fn when_something_waits(host: &Node) {
-    does(host, "runuser -u lucia-worker -- lucia-enrollment-worker status");
-    assert!(does(host, "runuser -u lucia-controller -- lucia-controller doctor").contains("intact"));
-    assert!(does(host, "luciactl nodes events").contains("web-1"));
+fn check_troubleshooting_commands(host: &Node) {
+    sh(host, "runuser -u lucia-worker -- lucia-enrollment-worker status");
+    assert!(sh(host, "runuser -u lucia-controller -- lucia-controller doctor").contains("intact"));
+    assert!(sh(host, "luciactl nodes events").contains("web-1"));
 }
 
-fn failed(node: &Node) -> String {
-    said(node, &["systemctl", "--failed", "--plain"])
+fn failed_units(node: &Node) -> String {
+    stdout_of(node, &["systemctl", "--failed", "--plain"])
 }

@@ -7,8 +7,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use common::{Scratch, built, said, skipped};
-use lucia_proto::pki::key::NodeKey;
+use common::{Scratch, built_program, skipped, stdout_of};
+use lucia_proto::pki::key::PrivateKey;
 use lucia_qualification::node::Node;
 use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_for;
@@ -17,9 +17,9 @@ mod common;
 
 /// Writes the system as an image has it: the agent, its enabled unit, and settings for a controller that does not
 /// exist.
-fn lay(root: &Path) {
+fn write_image_files(root: &Path) {
     let files = [
-        (built("lucia-node-agent"), "usr/lib/lucia/agent/lucia-node-agent", 0o755),
+        (built_program("lucia-node-agent"), "usr/lib/lucia/agent/lucia-node-agent", 0o755),
         (
             workspace().join("systemd/lucia-node-agent.service"),
             "usr/lib/systemd/system/lucia-node-agent.service",
@@ -46,7 +46,7 @@ const STATE: &str = "/var/lib/lucia/agent";
 
 /// Runs `why`, and returns its exit code, whether the daemon is running, the cause and the message.
 #[track_caller]
-fn why(node: &Node) -> (Option<i32>, bool, String, String) {
+fn run_why(node: &Node) -> (Option<i32>, bool, String, String) {
     let output = node.exec(&[AGENT, "why", "--json"]).unwrap();
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let of = |name: &str| json.pointer(&format!("/health/{name}")).cloned().unwrap_or_default();
@@ -55,13 +55,13 @@ fn why(node: &Node) -> (Option<i32>, bool, String, String) {
 }
 
 #[track_caller]
-fn writes(node: &Node, file: &str, text: &str) {
+fn write_state_file(node: &Node, file: &str, text: &str) {
     let line = format!("umask 077 && printf %s '{text}' >{STATE}/{file}");
     assert!(node.exec(&["sh", "-c", &line]).unwrap().status.success(), "{file}");
 }
 
-fn unit(node: &Node) -> (String, String) {
-    let show = |property: &str| said(node, &["systemctl", "show", "--value", "-p", property, "lucia-node-agent"]);
+fn unit_state(node: &Node) -> (String, String) {
+    let show = |property: &str| stdout_of(node, &["systemctl", "show", "--value", "-p", property, "lucia-node-agent"]);
     // The agent reports READY before such an exit, so a start may return while the unit is still stopping.
     let ended = |_: &u32| show("ActiveState") != "deactivating";
     assert!((0..500).find(ended).is_some());
@@ -71,47 +71,47 @@ fn unit(node: &Node) -> (String, String) {
 // spec: SD-281
 // spec: AG-280
 #[test]
-fn an_expected_end_leaves_the_system_running_and_why_says_which_it_was() {
-    if skipped("an_expected_end_leaves_the_system_running_and_why_says_which_it_was") {
+fn expected_exit_keeps_system_running_and_why_explains_it() {
+    if skipped("expected_exit_keeps_system_running_and_why_explains_it") {
         return;
     }
     let scratch = Scratch::new("ends");
     let spec = scratch.spec("ends");
-    lay(&spec.upper.join("root"));
+    write_image_files(&spec.upper.join("root"));
     let node = Node::boot(spec).unwrap();
-    let system = || said(&node, &["systemctl", "is-system-running"]);
+    let system = || stdout_of(&node, &["systemctl", "is-system-running"]);
     let start = || node.exec(&["systemctl", "restart", "lucia-node-agent"]).unwrap().status.success();
-    let log = || said(&node, &["journalctl", "--no-pager", "-n", "20", "-o", "cat", "-u", "lucia-node-agent"]);
+    let log = || stdout_of(&node, &["journalctl", "--no-pager", "-n", "20", "-o", "cat", "-u", "lucia-node-agent"]);
 
     // Enabled on a machine that is not a node.
-    assert_eq!((system().as_str(), unit(&node).0.as_str()), ("running", "inactive"), "{}", log());
-    let (code, running, cause, _) = why(&node);
+    assert_eq!((system().as_str(), unit_state(&node).0.as_str()), ("running", "inactive"), "{}", log());
+    let (code, running, cause, _) = run_why(&node);
     assert_eq!((code, running, cause.as_str()), (Some(1), false, "never-started"));
 
     // Create its key, which `discover` does even without an answer, and the files that staging leaves.
     let _ = node.exec(&[AGENT, "discover"]).unwrap();
-    let key = NodeKey::from_pem(&said(&node, &["cat", &format!("{STATE}/node.key")])).unwrap();
-    let (node_id, machine_id) = (key.public().fingerprint().node_id(), said(&node, &["cat", "/etc/machine-id"]));
-    let hostname = said(&node, &["cat", "/etc/hostname"]);
+    let key = PrivateKey::from_pem(&stdout_of(&node, &["cat", &format!("{STATE}/node.key")])).unwrap();
+    let (node_id, machine_id) = (key.public().fingerprint().node_id(), stdout_of(&node, &["cat", "/etc/machine-id"]));
+    let hostname = stdout_of(&node, &["cat", "/etc/hostname"]);
     let installed = |boot: &str, hostname: &str| {
         let task = "00000000-0000-4000-8000-000000000000";
         let text = format!(
             r#"{{"nodeId":"{node_id}","taskId":"{task}","hostname":"{hostname}","installBootId":"{boot}","machineId":"{machine_id}"}}"#
         );
-        writes(&node, "installed.json", &text);
+        write_state_file(&node, "installed.json", &text);
     };
     let other = "11111111-1111-4111-8111-111111111111";
 
     // It waits for the reboot into the installed system.
-    installed(&said(&node, &["cat", "/proc/sys/kernel/random/boot_id"]), &hostname);
+    installed(&stdout_of(&node, &["cat", "/proc/sys/kernel/random/boot_id"]), &hostname);
     assert!(start(), "{}", log());
-    assert_eq!(unit(&node), ("inactive".into(), "12".into()), "{}", log());
+    assert_eq!(unit_state(&node), ("inactive".into(), "12".into()), "{}", log());
     assert_eq!(system(), "running");
     // A problem that needs manual repair fails the unit.
     installed(other, "another-name");
     assert!(!start());
-    assert_eq!((unit(&node), system().as_str()), (("failed".into(), "13".into()), "degraded"), "{}", log());
-    let (code, _, cause, message) = why(&node);
+    assert_eq!((unit_state(&node), system().as_str()), (("failed".into(), "13".into()), "degraded"), "{}", log());
+    let (code, _, cause, message) = run_why(&node);
     assert!(code == Some(1) && cause == "not-running" && message.contains("13"), "{message}");
 
     let _ = node.exec(&["systemctl", "reset-failed"]).unwrap();
@@ -121,35 +121,35 @@ fn an_expected_end_leaves_the_system_running_and_why_says_which_it_was() {
     let at = "1970-01-01T00:00:00Z";
     let memory = format!(r#"{{"schemaVersion":1,"begunAt":"{at}","floor":"{at}","nonces":[],"states":[]}}"#);
     let stopped = format!(r#""stopped":{{"intent":"{}","decision":"keep"}}"#, "0123456789abcdef".repeat(4));
-    writes(
+    write_state_file(
         &node,
         "orders.json",
         &format!(r#"{{"schemaVersion":1,"memory":{memory},"keys":[],{stopped},"untold":[],"done":[]}}"#),
     );
     assert!(start(), "{}", log());
-    assert_eq!(unit(&node), ("inactive".into(), "14".into()), "{}", log());
+    assert_eq!(unit_state(&node), ("inactive".into(), "14".into()), "{}", log());
     assert_eq!(system(), "running");
-    let (code, running, cause, _) = why(&node);
+    let (code, running, cause, _) = run_why(&node);
     assert_eq!((code, running, cause.as_str()), (Some(1), false, "stopped"));
     assert!(node.exec(&["rm", &format!("{STATE}/orders.json")]).unwrap().status.success());
 
     // It runs, is stopped, is killed, and comes back.
     installed(other, &hostname);
     assert!(start(), "{}", log());
-    let refused = wait_for(Duration::from_secs(40), || (why(&node).2 == "enrollment").then_some(()));
-    assert!(refused.is_some(), "{:?}\n{}", why(&node), log());
-    assert_eq!((why(&node).0, why(&node).1, system().as_str()), (Some(1), true, "running"));
+    let refused = wait_for(Duration::from_secs(40), || (run_why(&node).2 == "enrollment").then_some(()));
+    assert!(refused.is_some(), "{:?}\n{}", run_why(&node), log());
+    assert_eq!((run_why(&node).0, run_why(&node).1, system().as_str()), (Some(1), true, "running"));
     let _ = node.exec(&["systemctl", "stop", "lucia-node-agent"]).unwrap();
-    let (code, running, cause, message) = why(&node);
+    let (code, running, cause, message) = run_why(&node);
     assert_eq!((code, running, cause.as_str()), (Some(1), false, "not-running"));
     assert!(message.contains("stopped"), "{message}");
     assert!(start());
     let killed = "systemctl kill -s KILL lucia-node-agent";
     let _ = node.exec(&["sh", "-c", killed]).unwrap();
-    let seen = wait_for(Duration::from_secs(4), || Some(why(&node)).filter(|(_, running, _, _)| !running));
+    let seen = wait_for(Duration::from_secs(4), || Some(run_why(&node)).filter(|(_, running, _, _)| !running));
     let (code, _, cause, message) = seen.unwrap();
     assert!(code == Some(1) && cause == "not-running" && message.contains("killed"), "{message}");
-    let back = wait_for(Duration::from_secs(20), || why(&node).1.then_some(()));
+    let back = wait_for(Duration::from_secs(20), || run_why(&node).1.then_some(()));
     assert!(back.is_some(), "{}", log());
     node.stop().unwrap();
 }

@@ -10,20 +10,20 @@ mod fleet;
 
 use std::fs;
 
-use lucia_qualification::demo::screen::Who;
+use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
 use lucia_qualification::skip::{self, workspace};
 
-use crate::common::{Scratch, built};
-use crate::fleet::{after_the_readme, eventually, exits, ok, sh};
+use crate::common::{Scratch, built_program};
+use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 
 const COMPOSE: &str = "docker compose -f /etc/lucia/container/compose.yaml";
 const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
 
 /// The first block of commands below a heading, as a script that stops at a failure.
-fn block(document: &str, heading: &str) -> String {
+fn shell_block(document: &str, heading: &str) -> String {
     let text = fs::read_to_string(workspace().join(document)).unwrap();
     let section = text.split_once(&format!("## {heading}\n")).unwrap().1;
     format!("set -e\n{}", section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0)
@@ -31,21 +31,21 @@ fn block(document: &str, heading: &str) -> String {
 
 /// An order goes from the owner through the controller to the node, and its result comes back.
 #[track_caller]
-fn runs_a_script(fleet: &Quickstart) {
+fn assert_script_runs(fleet: &Quickstart) {
     let shown = ok(ok(fleet.as_owner("luciactl exec web-1 --yes -c 'echo $((6 * 7))0815'")).finish());
     assert!(shown.contains("420815"), "{shown}");
 }
 
 // spec: IM-1, IM-2, IM-3, IM-4, IM-5
 #[test]
-fn the_compose_file_runs_the_controller_beside_a_worker_on_the_host() {
-    let (test, helper) = ("compose", built("lucia-qualification"));
+fn compose_runs_the_controller_beside_a_host_worker() {
+    let (test, helper) = ("compose", built_program("lucia-qualification"));
     let (base, plugin) = (workspace().join("target/image-base"), workspace().join("target/docker-trixie").join(PLUGIN));
-    if let Err(missing) = packages::possible(helper.parent().unwrap()) {
-        return skip::note(test, &missing.to_string()).unwrap();
+    if let Err(missing) = packages::check_prerequisites(helper.parent().unwrap()) {
+        return skip::record(test, &missing.to_string()).unwrap();
     }
     if !base.with_extension("recipe").exists() || !plugin.exists() {
-        return skip::note(test, "Docker Compose or the image's base is missing; run make setup").unwrap();
+        return skip::record(test, "Docker Compose or the image's base is missing; run make setup").unwrap();
     }
     let (scratch, repository) = (Scratch::new(test), ok(packages::repository(helper.parent().unwrap())));
     let image = scratch.0.join("image.tar");
@@ -62,10 +62,10 @@ fn the_compose_file_runs_the_controller_beside_a_worker_on_the_host() {
     fs::create_dir_all(fleet.site.root().join(PLUGIN).parent().unwrap()).unwrap();
     fs::copy(plugin, fleet.site.root().join(PLUGIN)).unwrap();
     fs::copy(image, fleet.site.root().join("srv/lucia-controller.tar")).unwrap();
-    let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Who::Operator));
+    let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
     ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
     sh(&fleet.site, "test ! -e /usr/bin/lucia-controller && luciactl nodes | grep -i online");
-    runs_a_script(&fleet);
+    assert_script_runs(&fleet);
 
     // The server's own address and the owner's.
     sh(&fleet.site, "luciactl nodes show web-1 --json | grep -iE '(address|source|from)[a-z]*\": *\"10.73.0.13\"'");
@@ -84,34 +84,34 @@ fn the_compose_file_runs_the_controller_beside_a_worker_on_the_host() {
     }
     assert_eq!(sh(&fleet.site, "docker image inspect -f '{{.Config.User}}' lucia-controller"), "65532:65532\n");
     assert_eq!(sh(&fleet.site, &inspect("Health.Status")), "healthy\n");
-    sh(&fleet.site, &block("docs/container.md", "Everyday commands"));
+    sh(&fleet.site, &shell_block("docs/container.md", "Everyday commands"));
 
     // Killed after the grace period, it would exit with 137.
     sh(&fleet.site, &format!("{COMPOSE} stop"));
     assert_eq!(sh(&fleet.site, &inspect("ExitCode")), "0\n");
-    exits(1, &fleet.site, &format!("{COMPOSE} run --rm -T controller health"));
+    assert_exit(1, &fleet.site, &format!("{COMPOSE} run --rm -T controller health"));
     // Without its certificate and without a worker, it runs and is not ready.
     sh(&fleet.site, "systemctl stop lucia-enrollment-worker && rm /var/lib/lucia/controller/tls/*");
     sh(&fleet.site, &format!("{COMPOSE} start"));
     eventually(&fleet.site, "docker exec lucia-controller-1 lucia-controller health 2>&1 | grep 'ready.*false'");
-    exits(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
+    assert_exit(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
 
     fleet.site.power_cycle().unwrap();
     docker::start(&fleet.site);
     eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
-    sh(&fleet.site, &block("docs/container.md", "Upgrade"));
+    sh(&fleet.site, &shell_block("docs/container.md", "Upgrade"));
     // A rebooted test machine has a new MAC address.
     sh(&fleet.laptop, "ip neigh flush all");
     sh(&fleet.servers["web-1"], "ip neigh flush all && systemctl restart lucia-node-agent");
-    runs_a_script(&fleet);
+    assert_script_runs(&fleet);
 }
 
 // spec: IM-10
 #[test]
-fn a_backup_restores_the_site_on_a_host_with_other_user_ids() {
+fn backup_restores_on_a_host_with_other_user_ids() {
     after_the_readme("backup", Suite::Bookworm, 1, |_, fleet| {
         let (site, ids) = (&fleet.site, "id -u lucia-controller; id -u lucia-worker");
-        sh(site, &block("docs/backup.md", "Back up the site"));
+        sh(site, &shell_block("docs/backup.md", "Back up the site"));
         assert_eq!(sh(site, "stat -c %a /root/lucia-backup.tar.gz"), "600\n");
         let before = sh(site, ids);
         sh(
@@ -120,11 +120,11 @@ fn a_backup_restores_the_site_on_a_host_with_other_user_ids() {
              userdel lucia-controller && userdel lucia-worker && groupdel lucia-enrollment && \
              useradd --system --user-group one && useradd --system --user-group two",
         );
-        sh(site, &block("docs/backup.md", "Restore the site"));
+        sh(site, &shell_block("docs/backup.md", "Restore the site"));
         assert_ne!(sh(site, ids), before);
         eventually(site, "lucia-enrollment-worker status");
         sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
-        runs_a_script(fleet);
+        assert_script_runs(fleet);
         ok(ok(fleet.as_owner("luciactl audit verify")).finish());
     });
 }

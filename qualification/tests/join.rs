@@ -4,11 +4,11 @@
 
 use std::fs;
 
-use common::{TREE, difference};
-use fleet::{after_the_readme, eventually, exits, ok, sh};
+use common::{LIST_FILES, difference};
+use fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
-use lucia_qualification::quickstart::{Lab, Quickstart, URL, approve};
+use lucia_qualification::quickstart::{Lab, Quickstart, URL, answer_approval_prompts};
 use lucia_qualification::terminal::Terminal;
 
 mod common;
@@ -22,7 +22,7 @@ const SSH: &str = "ssh -i /tmp/id -o BatchMode=yes -o StrictHostKeyChecking=no -
 fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
     let mut join = ok(Terminal::open(server, "root", line));
     let mut owner = ok(fleet.as_owner("luciactl machines approve"));
-    ok(approve(&mut owner, &[(name.to_owned(), ok(join.fingerprint("Fingerprint:")))].into()));
+    ok(answer_approval_prompts(&mut owner, &[(name.to_owned(), ok(join.read_fingerprint("Fingerprint:")))].into()));
     let owner = ok(owner.finish());
     assert!(ok(join.finish()).ends_with(&format!("{name} is managed")));
     owner
@@ -32,49 +32,49 @@ fn join(fleet: &Quickstart, server: &Node, name: &str, line: &str) -> String {
 fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
     sh(&fleet.laptop, "ssh-keygen -q -t ed25519 -N '' -f /tmp/id");
     let mut owner = ok(fleet.as_owner(&format!("luciactl keys add {account} /tmp/id.pub --name test --node {name}")));
-    ok(approve(&mut owner, &[].into()));
+    ok(answer_approval_prompts(&mut owner, &[].into()));
     ok(owner.finish());
     eventually(&fleet.laptop, &format!("{SSH} {account}@{address} true"));
 }
 
 // spec: JN-601, JN-607, JN-610, JN-612, JN-617, JN-620
 #[test]
-fn on_trixie_a_server_joins_gives_access_and_leaves_no_trace() {
+fn trixie_server_joins_gives_access_and_leaves_no_trace() {
     after_the_readme("join-trixie", Suite::Trixie, 3, |lab, fleet| {
         let server = ok(lab.boot("db1", 20, Suite::Bookworm));
         sh(&server, &format!("{INSTALL} && useradd -m admin && echo DB1.example.org >/etc/hostname"));
         // Most servers have no sssd that could be restarted.
         sh(&server, "systemctl mask sssd");
-        let before = sh(&server, TREE);
+        let before = sh(&server, LIST_FILES);
 
         // A controller whose root differs from the one that was typed.
-        let shown = exits(1, &server, &format!("lucia-node-agent join {URL} --root-sha256 {}", "ab".repeat(32)));
+        let shown = assert_exit(1, &server, &format!("lucia-node-agent join {URL} --root-sha256 {}", "ab".repeat(32)));
         assert!(!shown.contains(fleet.root_sha256.get(..8).unwrap()), "{shown}");
         assert_eq!(sh(&server, "find /etc /var/lib -path '*/lucia/*' -type f"), "");
 
         let line = format!("lucia-node-agent join {URL} --root-sha256 {} --ssh-account admin", fleet.root_sha256);
         sh(&server, "sed -i 's/^Include/#&/' /etc/ssh/sshd_config");
-        assert!(exits(1, &server, &line).contains("Include"));
+        assert!(assert_exit(1, &server, &line).contains("Include"));
         sh(&server, "sed -i 's/^#Include/Include/' /etc/ssh/sshd_config");
-        exits(30, &server, &format!("{line} --timeout 2"));
-        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0], "before it is admitted");
+        assert_exit(30, &server, &format!("{line} --timeout 2"));
+        assert_eq!(difference(&before, &sh(&server, LIST_FILES)), [""; 0], "before it is admitted");
         assert!(!join(fleet, &server, "db1", &line).contains("Type yes to replace"));
         sh(&server, "sshd -T | grep lucia-authorized-keys");
         give_key(fleet, "admin", "db1", "10.73.0.30");
         sh(&server, "lucia-node-agent why");
 
-        exits(64, &server, "lucia-node-agent leave");
+        assert_exit(64, &server, "lucia-node-agent leave");
         assert!(sh(&server, "SUDO_USER=admin lucia-node-agent leave --yes").contains("WARNING"));
-        exits(255, &fleet.laptop, &format!("{SSH} admin@10.73.0.30 true"));
+        assert_exit(255, &fleet.laptop, &format!("{SSH} admin@10.73.0.30 true"));
         sh(&fleet.site, "luciactl nodes | grep 'db1.*Left'");
         assert!(!sh(&server, "lucia-node-agent policy show").contains("admin"));
-        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+        assert_eq!(difference(&before, &sh(&server, LIST_FILES)), [""; 0]);
 
         assert!(join(fleet, &server, "db1", "lucia-node-agent join").contains("Type yes to replace"));
         sh(&fleet.site, "luciactl nodes | grep 'db1.*Online' && systemctl stop lucia-controller");
-        exits(1, &server, "lucia-node-agent leave --yes");
+        assert_exit(1, &server, "lucia-node-agent leave --yes");
         sh(&server, "systemctl is-active lucia-node-agent && lucia-node-agent leave --yes --force");
-        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+        assert_eq!(difference(&before, &sh(&server, LIST_FILES)), [""; 0]);
     });
 }
 
@@ -103,7 +103,7 @@ fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
     sh(&server, &format!("{INSTALL} && sed -i /controller/d /etc/hosts && ip route add prohibit 10.73.0.11"));
     let line =
         format!("lucia-node-agent join {URL} --root-sha256 {} --proxy http://10.73.0.12:3128", fleet.root_sha256);
-    assert!(exits(1, &server, &line).contains("10.73.0.12:3128"));
+    assert!(assert_exit(1, &server, &line).contains("10.73.0.12:3128"));
     sh(&fleet.laptop, &format!("systemd-run python3 -c '{PROXY}'"));
     eventually(&fleet.laptop, "ss -ltn | grep :3128");
     join(fleet, &server, "dmz", &line);
@@ -113,7 +113,7 @@ fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
 
 // spec: JN-608, JN-620
 #[test]
-fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
+fn bookworm_server_keeps_its_sssd_sshd_and_firewall() {
     after_the_readme("join-bookworm", Suite::Bookworm, 1, |lab, fleet| {
         let server = ok(lab.boot("mail", 20, Suite::Trixie));
         sh(&server, &format!("{INSTALL} && useradd -m admin && echo localhost >/etc/hostname"));
@@ -127,17 +127,17 @@ fn on_bookworm_a_server_keeps_its_own_sssd_sshd_and_firewall() {
         let line = format!("{unnamed} --name mail");
 
         // Each refusal suggests a fix, and the fix works.
-        assert!(exits(1, &server, &unnamed).contains("--name"));
-        assert!(exits(1, &server, &line).contains("/etc/ssh/lucia-authorized-keys/%u"));
+        assert!(assert_exit(1, &server, &unnamed).contains("--name"));
+        assert!(assert_exit(1, &server, &line).contains("/etc/ssh/lucia-authorized-keys/%u"));
         sh(&server, "sed -i '$s,$, /etc/ssh/lucia-authorized-keys/%u,' /etc/ssh/sshd_config && systemctl reload ssh");
-        assert!(exits(1, &server, &line).contains("8443"));
+        assert!(assert_exit(1, &server, &line).contains("8443"));
         sh(&server, "ip route del prohibit 10.73.0.11");
 
-        let before = sh(&server, TREE);
+        let before = sh(&server, LIST_FILES);
         join(fleet, &server, "mail", &line);
         give_key(fleet, "admin", "mail", "10.73.0.30");
         sh(&server, &format!("sshd -T | grep -F /etc/keys/%u && {line} && lucia-node-agent leave --yes"));
-        assert_eq!(difference(&before, &sh(&server, TREE)), [""; 0]);
+        assert_eq!(difference(&before, &sh(&server, LIST_FILES)), [""; 0]);
 
         a_server_joins_and_leaves_through_a_proxy(lab, fleet);
         install_runs_its_command_only_after_approval(lab, fleet);
@@ -160,8 +160,8 @@ fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
 
     let install = format!("lucia-node-agent install {URL} --root-sha256 {} --", fleet.root_sha256);
     let mut failing = ok(Terminal::open(&live, "root", &format!("{install} sh -c 'env >/tmp/ran; false'")));
-    let (hex, _) = (ok(failing.fingerprint("Fingerprint:")), ok(failing.until("approval of ")));
-    let code = ok(failing.until("\n"));
+    let (hex, _) = (ok(failing.read_fingerprint("Fingerprint:")), ok(failing.read_until("approval of ")));
+    let code = ok(failing.read_until("\n"));
     let disk = sh(&fleet.site, "luciactl machines | awk '$1 == \"disk\" {print $2}'");
     sh(&live, "test ! -e /tmp/ran");
     let line = format!(
@@ -180,5 +180,5 @@ fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
     live.stop().unwrap();
     let new = Node::boot(new).unwrap();
     eventually(&fleet.site, "luciactl nodes | grep 'new-1.*Online'");
-    exits(1, &new, &format!("{install} true"));
+    assert_exit(1, &new, &format!("{install} true"));
 }

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use common::{Scratch, said, skipped};
+use common::{Scratch, skipped, stdout_of};
 use lucia_qualification::network::Network;
 use lucia_qualification::node::{Node, NodeError, NodeSpec};
 use lucia_qualification::program::Program;
@@ -13,7 +13,7 @@ use lucia_qualification::program::Program;
 mod common;
 
 /// Returns the remaining traces of the node `name` on this machine: cgroups, mounts and process namespaces.
-fn left_of(name: &str) -> Vec<String> {
+fn leftovers_of(name: &str) -> Vec<String> {
     let mut left = Vec::new();
     let mut look = vec![PathBuf::from("/sys/fs/cgroup")];
     while let Some(directory) = look.pop() {
@@ -43,65 +43,65 @@ fn a_node_is_a_running_systemd_debian_of_its_own() {
     }
     let scratch = Scratch::new("running");
     let node = Node::boot(scratch.spec("running")).unwrap();
-    assert_eq!(said(&node, &["systemctl", "is-system-running", "--wait"]), "running", "{:?}", failed(&node));
-    assert_eq!(said(&node, &["hostname"]), "running");
-    assert_eq!(said(&node, &["cat", "/proc/1/comm"]), "systemd");
-    assert_eq!(said(&node, &["cat", "/proc/sys/kernel/random/boot_id"]), node.boot_id());
+    assert_eq!(stdout_of(&node, &["systemctl", "is-system-running", "--wait"]), "running", "{:?}", failed_units(&node));
+    assert_eq!(stdout_of(&node, &["hostname"]), "running");
+    assert_eq!(stdout_of(&node, &["cat", "/proc/1/comm"]), "systemd");
+    assert_eq!(stdout_of(&node, &["cat", "/proc/sys/kernel/random/boot_id"]), node.boot_id());
     let clock = node.exec(&["date", "-s", "@0"]).unwrap();
     assert!(!clock.status.success(), "{clock:?}");
     node.stop().unwrap();
 }
 
-fn failed(node: &Node) -> String {
-    said(node, &["systemctl", "--failed", "--plain"])
+fn failed_units(node: &Node) -> String {
+    stdout_of(node, &["systemctl", "--failed", "--plain"])
 }
 
 // spec: SD-2
 #[test]
-fn a_second_boot_keeps_the_files_and_has_another_boot_id() {
-    if skipped("a_second_boot_keeps_the_files_and_has_another_boot_id") {
+fn second_boot_keeps_files_and_changes_boot_id() {
+    if skipped("second_boot_keeps_files_and_changes_boot_id") {
         return;
     }
     let scratch = Scratch::new("twice");
     let first = Node::boot(scratch.spec("twice")).unwrap();
-    let (boot, machine) = (first.boot_id().to_owned(), said(&first, &["cat", "/etc/machine-id"]));
+    let (boot, machine) = (first.boot_id().to_owned(), stdout_of(&first, &["cat", "/etc/machine-id"]));
     assert_eq!(machine.len(), 32);
     assert!(first.exec(&["touch", "/var/lib/kept"]).unwrap().status.success());
     first.stop().unwrap();
 
     let second = Node::boot(scratch.spec("twice")).unwrap();
     assert_ne!(second.boot_id(), boot);
-    assert_eq!(said(&second, &["cat", "/proc/sys/kernel/random/boot_id"]), second.boot_id());
-    assert_eq!(said(&second, &["cat", "/etc/machine-id"]), machine);
-    assert_eq!(said(&second, &["ls", "/var/lib/kept"]), "/var/lib/kept");
+    assert_eq!(stdout_of(&second, &["cat", "/proc/sys/kernel/random/boot_id"]), second.boot_id());
+    assert_eq!(stdout_of(&second, &["cat", "/etc/machine-id"]), machine);
+    assert_eq!(stdout_of(&second, &["ls", "/var/lib/kept"]), "/var/lib/kept");
     // A service with its own /proc sees the node's boot id too: the guard of managed-run reads it there.
     let in_sandbox = ["systemd-run", "-q", "--wait", "--pipe", "-p", "ProtectProc=invisible", "cat"];
-    let seen = said(&second, &[in_sandbox.as_slice(), &["/proc/sys/kernel/random/boot_id"]].concat());
+    let seen = stdout_of(&second, &[in_sandbox.as_slice(), &["/proc/sys/kernel/random/boot_id"]].concat());
     assert_eq!(seen, second.boot_id());
 }
 
 // spec: SD-3
 #[test]
-fn a_stopped_a_dropped_and_a_failed_node_leave_nothing() {
-    if skipped("a_stopped_a_dropped_and_a_failed_node_leave_nothing") {
+fn stopped_dropped_and_failed_nodes_leave_nothing() {
+    if skipped("stopped_dropped_and_failed_nodes_leave_nothing") {
         return;
     }
     let scratch = Scratch::new("nothing");
     let stopped = Node::boot(scratch.spec("gone-stopped")).unwrap();
     // A search that finds no running node would prove nothing.
-    assert!(!left_of("gone-stopped").is_empty());
+    assert!(!leftovers_of("gone-stopped").is_empty());
     stopped.stop().unwrap();
-    assert_eq!(left_of("gone-stopped"), Vec::<String>::new());
+    assert_eq!(leftovers_of("gone-stopped"), Vec::<String>::new());
 
     drop(Node::boot(scratch.spec("gone-dropped")).unwrap());
-    assert_eq!(left_of("gone-dropped"), Vec::<String>::new());
+    assert_eq!(leftovers_of("gone-dropped"), Vec::<String>::new());
 
     let lower = scratch.0.join("not-debian");
     fs::create_dir_all(lower.join("sbin")).unwrap();
     fs::write(lower.join("sbin/init"), "").unwrap();
     let failed = Node::boot(NodeSpec { lower, ..scratch.spec("gone-failed") });
     assert!(matches!(failed, Err(NodeError::NotStarted { .. })), "{failed:?}");
-    assert_eq!(left_of("gone-failed"), Vec::<String>::new());
+    assert_eq!(leftovers_of("gone-failed"), Vec::<String>::new());
 }
 
 // spec: SD-4

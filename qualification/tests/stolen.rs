@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use common::{Scratch, built, said, skipped};
+use common::{Scratch, built_program, skipped, stdout_of};
 use lucia_qualification::node::Node;
 use lucia_qualification::program::Program;
 use lucia_qualification::skip::workspace;
@@ -20,7 +20,7 @@ const WORKER: &str = "lucia-enrollment-worker";
 const RESPONSES: &str = "/var/lib/lucia/controller/nodes/enrollment-responses";
 
 /// Each attack's name and its shell commands, which run in the controller's state directory.
-const ACTS: [(&str, &str); 12] = [
+const ATTACKS: [(&str, &str); 12] = [
     (
         "a directory in the place of the worker's status",
         "mv nodes/enrollment-responses nodes/away; mkdir -m 2750 nodes/enrollment-responses; \
@@ -46,14 +46,14 @@ const ACTS: [(&str, &str); 12] = [
 ];
 
 #[track_caller]
-fn does(node: &Node, line: &str) -> String {
+fn sh(node: &Node, line: &str) -> String {
     let output = node.exec(&["sh", "-c", line]).unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{line}: {said}{}", String::from_utf8_lossy(&output.stderr));
-    said
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{line}: {printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
 }
 
-fn soon(what: impl FnMut() -> Option<()>) -> bool {
+fn succeeds_soon(what: impl FnMut() -> Option<()>) -> bool {
     wait_every(Duration::from_millis(100), Duration::from_secs(20), what).is_some()
 }
 
@@ -68,14 +68,14 @@ fn as_the_controller(node: &Node, script: &str) {
     fs::write(&drop_in, lines).unwrap();
     let all = format!("cd /var/lib/lucia/controller\n{script}\nid -un >/run/lucia/acted\nexit 0\n");
     fs::write(node.root().join("etc/lucia/act"), all).unwrap();
-    does(node, "rm -f /run/lucia/acted; systemctl daemon-reload; systemctl start lucia-controller");
-    assert_eq!(said(node, &["cat", "/run/lucia/acted"]), "lucia-controller", "{script}");
+    sh(node, "rm -f /run/lucia/acted; systemctl daemon-reload; systemctl start lucia-controller");
+    assert_eq!(stdout_of(node, &["cat", "/run/lucia/acted"]), "lucia-controller", "{script}");
     fs::remove_file(drop_in).unwrap();
-    does(node, "systemctl daemon-reload; systemctl reset-failed lucia-controller || true");
+    sh(node, "systemctl daemon-reload; systemctl reset-failed lucia-controller || true");
 }
 
 fn log(node: &Node) -> String {
-    said(
+    stdout_of(
         node,
         &["journalctl", "--no-pager", "-b", "-n", "25", "-o", "cat", "-u", WORKER, "-u", "systemd-tmpfiles-setup"],
     )
@@ -83,31 +83,32 @@ fn log(node: &Node) -> String {
 
 /// Checks that the worker is running, was never restarted by systemd, and still takes its turns.
 #[track_caller]
-fn goes_on(node: &Node, act: &str) {
-    let before = said(node, &["date", "+%s"]).parse::<u64>().unwrap();
-    let turned = soon(|| {
-        let status = said(node, &["stat", "-c", "%Y", &format!("{RESPONSES}/enrollment-worker.json")]);
+fn assert_worker_runs(node: &Node, attack: &str) {
+    let before = stdout_of(node, &["date", "+%s"]).parse::<u64>().unwrap();
+    let turned = succeeds_soon(|| {
+        let status = stdout_of(node, &["stat", "-c", "%Y", &format!("{RESPONSES}/enrollment-worker.json")]);
         (status.parse::<u64>().ok()? >= before).then_some(())
     });
-    let state = said(node, &["systemctl", "show", "--value", "-p", "ActiveState", "-p", "NRestarts", WORKER]);
-    assert_eq!(state.lines().collect::<String>(), "0active", "{act}: {}", log(node));
-    assert!(turned, "{act}: no turn was taken: {}", log(node));
+    let state = stdout_of(node, &["systemctl", "show", "--value", "-p", "ActiveState", "-p", "NRestarts", WORKER]);
+    assert_eq!(state.lines().collect::<String>(), "0active", "{attack}: {}", log(node));
+    assert!(turned, "{attack}: no turn was taken: {}", log(node));
 }
 
 /// Checks that a new request is answered.
 #[track_caller]
-fn answers(node: &Node, act: &str, number: usize) {
+fn assert_worker_answers(node: &Node, attack: &str, number: usize) {
     let request = format!("{{\"probe\":{number}}}");
-    let hash = does(node, &format!("printf %s '{request}' | sha256sum | cut -d' ' -f1"));
+    let hash = sh(node, &format!("printf %s '{request}' | sha256sum | cut -d' ' -f1"));
     let place = "/var/lib/lucia/controller/nodes/enrollment-requests";
     let put = format!(
         "runuser -u lucia-controller -- sh -c \"printf %s '{}' >{place}/.x; chmod 0640 {place}/.x; mv {place}/.x {place}/endpoint.json\"",
         request.replace('"', "\\\"")
     );
-    does(node, &put);
-    let found =
-        soon(|| said(node, &["cat", &format!("{RESPONSES}/endpoint.json")]).contains(hash.trim()).then_some(()));
-    assert!(found, "{act}: no answer: {}", log(node));
+    sh(node, &put);
+    let found = succeeds_soon(|| {
+        stdout_of(node, &["cat", &format!("{RESPONSES}/endpoint.json")]).contains(hash.trim()).then_some(())
+    });
+    assert!(found, "{attack}: no answer: {}", log(node));
 }
 
 // spec: SD-240
@@ -118,7 +119,7 @@ fn a_stolen_controller_does_not_stop_the_worker() {
     }
     let scratch = Scratch::new("stolen");
     let spec = scratch.spec("stolen");
-    let bin = built("lucia-controller");
+    let bin = built_program("lucia-controller");
     let root = spec.upper.join("root");
     let install = Program::Built(workspace().join("debian/install.sh"));
     let installed = install.command().args([bin.parent().unwrap(), &root, Path::new("/usr")]).output().unwrap();
@@ -130,24 +131,32 @@ fn a_stolen_controller_does_not_stop_the_worker() {
     let named = text.replace("#endpoint-names = []", "endpoint-names = [\"controller.lucia.home.arpa\"]");
     fs::write(settings, named).unwrap();
     let mut node = Node::boot(spec.clone()).unwrap();
-    does(&node, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
-    does(&node, "lucia-enrollment-worker init");
-    does(&node, "install -m 0644 /var/lib/lucia/worker/ca/root.pem /etc/lucia/root.pem");
-    does(&node, "systemctl enable --now lucia-enrollment-worker && systemctl start lucia-controller");
-    assert!(soon(|| said(&node, &["luciactl", "status"]).contains("expires").then_some(())), "{}", log(&node));
-    does(&node, "systemctl stop lucia-controller");
-    answers(&node, "before", 0);
-    for (number, (act, script)) in ACTS.iter().enumerate() {
+    sh(&node, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
+    sh(&node, "lucia-enrollment-worker init");
+    sh(&node, "install -m 0644 /var/lib/lucia/worker/ca/root.pem /etc/lucia/root.pem");
+    sh(&node, "systemctl enable --now lucia-enrollment-worker && systemctl start lucia-controller");
+    assert!(
+        succeeds_soon(|| stdout_of(&node, &["luciactl", "status"]).contains("expires").then_some(())),
+        "{}",
+        log(&node)
+    );
+    sh(&node, "systemctl stop lucia-controller");
+    assert_worker_answers(&node, "before", 0);
+    for (number, (attack, script)) in ATTACKS.iter().enumerate() {
         as_the_controller(&node, script);
-        does(&node, &format!("systemctl restart {WORKER}"));
-        goes_on(&node, act);
+        sh(&node, &format!("systemctl restart {WORKER}"));
+        assert_worker_runs(&node, attack);
         node.stop().unwrap();
         node = Node::boot(spec.clone()).unwrap();
-        goes_on(&node, act);
-        answers(&node, act, number + 1);
+        assert_worker_runs(&node, attack);
+        assert_worker_answers(&node, attack, number + 1);
     }
     // The controller could only harm itself, and recovers once its journal is restored.
-    does(&node, "cd /var/lib/lucia/controller/onboarding && mv -T true state.json && systemctl start lucia-controller");
-    assert!(soon(|| said(&node, &["luciactl", "status"]).contains("expires").then_some(())), "{}", log(&node));
+    sh(&node, "cd /var/lib/lucia/controller/onboarding && mv -T true state.json && systemctl start lucia-controller");
+    assert!(
+        succeeds_soon(|| stdout_of(&node, &["luciactl", "status"]).contains("expires").then_some(())),
+        "{}",
+        log(&node)
+    );
     node.stop().unwrap();
 }

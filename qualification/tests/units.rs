@@ -6,14 +6,14 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use common::{Scratch, said, skipped};
+use common::{Scratch, skipped, stdout_of};
 use lucia_qualification::node::Node;
 use lucia_qualification::program::Program;
 use lucia_qualification::skip::workspace;
 
 mod common;
 
-fn unit(name: &str) -> PathBuf {
+fn unit_path(name: &str) -> PathBuf {
     workspace().join("systemd").join(name)
 }
 
@@ -23,7 +23,7 @@ fn exposure_is_at_most(limit: u32, name: &str) {
     let output = Program::SystemdAnalyze
         .command()
         .args(["security", "--offline=true", "--no-pager", &format!("--threshold={limit}")])
-        .arg(unit(name))
+        .arg(unit_path(name))
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
@@ -45,7 +45,7 @@ fn the_controller_is_exposed_by_at_most_1_5() {
 #[test]
 fn the_worker_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-enrollment-worker.service");
-    exposure_is_at_most(15, OF_A_USER);
+    exposure_is_at_most(15, USER_UNIT);
 }
 
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
@@ -53,8 +53,8 @@ fn the_worker_is_exposed_by_at_most_1_5() {
 #[test]
 fn every_hardening_line_is_explained() {
     let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
-    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([OF_A_USER]) {
-        let text = fs::read_to_string(unit(name)).unwrap();
+    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([USER_UNIT]) {
+        let text = fs::read_to_string(unit_path(name)).unwrap();
         let service = text.split("[Service]").nth(1).unwrap().split("[Install]").next().unwrap();
         for key in service.lines().filter_map(|line| line.split_once('=')).map(|(key, _)| key) {
             assert!(key.starts_with('#') || readme.contains(&format!("`{key}")), "{name}: {key}=");
@@ -67,7 +67,7 @@ const BOUNDS: [(&str, [&str; 5]); 4] = [
     ("lucia-node-agent.service", ["128M", "64", "1024", "30s", "500"]),
     ("lucia-controller.service", ["1280M", "256", "16384", "30s", "2000"]),
     ("lucia-enrollment-worker.service", ["384M", "32", "256", "30s", "500"]),
-    (OF_A_USER, ["256M", "32", "256", "30s", "500"]),
+    (USER_UNIT, ["256M", "32", "256", "30s", "500"]),
 ];
 
 // spec: SD-18
@@ -75,7 +75,7 @@ const BOUNDS: [(&str, [&str; 5]); 4] = [
 fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
     assert_eq!(BOUNDS.len(), UNITS.len() + 1);
     for (name, bounds) in BOUNDS {
-        let text = fs::read_to_string(unit(name)).unwrap();
+        let text = fs::read_to_string(unit_path(name)).unwrap();
         let keys = ["MemoryMax=", "TasksMax=", "LimitNOFILE=", "LogRateLimitIntervalSec=", "LogRateLimitBurst="];
         for (key, bound) in keys.into_iter().zip(bounds) {
             let values: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(key)).collect();
@@ -87,8 +87,8 @@ fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
 /// The ports that the shipped settings and docs name are those the controller may bind, and it may bind no other.
 // spec: SD-241
 #[test]
-fn the_controller_binds_the_ports_of_its_settings_and_no_other() {
-    let text = fs::read_to_string(unit("lucia-controller.service")).unwrap();
+fn controller_binds_only_its_configured_ports() {
+    let text = fs::read_to_string(unit_path("lucia-controller.service")).unwrap();
     let of = |key: &str| text.lines().filter_map(|line| line.strip_prefix(key)).collect::<Vec<_>>();
     assert_eq!(of("SocketBindDeny="), ["any"]);
     let settings = fs::read_to_string(workspace().join("controller/controller.toml")).unwrap();
@@ -100,7 +100,7 @@ fn the_controller_binds_the_ports_of_its_settings_and_no_other() {
     let wanted = [port(&settings, "#listen = \"[::]:"), port(&docs, "listen = \"127.0.0.1:")];
     assert_eq!(of("SocketBindAllow="), wanted.map(|port| format!("tcp:{port}")));
     for name in ["lucia-controller.service", "lucia-enrollment-worker.service", "lucia-node-agent.service"] {
-        let text = fs::read_to_string(unit(name)).unwrap();
+        let text = fs::read_to_string(unit_path(name)).unwrap();
         for key in ["CPUWeight=", "IOWeight="] {
             let value = text.lines().find_map(|line| line.strip_prefix(key)).map(|value| value.parse::<u32>().unwrap());
             assert!(value.is_some_and(|value| value < 100), "{name}: {key}");
@@ -154,9 +154,9 @@ const UNITS: [(&str, &str, &str); 3] = [
 ];
 
 /// The worker's systemd user unit.
-const OF_A_USER: &str = "user/lucia-enrollment-worker.service";
+const USER_UNIT: &str = "user/lucia-enrollment-worker.service";
 
-fn lay(root: &Path, file: &str, from: &Path, mode: u32) {
+fn install_file(root: &Path, file: &str, from: &Path, mode: u32) {
     let to = root.join(file);
     fs::create_dir_all(to.parent().unwrap()).unwrap();
     fs::copy(from, &to).unwrap();
@@ -164,19 +164,29 @@ fn lay(root: &Path, file: &str, from: &Path, mode: u32) {
 }
 
 /// Puts units, users, directories and the three stand-ins into a node's files before its first boot.
-fn lay_units(root: &Path) {
+fn install_units(root: &Path) {
     for package in ["lucia-controller", "lucia-enrollment-worker"] {
-        lay(root, &format!("usr/lib/sysusers.d/{package}.conf"), &unit(&format!("{package}.sysusers")), 0o644);
+        install_file(
+            root,
+            &format!("usr/lib/sysusers.d/{package}.conf"),
+            &unit_path(&format!("{package}.sysusers")),
+            0o644,
+        );
     }
     for package in ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent"] {
-        lay(root, &format!("usr/lib/tmpfiles.d/{package}.conf"), &unit(&format!("{package}.tmpfiles")), 0o644);
+        install_file(
+            root,
+            &format!("usr/lib/tmpfiles.d/{package}.conf"),
+            &unit_path(&format!("{package}.tmpfiles")),
+            0o644,
+        );
     }
     fs::create_dir_all(root.join("etc/lucia")).unwrap();
     let wants = root.join("etc/systemd/system/multi-user.target.wants");
     fs::create_dir_all(&wants).unwrap();
     for (name, program, holds) in UNITS {
-        lay(root, &format!("usr/lib/systemd/system/{name}"), &unit(name), 0o644);
-        lay(root, program, Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
+        install_file(root, &format!("usr/lib/systemd/system/{name}"), &unit_path(name), 0o644);
+        install_file(root, program, Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
         let list = Path::new(program).file_name().unwrap().to_str().unwrap();
         fs::write(root.join(format!("etc/lucia/{list}.probe")), holds).unwrap();
         symlink(format!("/usr/lib/systemd/system/{name}"), wants.join(name)).unwrap();
@@ -194,7 +204,7 @@ fn the_sandboxes_hold_and_leave_room_to_work() {
     }
     let scratch = Scratch::new("units");
     let spec = scratch.spec("units");
-    lay_units(&spec.upper.join("root"));
+    install_units(&spec.upper.join("root"));
     // What the controller would have written before.
     let before = "d /var/lib/lucia 0755 root root -\nd /var/lib/lucia/agent 0700 root root -\nf /var/lib/lucia/agent/installed.json 0600 root root - {}\n\
                   f /var/lib/lucia/controller/onboarding/state.json 0640 lucia-controller lucia-enrollment - {}\n\
@@ -202,15 +212,15 @@ fn the_sandboxes_hold_and_leave_room_to_work() {
     fs::write(spec.upper.join("root/usr/lib/tmpfiles.d/lucia-probe.conf"), before).unwrap();
     for boot in ["first", "second"] {
         let node = Node::boot(spec.clone()).unwrap();
-        let log = said(&node, &["journalctl", "--no-pager", "-b", "-g", "lucia|tmpfiles|sysusers|does not hold"]);
+        let log = stdout_of(&node, &["journalctl", "--no-pager", "-b", "-g", "lucia|tmpfiles|sysusers|does not hold"]);
         for (name, _, _) in UNITS {
-            assert_eq!(said(&node, &["systemctl", "is-active", name]), "active", "{boot} boot, {name}: {log}");
+            assert_eq!(stdout_of(&node, &["systemctl", "is-active", name]), "active", "{boot} boot, {name}: {log}");
         }
-        assert_eq!(said(&node, &["systemctl", "is-system-running"]), "running", "{boot} boot: {log}");
+        assert_eq!(stdout_of(&node, &["systemctl", "is-system-running"]), "running", "{boot} boot: {log}");
         let refused = log.lines().any(|line| line.contains("tmpfiles[") && line.contains("lucia"));
         assert!(!refused, "{boot} boot, systemd-tmpfiles has something to say: {log}");
-        owners_are_right(&node);
-        verified(&node);
+        assert_ownership(&node);
+        assert_units_verify(&node);
         // An older installation, in which the controller owned the parents of other users' directories. The next boot
         // migrates it.
         let older = "chown lucia-controller /var/lib/lucia/controller /var/lib/lucia/controller/nodes";
@@ -221,7 +231,7 @@ fn the_sandboxes_hold_and_leave_room_to_work() {
 
 /// Checks each directory's owner, and that new files belong to the exchange group.
 #[track_caller]
-fn owners_are_right(node: &Node) {
+fn assert_ownership(node: &Node) {
     let base = "/var/lib/lucia/controller";
     for (path, want) in [
         ("", "2750 root:lucia-enrollment"),
@@ -241,31 +251,31 @@ fn owners_are_right(node: &Node) {
         ("/../worker", "700 lucia-worker:lucia-worker"),
         ("/../agent", "700 root:root"),
     ] {
-        assert_eq!(said(node, &["stat", "-c", "%a %U:%G", &format!("{base}{path}")]), want, "{path}");
+        assert_eq!(stdout_of(node, &["stat", "-c", "%a %U:%G", &format!("{base}{path}")]), want, "{path}");
     }
 }
 
 /// Checks that the node's own systemd finds no problems in the units.
 #[track_caller]
-fn verified(node: &Node) {
+fn assert_units_verify(node: &Node) {
     let units = UNITS.map(|(name, _, _)| name);
     let output = node.exec(&[&["systemd-analyze", "verify", "--man=no"], units.as_slice()].concat()).unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && !said.contains("lucia"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success() && !printed.contains("lucia"), "{printed}");
 }
 
 /// The access that systemd/README.md grants to a worker with a directory or an external CA, which the plain unit
 /// denies.
 // spec: SD-20
 #[test]
-fn the_worker_reaches_its_directory_by_the_readmes_drop_in_and_nothing_without() {
-    if skipped("the_worker_reaches_its_directory_by_the_readmes_drop_in_and_nothing_without") {
+fn worker_reaches_its_directory_only_with_the_drop_in() {
+    if skipped("worker_reaches_its_directory_only_with_the_drop_in") {
         return;
     }
     let scratch = Scratch::new("unit-network");
     let spec = scratch.spec("unit-network");
     let root = spec.upper.join("root");
-    lay_units(&root);
+    install_units(&root);
     let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
     let drop_in = readme.split("whose directory is LDAP:").nth(1).unwrap().split("```").nth(1).unwrap();
     let drop_in = drop_in.trim_start_matches("ini\n").replace("192.0.2.10 192.0.2.11", "127.0.0.1");
@@ -275,8 +285,8 @@ fn the_worker_reaches_its_directory_by_the_readmes_drop_in_and_nothing_without()
     let restart = |holds: &str| {
         fs::write(node.root().join("etc/lucia/lucia-enrollment-worker.probe"), holds).unwrap();
         node.exec(&["systemctl", "restart", worker]).unwrap();
-        let log = said(&node, &["journalctl", "--no-pager", "-n", "5", "-o", "cat", "-u", worker]);
-        assert_eq!(said(&node, &["systemctl", "is-active", worker]), "active", "{holds}: {log}");
+        let log = stdout_of(&node, &["journalctl", "--no-pager", "-n", "5", "-o", "cat", "-u", worker]);
+        assert_eq!(stdout_of(&node, &["systemctl", "is-active", worker]), "active", "{holds}: {log}");
     };
     restart("alone 127.0.0.1:22");
     let drop_ins = node.root().join("etc/systemd/system/lucia-enrollment-worker.service.d");
@@ -289,7 +299,7 @@ fn the_worker_reaches_its_directory_by_the_readmes_drop_in_and_nothing_without()
 
 /// Creates a user with the directories from `make install`, whose systemd runs without a login. pam_systemd would
 /// normally set the runtime directory, but this node lacks it.
-const A_USER: &str = "useradd --create-home op && cd /home/op && install -d -o op -g op .config .config/lucia .local .local/state \
+const CREATE_USER: &str = "useradd --create-home op && cd /home/op && install -d -o op -g op .config .config/lucia .local .local/state \
      .local/state/lucia && install -d -m 0700 -o op -g op .ssh .local/state/lucia/worker .local/state/lucia/controller \
      .local/state/lucia/controller/tls .local/state/lucia/controller/nodes \
      .local/state/lucia/controller/nodes/enrollment-responses \
@@ -300,15 +310,15 @@ const AS_A_USER: &str = "runuser -u op -- env XDG_RUNTIME_DIR=/run/user/$(id -u 
 
 // spec: SD-19
 #[test]
-fn the_users_own_unit_sees_of_the_home_what_is_the_workers() {
-    if skipped("the_users_own_unit_sees_of_the_home_what_is_the_workers") {
+fn user_unit_sees_only_the_workers_home_files() {
+    if skipped("user_unit_sees_only_the_workers_home_files") {
         return;
     }
     let scratch = Scratch::new("user-unit");
     let spec = scratch.spec("user-unit");
     let root = spec.upper.join("root");
-    lay(&root, "usr/lib/systemd/user/lucia-enrollment-worker.service", &unit(OF_A_USER), 0o644);
-    lay(&root, "usr/bin/lucia-enrollment-worker", Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
+    install_file(&root, "usr/lib/systemd/user/lucia-enrollment-worker.service", &unit_path(USER_UNIT), 0o644);
+    install_file(&root, "usr/bin/lucia-enrollment-worker", Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
     let state = "/home/op/.local/state/lucia";
     let holds = format!(
         "write {state}/worker\nwrite {state}/controller/nodes/enrollment-responses\n\
@@ -324,10 +334,10 @@ fn the_users_own_unit_sees_of_the_home_what_is_the_workers() {
     fs::write(drop_in.join("test.conf"), "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n").unwrap();
     let node = Node::boot(spec).unwrap();
     let shell = |line: &str| node.exec(&["sh", "-c", line]).unwrap();
-    let made = shell(A_USER);
+    let made = shell(CREATE_USER);
     assert!(made.status.success(), "{made:?}");
     let started = shell(&format!("{AS_A_USER} systemctl --user enable --now lucia-enrollment-worker"));
-    assert!(started.status.success(), "{}", said(&node, &["journalctl", "--no-pager", "-n", "40", "-o", "cat"]));
+    assert!(started.status.success(), "{}", stdout_of(&node, &["journalctl", "--no-pager", "-n", "40", "-o", "cat"]));
     let verified =
         shell(&format!("{AS_A_USER} systemd-analyze --user verify --man=no lucia-enrollment-worker.service"));
     assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");

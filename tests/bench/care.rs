@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_browser::{Browser, Wanted};
+use lucia_browser::{Browser, BrowserOptions};
 use lucia_controller::config::Config;
 use lucia_controller::parts::Parts;
 use lucia_proto::base::time::{Clock as _, ManualClock};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent::features;
-use lucia_proto::node::asks::AskAnswer;
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields};
+use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::node::report::{NodeCall, Proof};
 use lucia_tests::programs::Scratch;
 use lucia_tests::sim::{Failure, SimNode, base64};
@@ -22,7 +22,7 @@ use serde_json::{from_value, json};
 
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
-use crate::page::{page, pin};
+use crate::page::{page, spki_pin};
 use crate::site::{Driver, Fleet, Layout};
 
 const NODES: u32 = 300;
@@ -44,24 +44,24 @@ const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = do
     document.querySelector('#logs-form').requestSubmit();";
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::laid(bin, NODES, Layout::WithPage)?;
-    let round = |packages| driver.drive(move |runtime, fleet| runtime.block_on(beat_all(fleet, packages)));
+    let driver = Driver::generated(bin, NODES, Layout::WithPage)?;
+    let round = |packages| driver.drive(move |runtime, fleet| runtime.block_on(heartbeat_cpu_seconds(fleet, packages)));
     // The first heartbeat builds the chain.
     round(0)?;
     let (plain, long) = (round(0)?, round(50)?);
-    match lucia_browser::is_there() {
+    match lucia_browser::check_installed() {
         Ok(()) => {
-            let (bytes, first_line) = driver.drive(|runtime, fleet| runtime.block_on(browse(fleet)))?;
-            figures.add("Updates page of 300 nodes, over the network", bytes / 1024.0, "KiB", Goal::Most(150.0));
-            figures.add("first line of a log on the page, simulated node", first_line, "ms", Goal::Most(500.0));
+            let (bytes, first_line) = driver.drive(|runtime, fleet| runtime.block_on(measure_updates_page(fleet)))?;
+            figures.add("Updates page of 300 nodes, over the network", bytes / 1024.0, "KiB", Goal::AtMost(150.0));
+            figures.add("first line of a log on the page, simulated node", first_line, "ms", Goal::AtMost(500.0));
         }
         Err(missing) => figures.note(&format!("the page's figures: {missing}")),
     }
-    let [append, rewrite, bytes] = driver.drive(|_, fleet| history(fleet))?;
+    let [append, rewrite, bytes] = driver.drive(|_, fleet| measure_history(fleet))?;
     let share = (append / BEATS + rewrite / BEATS_PER_REWRITE) / plain;
-    figures.add("history of 5,000 nodes, of their heartbeats' CPU time", share * 100.0, "%", Goal::Most(5.0));
-    figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::Most(2.0));
-    figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::Most(12.0));
+    figures.add("history of 5,000 nodes, of their heartbeats' CPU time", share * 100.0, "%", Goal::AtMost(5.0));
+    figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::AtMost(2.0));
+    figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::AtMost(12.0));
     let [append, rewrite, plain, long] = [append, rewrite, plain, long].map(|seconds| seconds * 1e6);
     figures.note(&format!(
         "append {append:.0} us, rewrite {rewrite:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us"
@@ -69,7 +69,7 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
     Ok(())
 }
 
-fn heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
+fn build_heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
     let package =
         json!({"name": "libsystemd-shared", "current": "257.7-1", "candidate": "257.8-1~deb13u2", "security": true});
     let updates = from_value(json!({
@@ -85,13 +85,13 @@ fn heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
 }
 
 /// The controller's CPU seconds for one heartbeat.
-async fn beat_all(fleet: &mut Fleet, packages: usize) -> Result<f64, Failure> {
+async fn heartbeat_cpu_seconds(fleet: &mut Fleet, packages: usize) -> Result<f64, Failure> {
     let before = cost::process_time(fleet.controller.pid())?;
     for node in &mut fleet.nodes {
-        if node.is_cut() {
+        if node.is_disconnected() {
             node.reconnect().await?;
         }
-        let proof = node.sign(&heartbeat(node, packages)?, Endpoint::NodeChallenge).await?;
+        let proof = node.sign(&build_heartbeat(node, packages)?, Endpoint::NodeChallenge).await?;
         let status = node.node_call(Endpoint::Heartbeat, proof).await?.status;
         if !status.is_success() {
             return Err(format!("a heartbeat was answered with {status}").into());
@@ -101,24 +101,25 @@ async fn beat_all(fleet: &mut Fleet, packages: usize) -> Result<f64, Failure> {
 }
 
 /// Bytes of the Updates page, and the median milliseconds to the first of 200 log lines.
-async fn browse(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
-    let (page, arguments) = (page(fleet)?, [format!("--ignore-certificate-errors-spki-list={}", pin(fleet)?)]);
-    let alice = page.enter(&fleet.site, "alice", 71).await?;
+async fn measure_updates_page(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
+    let (page, arguments) = (page(fleet)?, [format!("--ignore-certificate-errors-spki-list={}", spki_pin(fleet)?)]);
+    let alice = page.enroll_and_sign_in(&fleet.site, "alice", 71).await?;
     let node = fleet.nodes.first_mut().ok_or("no node")?;
     let script = format!("document.querySelector('#node').value = '{}'; {FIRST_LINE}", node.id);
     let browsing = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
         cost::unpin()?;
         let (home, origin) = (Scratch::new("bench-care")?, page.origin.as_str());
-        let browser = Browser::new(&Wanted { origin, home: home.path(), arguments: &arguments, network: true })?;
-        browser.keep_cookie(&alice.cookie)?;
-        browser.loaded()?;
-        browser.go("/updates")?;
-        browser.shows(lucia_tests::sim::hostname_of(NODES - 1)?.as_str())?;
+        let browser =
+            Browser::new(&BrowserOptions { origin, home: home.path(), arguments: &arguments, network: true })?;
+        browser.set_cookie(&alice.cookie)?;
+        browser.take_transfer_sizes()?;
+        browser.navigate("/updates")?;
+        browser.wait_for_text(lucia_tests::sim::hostname_of(NODES - 1)?.as_str())?;
         // The page's modules load after the document.
         std::thread::park_timeout(Duration::from_secs(1));
-        let (bytes, mut times) = (browser.loaded()?.iter().sum(), Vec::new());
+        let (bytes, mut times) = (browser.take_transfer_sizes()?.iter().sum(), Vec::new());
         for _ in 0..5 {
-            browser.go("/logs")?;
+            browser.navigate("/logs")?;
             std::thread::park_timeout(Duration::from_secs(1));
             times.push(Duration::from_secs_f64(browser.run_async(&script)?.as_f64().ok_or("no time")? / 1e3));
         }
@@ -128,9 +129,14 @@ async fn browse(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
     let body = json!({"text": text, "position": "1", "more": false, "restarted": false}).to_string();
     let answering = async {
         loop {
-            for ask in node.requests().await?.asks.iter() {
-                node.answer(AskAnswer { id: ask.id.clone(), refused: None, message: None, body: Some(body.clone()) })
-                    .await?;
+            for query in node.requests().await?.asks.iter() {
+                node.answer(QueryAnswer {
+                    id: query.id.clone(),
+                    refused: None,
+                    message: None,
+                    body: Some(body.clone()),
+                })
+                .await?;
             }
         }
     };
@@ -142,8 +148,8 @@ async fn browse(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
 
 /// CPU seconds of one append and of one rewrite, and the bytes of a full file. The controller runs in this process on a
 /// manual clock, because a real one would take days.
-fn history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
-    fleet.controller.end();
+fn measure_history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
+    fleet.controller.terminate();
     let clock = Arc::new(ManualClock::at(lucia_daemon::clock::now()));
     let config = Config::parse(&fs::read_to_string(fleet.site.file("controller.toml"))?)?;
     let (parts, from) = (Parts::open(&config, clock.clone(), [7; 32])?, fleet.site.address.ip());
@@ -151,7 +157,7 @@ fn history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
         for _ in 0..means {
             for node in nodes {
                 let challenge = parts.challenges.issue(&Scope::Node(node.id.clone()), from).challenge();
-                let proof = Proof::sign(&heartbeat(node, 0)?, &challenge, &node.key)?;
+                let proof = Proof::sign(&build_heartbeat(node, 0)?, &challenge, &node.key)?;
                 let certificate_pem = node.certificate_pem.clone().ok_or("no certificate")?;
                 parts.heartbeat(&node.id, &NodeCall { certificate_pem, proof }, from)?;
             }

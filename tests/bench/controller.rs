@@ -22,31 +22,31 @@ pub(crate) fn measure(bin: &Path, quick: bool, figures: &mut Figures) -> Result<
     let meter = Meter::new()?;
 
     // The first heartbeat after a start builds the chain; later ones use the cached result.
-    sample(&driver, Round::Beat)?;
+    measure_round(&driver, Round::Beat)?;
     let operations = counters(&driver)?;
-    let steady = meter.cost(|| sample(&driver, Round::Beat))?;
-    figures.add("heartbeat, challenge in the former answer", steady.v, "V", Goal::Most(1.8));
+    let steady = meter.cost(|| measure_round(&driver, Round::Beat))?;
+    figures.add("heartbeat, challenge in the former answer", steady.v, "V", Goal::AtMost(1.8));
     figures.note(&format!("stretch 1.6 V; {} samples dropped for uneven speed", steady.dropped));
     let after = counters(&driver)?;
     let each = (after.0 - operations.0) / (after.1 - operations.1).max(1.0);
     figures.add("public-key operations a steady heartbeat", each, "", Goal::Exactly(1.0));
 
-    let lone = meter.cost(|| alone(&driver))?;
+    let lone = meter.cost(|| measure_sequential_heartbeats(&driver))?;
     figures.note(&format!("{:.2} V when each arrives alone: the rest is waking the program up", lone.v));
 
-    let two_trips = meter.cost(|| sample(&driver, Round::Anew))?;
-    figures.add("heartbeat by GET challenge and POST", two_trips.v, "V", Goal::Most(2.0));
+    let two_trips = meter.cost(|| measure_round(&driver, Round::FreshChallenge))?;
+    figures.add("heartbeat by GET challenge and POST", two_trips.v, "V", Goal::AtMost(2.0));
 
     let operations = counters(&driver)?;
-    let spent = Box::new(driver.drive(|runtime, fleet| runtime.block_on(spend(fleet)))?);
-    let refused = meter.cost(|| sample(&driver, Round::Refused(spent.clone())))?;
-    figures.add("refused challenge", refused.v, "V", Goal::Most(0.4));
+    let spent = Box::new(driver.drive(|runtime, fleet| runtime.block_on(spent_proof(fleet)))?);
+    let refused = meter.cost(|| measure_round(&driver, Round::Refused(spent.clone())))?;
+    figures.add("refused challenge", refused.v, "V", Goal::AtMost(0.4));
     let after = counters(&driver)?;
     // The proof that they replay was first spent on a heartbeat, whose operation must not count as a refusal's.
     let spent = (after.0 - operations.0) - (after.1 - operations.1);
     figures.add("public-key operations in all those refusals", spent, "", Goal::Exactly(0.0));
 
-    memory(&driver, quick, figures)
+    measure_memory(&driver, quick, figures)
 }
 
 /// What every node does in one sample.
@@ -55,7 +55,7 @@ enum Round {
     /// A heartbeat over the challenge from the previous reply.
     Beat,
     /// A heartbeat over a newly requested challenge.
-    Anew,
+    FreshChallenge,
     /// Every node sends this proof, whose challenge is already used.
     Refused(Box<Proof>),
 }
@@ -64,18 +64,19 @@ enum Round {
 ///
 /// Everything is signed first and then sent at once, to measure a busy controller and not this machine's wake-up cost.
 /// The cost of an isolated call is a separate figure.
-fn sample(driver: &Driver, round: Round) -> Result<(u32, Duration), Failure> {
+fn measure_round(driver: &Driver, round: Round) -> Result<(u32, Duration), Failure> {
     let pid = driver.controller;
     driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
             let mut spent = Duration::ZERO;
-            if matches!(round, Round::Anew) {
+            if matches!(round, Round::FreshChallenge) {
                 tokio::time::sleep(SECOND).await;
             }
-            if matches!(round, Round::Anew) {
+            if matches!(round, Round::FreshChallenge) {
                 fleet.nodes.iter_mut().for_each(SimNode::forget_challenge);
                 spent +=
-                    together(pid, fleet, |mut node| async move { node.hold_challenge().await.map(|()| node) }).await?;
+                    call_concurrently(pid, fleet, |mut node| async move { node.hold_challenge().await.map(|()| node) })
+                        .await?;
             }
             let mut proofs = Vec::new();
             if let Round::Refused(spent) = &round {
@@ -88,11 +89,11 @@ fn sample(driver: &Driver, round: Round) -> Result<(u32, Duration), Failure> {
             }
             let wanted = if matches!(round, Round::Refused(_)) { 401 } else { 200 };
             let mut proofs = proofs.into_iter();
-            spent += together(pid, fleet, |mut node| {
+            spent += call_concurrently(pid, fleet, |mut node| {
                 let proof = proofs.next();
                 async move {
                     let proof = proof.ok_or("one proof a node")?;
-                    answered(&node.node_call(Endpoint::Heartbeat, proof).await?, wanted)?;
+                    expect_status(&node.node_call(Endpoint::Heartbeat, proof).await?, wanted)?;
                     Ok(node)
                 }
             })
@@ -103,7 +104,11 @@ fn sample(driver: &Driver, round: Round) -> Result<(u32, Duration), Failure> {
 }
 
 /// Runs `call` on all nodes at once, and returns the controller's CPU time from the first to the last.
-async fn together<F>(pid: i32, fleet: &mut Fleet, mut call: impl FnMut(SimNode) -> F) -> Result<Duration, Failure>
+async fn call_concurrently<F>(
+    pid: i32,
+    fleet: &mut Fleet,
+    mut call: impl FnMut(SimNode) -> F,
+) -> Result<Duration, Failure>
 where
     F: Future<Output = Result<SimNode, Failure>> + Send + 'static,
 {
@@ -119,29 +124,29 @@ where
 }
 
 /// Returns a spent proof. Replays are refused on its challenge alone.
-async fn spend(fleet: &mut Fleet) -> Result<Proof, Failure> {
+async fn spent_proof(fleet: &mut Fleet) -> Result<Proof, Failure> {
     let node = fleet.nodes.first_mut().ok_or("a fleet without nodes")?;
     let report = node.report()?;
     let proof = node.sign(&report, Endpoint::NodeChallenge).await?;
-    answered(&node.node_call(Endpoint::Heartbeat, proof.clone()).await?, 200)?;
+    expect_status(&node.node_call(Endpoint::Heartbeat, proof.clone()).await?, 200)?;
     Ok(proof)
 }
 
 /// Sends one heartbeat from each node, one at a time.
-fn alone(driver: &Driver) -> Result<(u32, Duration), Failure> {
+fn measure_sequential_heartbeats(driver: &Driver) -> Result<(u32, Duration), Failure> {
     let pid = driver.controller;
     driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
             let before = cost::process_time(pid)?;
             for node in &mut fleet.nodes {
-                answered(&node.heartbeat().await?, 200)?;
+                expect_status(&node.heartbeat().await?, 200)?;
             }
             Ok((u32::try_from(fleet.nodes.len())?, cost::process_time(pid)? - before))
         })
     })
 }
 
-fn answered(answer: &SimResponse, wanted: u16) -> Result<(), Failure> {
+fn expect_status(answer: &SimResponse, wanted: u16) -> Result<(), Failure> {
     let status = answer.status.as_u16();
     if status == wanted { Ok(()) } else { Err(format!("a call was answered with {status}, not {wanted}").into()) }
 }
@@ -157,25 +162,25 @@ fn counters(driver: &Driver) -> Result<(f64, f64), Failure> {
 }
 
 /// Measures the memory of a node with its connection and an hour of samples, then again five minutes later.
-fn memory(driver: &Driver, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
+fn measure_memory(driver: &Driver, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
     for _ in 0..200 {
-        sample(driver, Round::Beat)?;
+        measure_round(driver, Round::Beat)?;
     }
-    let full = cost::resident(driver.controller)?;
+    let full = cost::resident_bytes(driver.controller)?;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
     let each = (full.saturating_sub(driver.resident_empty)) as f64 / f64::from(NODES) / 1000.0;
-    figures.add("memory a node, connection and an hour of samples", each, "kB", Goal::Most(40.0));
+    figures.add("memory a node, connection and an hour of samples", each, "kB", Goal::AtMost(40.0));
     let rounds = if quick { 10 } else { 100 };
     for _ in 0..rounds {
         driver.drive(|runtime, _| {
             runtime.block_on(async { tokio::time::sleep(Duration::from_secs(3)).await });
             Ok(())
         })?;
-        sample(driver, Round::Beat)?;
+        measure_round(driver, Round::Beat)?;
     }
-    let later = cost::resident(driver.controller)?;
+    let later = cost::resident_bytes(driver.controller)?;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
     let growth = later.saturating_sub(full) as f64 / 1e6;
-    figures.add(&format!("growth in {} s of heartbeats after that", rounds * 3), growth, "MB", Goal::Most(0.5));
+    figures.add(&format!("growth in {} s of heartbeats after that", rounds * 3), growth, "MB", Goal::AtMost(0.5));
     Ok(())
 }

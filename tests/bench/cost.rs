@@ -16,7 +16,7 @@ use ring::signature::{
 /// Verifies in one measurement of V: about 20 ms.
 const VERIFIES: u32 = 200;
 /// A sample is dropped if its two V differ by more than this.
-const APART: f64 = 0.12;
+const MAX_V_DRIFT: f64 = 0.12;
 /// Samples whose median is the figure.
 const SAMPLES: usize = 15;
 
@@ -59,7 +59,7 @@ pub(crate) fn process_time(pid: i32) -> Result<Duration, Failure> {
 }
 
 /// Resident memory of another process in bytes.
-pub(crate) fn resident(pid: i32) -> Result<u64, Failure> {
+pub(crate) fn resident_bytes(pid: i32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
     let pages: u64 = text.split(' ').nth(1).ok_or("statm has no second field")?.parse()?;
     Ok(pages * 4096)
@@ -90,7 +90,7 @@ impl Meter {
     }
 
     /// One V, in seconds of this thread's CPU time.
-    pub(crate) fn v(&self) -> Result<f64, Failure> {
+    pub(crate) fn verify_seconds(&self) -> Result<f64, Failure> {
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &self.public);
         let before = thread_time()?;
         for _ in 0..VERIFIES {
@@ -105,10 +105,10 @@ impl Meter {
         // The first sample only warms the caches.
         sample()?;
         while costs.len() < SAMPLES && dropped < 5 * SAMPLES {
-            let before = self.v()?;
+            let before = self.verify_seconds()?;
             let (units, spent) = sample()?;
-            let after = self.v()?;
-            if (before - after).abs() / before.min(after) > APART {
+            let after = self.verify_seconds()?;
+            if (before - after).abs() / before.min(after) > MAX_V_DRIFT {
                 dropped += 1;
                 continue;
             }

@@ -9,18 +9,18 @@ use lucia_tests::sim::Failure;
 use tokio::time::Instant;
 
 use crate::figures::{Figures, Goal, percentiles};
-use crate::life::beat;
 use crate::page::page;
+use crate::running_nodes::send_heartbeat;
 use crate::site::{Driver, Layout};
 
 const NODES: u32 = 300;
 const RUNS: usize = 11;
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let (with_session, with_key) = Driver::laid(bin, NODES, Layout::WithPage)?.drive(|runtime, fleet| {
-        runtime.block_on(page(fleet)?.enter(&fleet.site, "alice", 71))?;
+    let (with_session, with_key) = Driver::generated(bin, NODES, Layout::WithPage)?.drive(|runtime, fleet| {
+        runtime.block_on(page(fleet)?.enroll_and_sign_in(&fleet.site, "alice", 71))?;
         for node in &mut fleet.nodes {
-            runtime.block_on(beat(node))?;
+            runtime.block_on(send_heartbeat(node))?;
         }
         let [runtime_dir, config, passphrase] =
             ["alice/run", "alice/luciactl.toml", "alice/passphrase"].map(|file| fleet.site.file(file));
@@ -46,7 +46,7 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
         ctl(&["session", "start", "--passphrase-file", &passphrase])?;
         Ok((median(&["nodes"])?, with_key))
     })?;
-    figures.add("luciactl nodes of 300, in a read-only session, median", with_session, "ms", Goal::Most(100.0));
+    figures.add("luciactl nodes of 300, in a read-only session, median", with_session, "ms", Goal::AtMost(100.0));
     figures.note(&format!("{with_key:.0} ms without a session, where the owner key is unlocked each time"));
     Ok(())
 }

@@ -14,9 +14,9 @@ pub(crate) struct Figures {
 #[derive(Clone, Copy)]
 pub(crate) enum Goal {
     /// At most this.
-    Most(f64),
+    AtMost(f64),
     /// At least this.
-    Least(f64),
+    AtLeast(f64),
     /// Exactly this.
     Exactly(f64),
 }
@@ -25,8 +25,8 @@ impl Figures {
     /// Prints one figure.
     pub(crate) fn add(&mut self, name: &str, value: f64, unit: &str, goal: Goal) {
         let (sign, bound, good) = match goal {
-            Goal::Most(bound) => ("<=", bound, value <= bound),
-            Goal::Least(bound) => (">=", bound, value >= bound),
+            Goal::AtMost(bound) => ("<=", bound, value <= bound),
+            Goal::AtLeast(bound) => (">=", bound, value >= bound),
             Goal::Exactly(bound) => ("=", bound, (value - bound).abs() < 1e-9),
         };
         self.printed += 1;
@@ -36,9 +36,9 @@ impl Figures {
     }
 
     /// Prints the median and the 99th percentile of an order's delay.
-    pub(crate) fn delay(&mut self, name: &str, [median, p99]: [f64; 2]) {
-        self.add(&format!("{name}, median"), median, "ms", Goal::Most(150.0));
-        self.add(&format!("{name}, p99"), p99, "ms", Goal::Most(500.0));
+    pub(crate) fn add_latency(&mut self, name: &str, [median, p99]: [f64; 2]) {
+        self.add(&format!("{name}, median"), median, "ms", Goal::AtMost(150.0));
+        self.add(&format!("{name}, p99"), p99, "ms", Goal::AtMost(500.0));
     }
 
     /// Prints a note about a figure.
@@ -47,7 +47,7 @@ impl Figures {
     }
 
     /// Prints the last line. A miss does not fail the run: BENCHMARKS.md explains it.
-    pub(crate) fn close(&self) -> ExitCode {
+    pub(crate) fn finish(&self) -> ExitCode {
         println!("bench: {} figures, {} missed", self.printed, self.missed);
         if self.printed == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout_at};
 
 use crate::cost;
 use crate::figures::{Figures, Goal};
-use crate::life::Lives;
+use crate::running_nodes::RunningNodes;
 use crate::site::{Driver, Fleet, Layout};
 
 /// Known nodes during the flood.
@@ -27,8 +27,8 @@ const FLOOD: Duration = Duration::from_secs(60);
 /// Long enough for the controller to close the flood's connections.
 const AFTER: Duration = Duration::from_secs(20);
 /// Connections of the one address that asks for challenges, and how often each asks.
-const ASKING: u32 = 40;
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const CHALLENGE_CONNECTIONS: u32 = 40;
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Addresses that only connect, and connections of each.
 const IDLING: u8 = 50;
 const IDLE_EACH: u32 = 200;
@@ -37,21 +37,21 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// What the flood did.
 #[derive(Default)]
-struct Counters {
+struct FloodCounters {
     answered: AtomicU32,
     refused: AtomicU32,
     opened: AtomicU32,
 }
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::laid(bin, NODES, Layout::OwnAddresses)?;
+    let driver = Driver::generated(bin, NODES, Layout::OwnAddresses)?;
     let once = || driver.drive(|runtime, fleet| runtime.block_on(flood(fleet)));
     // The allocator keeps the first flood's peak memory, so a leak shows only in the second.
     let (missed_before, _, taken, _) = once()?;
     let (missed, heard, grown, counters) = once()?;
     let missed = missed_before + missed;
     figures.add("heartbeats that 1,000 nodes missed in two floods", f64::from(missed), "", Goal::Exactly(0.0));
-    figures.add("growth over the second flood", grown, "MiB", Goal::Most(1.0));
+    figures.add("growth over the second flood", grown, "MiB", Goal::AtMost(1.0));
     let of = |counter: &AtomicU32| counter.load(Ordering::Relaxed);
     figures.note(&format!(
         "the first flood's connections took {taken:.1} MiB, which the allocator keeps for the next; of the second: \
@@ -65,40 +65,40 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
 }
 
 /// Returns the failed and the successful heartbeats, the controller's growth in MiB, and the flood's counters.
-async fn flood(fleet: &mut Fleet) -> Result<(u32, u32, f64, Arc<Counters>), Failure> {
+async fn flood(fleet: &mut Fleet) -> Result<(u32, u32, f64, Arc<FloodCounters>), Failure> {
     let pid = fleet.controller.pid();
-    let lives = Lives::begin(std::mem::take(&mut fleet.nodes), WARM + FLOOD + AFTER);
+    let lives = RunningNodes::start(std::mem::take(&mut fleet.nodes), WARM + FLOOD + AFTER);
     sleep(WARM).await;
-    let before = cost::resident(pid)?;
-    let (counters, end) = (Arc::new(Counters::default()), Instant::now() + FLOOD);
+    let before = cost::resident_bytes(pid)?;
+    let (counters, end) = (Arc::new(FloodCounters::default()), Instant::now() + FLOOD);
     let mut strangers = JoinSet::new();
     let source = |net: u8, host: u8| fleet.target.from_source(IpAddr::V4(Ipv4Addr::new(127, net, 0, host)));
-    for number in 0..ASKING {
-        strangers.spawn(ask(source(2, 1), number, Arc::clone(&counters), end));
+    for number in 0..CHALLENGE_CONNECTIONS {
+        strangers.spawn(request_challenges(source(2, 1), number, Arc::clone(&counters), end));
     }
     for host in 1..=IDLING {
         for _ in 0..IDLE_EACH {
-            strangers.spawn(idle(source(3, host), Arc::clone(&counters), end));
+            strangers.spawn(hold_idle_connection(source(3, host), Arc::clone(&counters), end));
         }
     }
     while strangers.join_next().await.is_some() {}
-    let (nodes, beats) = lives.end().await?;
+    let (nodes, beats) = lives.join().await?;
     fleet.nodes = nodes;
     let missed = u32::try_from(beats.iter().filter(|beat| !beat.accepted).count())?;
     let heard = u32::try_from(beats.len())? - missed;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
-    let grown = cost::resident(pid)?.saturating_sub(before) as f64 / 1_048_576.0;
+    let grown = cost::resident_bytes(pid)?.saturating_sub(before) as f64 / 1_048_576.0;
     Ok((missed, heard, grown, counters))
 }
 
 /// Asks for challenges of a node that does not exist until `end`.
-async fn ask(target: Dialer, number: u32, counters: Arc<Counters>, end: Instant) {
-    let mut ticks = interval(ASK_EVERY);
+async fn request_challenges(target: Dialer, number: u32, counters: Arc<FloodCounters>, end: Instant) {
+    let mut ticks = interval(CHALLENGE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut stranger: Option<SimNode> = None;
     while timeout_at(end, ticks.tick()).await.is_ok() {
         let node = match &mut stranger {
-            Some(node) if !node.is_cut() => node,
+            Some(node) if !node.is_disconnected() => node,
             none => match SimNode::connect(&target, 1_000_000 + number).await {
                 Ok(node) => none.insert(node),
                 Err(_) => {
@@ -114,7 +114,7 @@ async fn ask(target: Dialer, number: u32, counters: Arc<Counters>, end: Instant)
 }
 
 /// Holds an idle connection until `end`, and reopens it whenever it is closed.
-async fn idle(target: Dialer, counters: Arc<Counters>, end: Instant) {
+async fn hold_idle_connection(target: Dialer, counters: Arc<FloodCounters>, end: Instant) {
     while Instant::now() < end {
         if let Ok(mut stream) = target.dial().await {
             counters.opened.fetch_add(1, Ordering::Relaxed);

@@ -15,13 +15,13 @@ mod cost;
 mod ctl;
 mod figures;
 mod flood;
-mod life;
 mod page;
 mod people;
+mod running_nodes;
 mod scale;
+mod script_start;
 mod signer;
 mod site;
-mod started;
 mod strangers;
 mod trace;
 mod waiting;
@@ -37,7 +37,7 @@ const GROUPS: [&str; 10] =
 
 fn main() -> ExitCode {
     match run() {
-        Ok(figures) => figures.close(),
+        Ok(figures) => figures.finish(),
         Err(err) => {
             eprintln!("bench: {err}");
             ExitCode::FAILURE
@@ -85,7 +85,7 @@ fn run() -> Result<Figures, Failure> {
     let nodes = after("--nodes").map_or(Ok(5000), |nodes| nodes.parse())?;
     let delivery = wanted("waiting").then(|| waiting::measure(&bin, nodes, quick, &mut figures)).transpose()?;
     if wanted("started") {
-        started::measure(&bin, quick, delivery, &mut figures)?;
+        script_start::measure(&bin, quick, delivery, &mut figures)?;
     }
     if !wanted("agent") {
         return Ok(figures);

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lucia_browser::{Browser, Wanted};
+use lucia_browser::{Browser, BrowserOptions};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_tests::programs::Scratch;
 use lucia_tests::sim::{Dialer, Failure, SimNode, base64};
 use serde_json::{Value, json};
@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::cost;
 use crate::figures::{Figures, Goal};
-use crate::life::beat;
 use crate::people::{Page, Person};
+use crate::running_nodes::send_heartbeat;
 use crate::site::{Driver, Fleet, Layout};
 use crate::trace::Trace;
 
@@ -46,7 +46,7 @@ const BLOCKED: f64 = 50.0;
 const TRACED: Duration = Duration::from_secs(40);
 
 /// The browser's measurements.
-struct Seen {
+struct PageMetrics {
     trace: Trace,
     /// The longest task seen by the page's own observer, in milliseconds. It reports only those over 50.
     observed: f64,
@@ -65,27 +65,31 @@ struct Seen {
 }
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = lucia_browser::is_there() {
+    if let Err(missing) = lucia_browser::check_installed() {
         figures.note(&format!("the page's figures: {missing}"));
         return Ok(());
     }
-    let driver = Driver::laid(bin, NODES, Layout::WithPage)?;
+    let driver = Driver::generated(bin, NODES, Layout::WithPage)?;
     let (alice, bob) = driver.drive(|runtime, fleet| {
         let page = page(fleet)?;
-        let both =
-            async { Ok((page.enter(&fleet.site, "alice", 71).await?, page.enter(&fleet.site, "bob", 72).await?)) };
+        let both = async {
+            Ok((
+                page.enroll_and_sign_in(&fleet.site, "alice", 71).await?,
+                page.enroll_and_sign_in(&fleet.site, "bob", 72).await?,
+            ))
+        };
         runtime.block_on(both)
     })?;
     let cookies: Vec<String> =
         (0..PAGES).map(|number| if number % 2 == 0 { alice.cookie.clone() } else { bob.cookie.clone() }).collect();
 
-    let seen = driver.drive(move |runtime, fleet| runtime.block_on(look(fleet, alice)))?;
-    figures.add("page of 300 nodes, transferred until complete", seen.loaded / 1024.0, "KiB", Goal::Most(150.0));
-    figures.add("rows in view at 1280 x 800", seen.rows_in_view, "rows", Goal::Least(24.0));
-    figures.add("interactive at 20 Mbit/s and 50 ms, empty cache", seen.interactive, "ms", Goal::Most(1000.0));
-    figures.add("sorts and filters while rows changed", seen.actions, "times", Goal::Least(30.0));
-    figures.add("costliest task after that, its own CPU time", seen.trace.dearest, "ms", Goal::Most(BLOCKED));
-    figures.add("longest task after that, by the wall clock", seen.trace.longest, "ms", Goal::Most(BLOCKED));
+    let seen = driver.drive(move |runtime, fleet| runtime.block_on(measure_page(fleet, alice)))?;
+    figures.add("page of 300 nodes, transferred until complete", seen.loaded / 1024.0, "KiB", Goal::AtMost(150.0));
+    figures.add("rows in view at 1280 x 800", seen.rows_in_view, "rows", Goal::AtLeast(24.0));
+    figures.add("interactive at 20 Mbit/s and 50 ms, empty cache", seen.interactive, "ms", Goal::AtMost(1000.0));
+    figures.add("sorts and filters while rows changed", seen.actions, "times", Goal::AtLeast(30.0));
+    figures.add("costliest task after that, its own CPU time", seen.trace.costliest, "ms", Goal::AtMost(BLOCKED));
+    figures.add("longest task after that, by the wall clock", seen.trace.longest, "ms", Goal::AtMost(BLOCKED));
     figures.add("longest task over 50 ms, by the page's own observer", seen.observed, "ms", Goal::Exactly(0.0));
     figures.note(&format!(
         "in {} s {} tasks of the main thread, {:.0} rows changed, {:.1} % of it busy; while it loaded the longest took {:.0} ms",
@@ -95,19 +99,19 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
         seen.trace.busy * 100.0,
         seen.trace.longest_of_load,
     ));
-    figures.add("5,000 lines of a log, longest block of the main thread", seen.log.0, "ms", Goal::Most(BLOCKED));
-    figures.add("from the click until they are drawn, without node and network", seen.log.1, "ms", Goal::Most(500.0));
+    figures.add("5,000 lines of a log, longest block of the main thread", seen.log.0, "ms", Goal::AtMost(BLOCKED));
+    figures.add("from the click until they are drawn, without node and network", seen.log.1, "ms", Goal::AtMost(500.0));
 
-    let (share, bytes) = driver.drive(move |runtime, fleet| runtime.block_on(ten_pages(fleet, &cookies)))?;
-    figures.add("ten open pages, of one core of the controller", share * 100.0, "%", Goal::Most(5.0));
+    let (share, bytes) = driver.drive(move |runtime, fleet| runtime.block_on(measure_open_pages(fleet, &cookies)))?;
+    figures.add("ten open pages, of one core of the controller", share * 100.0, "%", Goal::AtMost(5.0));
     figures.note(&format!("each of them was sent {:.1} KiB a second", bytes / 1024.0));
     Ok(())
 }
 
 /// Returns the controller's public key pin for Chromium.
-pub(crate) fn pin(fleet: &Fleet) -> Result<String, Failure> {
+pub(crate) fn spki_pin(fleet: &Fleet) -> Result<String, Failure> {
     let key = std::fs::read_to_string(fleet.site.file("controller/tls/endpoint.key"))?;
-    Ok(base64(Digest::of(NodeKey::from_pem(&key)?.public().der()).as_bytes()))
+    Ok(base64(Digest::of(PrivateKey::from_pem(&key)?.public().der()).as_bytes()))
 }
 
 pub(crate) fn page(fleet: &Fleet) -> Result<Page, Failure> {
@@ -117,13 +121,16 @@ pub(crate) fn page(fleet: &Fleet) -> Result<Page, Failure> {
 }
 
 /// Runs the nodes until `work` completes.
-async fn while_living<T>(fleet: &mut Fleet, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+async fn with_running_nodes<T>(
+    fleet: &mut Fleet,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let nodes = std::mem::take(&mut fleet.nodes);
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut living = JoinSet::new();
     for (number, node) in (0..).zip(nodes) {
         let mut stopped = stopped.clone();
-        living.spawn(async move { live(number, node, &mut stopped).await });
+        living.spawn(async move { run_node(number, node, &mut stopped).await });
     }
     let result = work.await;
     let _ = stop.send(true);
@@ -134,20 +141,20 @@ async fn while_living<T>(fleet: &mut Fleet, work: impl Future<Output = Result<T,
 }
 
 /// Runs one node, with different readings each time.
-async fn live(
+async fn run_node(
     number: u32,
     mut node: SimNode,
     stop: &mut tokio::sync::watch::Receiver<bool>,
 ) -> Result<SimNode, Failure> {
-    let mut turn = number.wrapping_mul(7919);
+    let mut seed = number.wrapping_mul(7919);
     loop {
-        turn = turn.wrapping_mul(1_103_515_245).wrapping_add(12_345);
-        let pause = SOONEST + Duration::from_millis(u64::from((turn >> 8) % SPREAD));
+        seed = seed.wrapping_mul(1_103_515_245).wrapping_add(12_345);
+        let pause = SOONEST + Duration::from_millis(u64::from((seed >> 8) % SPREAD));
         if timeout(pause, stop.changed()).await.is_ok() {
             return Ok(node);
         }
-        node.load = f64::from((turn >> 16) % 160) / 10.0;
-        let status = beat(&mut node).await?;
+        node.load = f64::from((seed >> 16) % 160) / 10.0;
+        let status = send_heartbeat(&mut node).await?;
         if !status.is_success() {
             return Err(format!("a heartbeat was answered with {status}").into());
         }
@@ -155,19 +162,19 @@ async fn live(
 }
 
 /// Measures one page in Chromium.
-async fn look(fleet: &mut Fleet, person: Person) -> Result<Seen, Failure> {
+async fn measure_page(fleet: &mut Fleet, person: Person) -> Result<PageMetrics, Failure> {
     let page = page(fleet)?;
-    let pin = pin(fleet)?;
-    while_living(fleet, async {
+    let pin = spki_pin(fleet)?;
+    with_running_nodes(fleet, async {
         sleep(WARM).await;
         // Off the runtime, so that the nodes keep running while the browser blocks.
-        tokio::task::spawn_blocking(move || watch(&page, &pin, &person)).await?
+        tokio::task::spawn_blocking(move || observe_in_browser(&page, &pin, &person)).await?
     })
     .await
 }
 
 /// Opens the list as `person`, and watches what the browser does with it.
-fn watch(page: &Page, pin: &str, person: &Person) -> Result<Seen, Failure> {
+fn observe_in_browser(page: &Page, pin: &str, person: &Person) -> Result<PageMetrics, Failure> {
     // The controller has CPU 0 and the nodes CPU 1; a browser takes what is left of both.
     cost::unpin()?;
     let home = Scratch::new("bench-page")?;
@@ -181,28 +188,28 @@ fn watch(page: &Page, pin: &str, person: &Person) -> Result<Seen, Failure> {
         format!("--trace-startup-file={}", file.display()),
     ];
     let origin = page.origin.as_str();
-    let browser = Browser::new(&Wanted { origin, home: home.path(), arguments: &arguments, network: true })?;
-    browser.keep_cookie(&person.cookie)?;
+    let browser = Browser::new(&BrowserOptions { origin, home: home.path(), arguments: &arguments, network: true })?;
+    browser.set_cookie(&person.cookie)?;
     let window = json!({"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": false});
     browser.devtools("Emulation.setDeviceMetricsOverride", window)?;
-    browser.loaded()?;
-    browser.go("/")?;
-    browser.is_at("/")?;
+    browser.take_transfer_sizes()?;
+    browser.navigate("/")?;
+    browser.wait_for_path("/")?;
     let rows = browser.run("return document.querySelectorAll('tr[data-node]').length")?;
     if rows != NODES {
         return Err(format!("the page has {rows} rows: {}", browser.text()?).into());
     }
-    browser.shows("live since")?;
+    browser.wait_for_text("live since")?;
     // Bytes count up to this point, and tasks from here on.
-    let loaded = browser.loaded()?.iter().sum();
+    let loaded = browser.take_transfer_sizes()?.iter().sum();
     let rows_in_view = serde_json::from_value(browser.run(ROWS_IN_VIEW)?)?;
     browser.run(OBSERVE)?;
     browser.run(SORT_AND_FILTER)?;
     std::thread::park_timeout(WATCHED);
-    let said = browser.run("clearInterval(window.busy); return [window.longest, window.changes, window.actions]")?;
-    let number = |at: usize| said.get(at).and_then(Value::as_f64).ok_or_else(|| Failure::from(format!("{said}")));
+    let result = browser.run("clearInterval(window.busy); return [window.longest, window.changes, window.actions]")?;
+    let number = |at: usize| result.get(at).and_then(Value::as_f64).ok_or_else(|| Failure::from(format!("{result}")));
     let (observed, changes, actions) = (number(0)?, number(1)?, number(2)?);
-    browser.picture(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/page-of-300.png"))?;
+    browser.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/page-of-300.png"))?;
     for _ in 0..TRACED.as_secs() {
         // The file is renamed into place once it is complete.
         if file.exists() {
@@ -210,21 +217,21 @@ fn watch(page: &Page, pin: &str, person: &Person) -> Result<Seen, Failure> {
         }
         std::thread::park_timeout(Duration::from_secs(1));
     }
-    browser.go("/logs")?;
+    browser.navigate("/logs")?;
     let log = serde_json::from_value(browser.run_async(LOG)?)?;
-    let (interactive, trace) = (interactive(&browser)?, Trace::read(&std::fs::read(&file)?)?);
-    Ok(Seen { log, loaded, observed, changes, rows_in_view, actions, interactive, trace })
+    let (interactive, trace) = (time_to_interactive(&browser)?, Trace::read(&std::fs::read(&file)?)?);
+    Ok(PageMetrics { log, loaded, observed, changes, rows_in_view, actions, interactive, trace })
 }
 
 /// Loads the list over a slow link. Returns the milliseconds until it was drawn and its script was ready.
-fn interactive(browser: &Browser) -> Result<f64, Failure> {
+fn time_to_interactive(browser: &Browser) -> Result<f64, Failure> {
     const ROUND_TRIP: f64 = 50.0;
     let link = json!({"offline": false, "latency": ROUND_TRIP, "downloadThroughput": 2_500_000, "uploadThroughput": 2_500_000});
     browser.devtools("Network.clearBrowserCache", json!({}))?;
     browser.devtools("Network.emulateNetworkConditions", link)?;
-    browser.go("/")?;
+    browser.navigate("/")?;
     let marks = "return ['lucia-interactive', 'first-contentful-paint'].map((name) => performance.getEntriesByName(name)[0]?.startTime)";
-    browser.until("the list", |browser| Ok(serde_json::from_value::<(f64, f64)>(browser.run(marks)?).is_ok()))?;
+    browser.wait_until("the list", |browser| Ok(serde_json::from_value::<(f64, f64)>(browser.run(marks)?).is_ok()))?;
     let (ready, drawn): (f64, f64) = serde_json::from_value(browser.run(marks)?)?;
     // Chromium delays requests but not handshakes: add TCP and TLS, for the first connection and for those opened next.
     Ok(ready.max(drawn) + 4.0 * ROUND_TRIP)
@@ -267,10 +274,10 @@ const LOG: &str = "const done = arguments[arguments.length - 1];
     setTimeout(() => done([longest, drawn]), 1000);";
 
 /// The share of a core that ten readers cost, and the bytes a second that each was sent.
-async fn ten_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), Failure> {
+async fn measure_open_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), Failure> {
     let page = page(fleet)?;
     let pid = fleet.controller.pid();
-    while_living(fleet, async {
+    with_running_nodes(fleet, async {
         sleep(WARM).await;
         let (mut without, mut with, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
         for _ in 0..2 {
@@ -281,7 +288,7 @@ async fn ten_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), 
             let heard = Arc::new(AtomicU64::new(0));
             let mut readers = JoinSet::new();
             for cookie in cookies {
-                readers.spawn(read(page.target.clone(), cookie.clone(), Arc::clone(&heard)));
+                readers.spawn(read_event_stream(page.target.clone(), cookie.clone(), Arc::clone(&heard)));
             }
             // A new reader first receives what it missed, so start measuring after that.
             sleep(Duration::from_secs(4)).await;
@@ -304,8 +311,8 @@ async fn ten_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), 
 }
 
 /// Acts as an open page: reads changes forever.
-async fn read(target: Dialer, cookie: String, heard: Arc<AtomicU64>) -> Result<(), Failure> {
-    let mut stream = target.secure().await?;
+async fn read_event_stream(target: Dialer, cookie: String, heard: Arc<AtomicU64>) -> Result<(), Failure> {
+    let mut stream = target.connect_tls().await?;
     let request = format!("GET /api/host/stream HTTP/1.1\r\nHost: localhost\r\nCookie: {cookie}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut bytes = vec![0; 64 * 1024];

@@ -8,19 +8,19 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
 use lucia_people::calls::PeopleCall;
-use lucia_people::sign_in::{self, PasskeyAsked, PasskeyForm, SignIn};
+use lucia_people::sign_in::{self, PasskeyForm, PasskeyReceipt, SignIn};
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::node::challenge::Challenge;
 use lucia_proto::orders::owner::{CredentialId, PageOrigin};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::assertion;
 use lucia_tests::programs::Site;
 use lucia_tests::sim::{Dialer, Failure};
 use serde_json::Value;
 
 /// Polls for something that another program should do promptly.
-const LOOKS: u32 = 200;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_ATTEMPTS: u32 = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A signed-in user.
 pub(crate) struct Person {
@@ -36,7 +36,7 @@ pub(crate) struct Page {
 
 impl Page {
     /// Makes `name` an owner, adds a passkey and signs in. `number` selects her passkey.
-    pub(crate) async fn enter(&self, site: &Site, name: &str, number: u8) -> Result<Person, Failure> {
+    pub(crate) async fn enroll_and_sign_in(&self, site: &Site, name: &str, number: u8) -> Result<Person, Failure> {
         // Her own computer: the key is stored beside the settings.
         fs::create_dir(site.file(name))?;
         let [config, passphrase] = ["luciactl.toml", "passphrase"].map(|file| site.file(&format!("{name}/{file}")));
@@ -48,23 +48,24 @@ impl Page {
         };
         let (root, worker) = (site.file("worker/ca/root.pem"), site.file("worker.toml"));
         let url = self.origin.as_str();
-        let asked = ctl(&["--json", "login", "--controller", url, "--root", &root, "--name", name, "--no-wait"])?;
-        let asked: Value = serde_json::from_slice(&asked.stdout)?;
-        let text = |field: &str| asked.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let login_output =
+            ctl(&["--json", "login", "--controller", url, "--root", &root, "--name", name, "--no-wait"])?;
+        let login: Value = serde_json::from_slice(&login_output.stdout)?;
+        let text = |field: &str| login.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (code, hex) = (text("verificationCode"), text("fingerprint"));
         let approve = ["owner", "approve", &code, "--fingerprint", &hex, "--config", &worker];
-        soon(|| site.run("lucia-enrollment-worker", &approve)).await?;
-        soon(|| ctl(&["owners"])).await?;
+        retry_until_ok(|| site.run("lucia-enrollment-worker", &approve)).await?;
+        retry_until_ok(|| ctl(&["owners"])).await?;
 
-        let key = NodeKey::from_random(&[number; 32].into()).ok_or("no key")?;
+        let key = PrivateKey::from_random(&[number; 32].into()).ok_or("no key")?;
         let form = PasskeyForm {
-            label: KeyLabel::fitted("bench").ok_or("no label")?,
+            label: KeyLabel::truncated("bench").ok_or("no label")?,
             credential_id: CredentialId::from_bytes(vec![number; 16]).ok_or("no credential id")?,
             public_key: key.public().der().to_vec(),
         };
         let (_, body) = self.call(PeopleCall::AskPasskey, &serde_json::to_vec(&form)?).await?;
-        let asked: PasskeyAsked = serde_json::from_slice(&body)?;
-        ctl(&["passkey", "approve", &asked.code.to_string(), "--yes"])?;
+        let passkey_request: PasskeyReceipt = serde_json::from_slice(&body)?;
+        ctl(&["passkey", "approve", &passkey_request.code.to_string(), "--yes"])?;
 
         let (_, body) = self.call(PeopleCall::Challenge, &[]).await?;
         let challenge: Challenge = serde_json::from_slice(&body)?;
@@ -102,12 +103,12 @@ impl Page {
 }
 
 /// Polls until there is a value.
-pub(crate) async fn soon<T>(mut ask: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-    for _ in 1..LOOKS {
-        if let Ok(value) = ask() {
+pub(crate) async fn retry_until_ok<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    for _ in 1..POLL_ATTEMPTS {
+        if let Ok(value) = attempt() {
             return Ok(value);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    ask()
+    attempt()
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cost::{self, Meter};
 use crate::figures::{Figures, Goal};
-use crate::life::{Beat, Lives};
+use crate::running_nodes::{Beat, RunningNodes};
 use crate::site::{Driver, Fleet, Layout};
 
 /// Nodes that reconnect all at once.
@@ -29,32 +29,32 @@ const WARM: Duration = Duration::from_secs(35);
 const WATCHED: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    returning(bin, figures)?;
-    living(bin, quick, figures)
+    measure_reconnect(bin, figures)?;
+    measure_steady_state(bin, quick, figures)
 }
 
 /// Measures all nodes reconnecting to a restarted controller: handshake, challenge, chain and heartbeat.
-fn returning(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::laid(bin, RETURNING, Layout::OneAddress)?;
+fn measure_reconnect(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::generated(bin, RETURNING, Layout::OneAddress)?;
     let meter = Meter::new()?;
     let mut costs = Vec::new();
     let mut failed = 0;
     for _ in 0..5 {
-        let before = meter.v()?;
-        let (spent, failures) = driver.drive(|runtime, fleet| runtime.block_on(come_back(fleet)))?;
-        let after = meter.v()?;
+        let before = meter.verify_seconds()?;
+        let (spent, failures) = driver.drive(|runtime, fleet| runtime.block_on(restart_and_reconnect(fleet)))?;
+        let after = meter.verify_seconds()?;
         costs.push(spent.as_secs_f64() / f64::from(RETURNING) / ((before + after) / 2.0));
         failed += failures;
     }
     costs.sort_by(f64::total_cmp);
     let median = costs.get(costs.len() / 2).copied().ok_or("no return")?;
-    figures.add("return of 2,000 nodes after a restart, a node", median, "V", Goal::Most(9.0));
+    figures.add("return of 2,000 nodes after a restart, a node", median, "V", Goal::AtMost(9.0));
     figures.add("calls that failed in five such returns", f64::from(failed), "", Goal::Exactly(0.0));
     Ok(())
 }
 
 /// Returns the controller's CPU time from its start until every node has reported, and how many did not.
-async fn come_back(fleet: &mut Fleet) -> Result<(Duration, u32), Failure> {
+async fn restart_and_reconnect(fleet: &mut Fleet) -> Result<(Duration, u32), Failure> {
     fleet.restart().await?;
     let room = Arc::new(Semaphore::new(AT_ONCE));
     let mut calls = JoinSet::new();
@@ -62,7 +62,7 @@ async fn come_back(fleet: &mut Fleet) -> Result<(Duration, u32), Failure> {
         let room = Arc::clone(&room);
         calls.spawn(async move {
             let _place = room.acquire_owned().await;
-            again(node).await
+            reconnect_node(node).await
         });
     }
     let mut failures = 0;
@@ -74,7 +74,7 @@ async fn come_back(fleet: &mut Fleet) -> Result<(Duration, u32), Failure> {
     Ok((cost::process_time(fleet.controller.pid())?, failures))
 }
 
-async fn again(mut node: SimNode) -> (SimNode, bool) {
+async fn reconnect_node(mut node: SimNode) -> (SimNode, bool) {
     node.forget_challenge();
     let heard = match node.reconnect().await {
         Ok(()) => node.heartbeat().await.is_ok_and(|answer| answer.status.is_success()),
@@ -84,50 +84,50 @@ async fn again(mut node: SimNode) -> (SimNode, bool) {
 }
 
 /// The result of one `watch`.
-struct Watched {
+struct Observation {
     beats: Vec<Beat>,
     spent: Duration,
     from: Instant,
 }
 
-fn living(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::laid(bin, LIVING, Layout::OneAddress)?;
+fn measure_steady_state(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::generated(bin, LIVING, Layout::OneAddress)?;
     let meter = Meter::new()?;
     if quick {
         figures.note("memory with an hour of samples takes minutes: run without QUICK=1");
     } else {
-        driver.drive(|runtime, fleet| runtime.block_on(fill(fleet)))?;
+        driver.drive(|runtime, fleet| runtime.block_on(fill_samples(fleet)))?;
     }
 
-    let before = meter.v()?;
-    let watched = driver.drive(|runtime, fleet| runtime.block_on(watch(fleet, false)))?;
-    let v = f64::midpoint(before, meter.v()?);
+    let before = meter.verify_seconds()?;
+    let watched = driver.drive(|runtime, fleet| runtime.block_on(observe_fleet(fleet, false)))?;
+    let v = f64::midpoint(before, meter.verify_seconds()?);
     let heard = u32::try_from(watched.beats.iter().filter(|beat| beat.accepted).count())?;
     let each = watched.spent.as_secs_f64() / f64::from(heard.max(1)) / v;
-    figures.add("heartbeat of 5,000 nodes, each every 30 s", each, "V", Goal::Most(4.5));
+    figures.add("heartbeat of 5,000 nodes, each every 30 s", each, "V", Goal::AtMost(4.5));
     let mut took: Vec<f64> = watched.beats.iter().map(|beat| beat.took.as_secs_f64() * 1e3).collect();
     took.sort_by(f64::total_cmp);
     let p99 = took.get(took.len() * 99 / 100).copied().ok_or("no heartbeat")?;
-    figures.add("its answer, 99th percentile", p99, "ms", Goal::Most(10.0));
+    figures.add("its answer, 99th percentile", p99, "ms", Goal::AtMost(10.0));
     let unheard = watched.beats.len() - usize::try_from(heard)?;
     figures.note(&format!("{heard} heartbeats in {} s, {unheard} failed; signing is in that time", WATCHED.as_secs()));
     if !quick {
-        let resident = cost::resident(driver.controller)?.saturating_sub(driver.resident_empty);
+        let resident = cost::resident_bytes(driver.controller)?.saturating_sub(driver.resident_empty);
         #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
         let each = resident as f64 / f64::from(LIVING) / 1000.0;
-        figures.add("memory a node of 5,000, connection and samples", each, "kB", Goal::Most(40.0));
+        figures.add("memory a node of 5,000, connection and samples", each, "kB", Goal::AtMost(40.0));
     }
 
-    let watched = driver.drive(|runtime, fleet| runtime.block_on(watch(fleet, true)))?;
-    let (last, busiest, unheard) = freshness(&watched, usize::try_from(LIVING)?);
-    figures.add("after a restart, the last of 5,000 nodes fresh", last, "s", Goal::Most(60.0));
-    figures.add("busiest second of that minute, of the mean", busiest, "", Goal::Most(3.0));
+    let watched = driver.drive(|runtime, fleet| runtime.block_on(observe_fleet(fleet, true)))?;
+    let (last, busiest, unheard) = recovery_stats(&watched, usize::try_from(LIVING)?);
+    figures.add("after a restart, the last of 5,000 nodes fresh", last, "s", Goal::AtMost(60.0));
+    figures.add("busiest second of that minute, of the mean", busiest, "", Goal::AtMost(3.0));
     figures.note(&format!("{unheard} calls failed while the controller was away"));
     Ok(())
 }
 
 /// Sends an hour of samples from every node, as fast as the rate limit allows.
-pub(crate) async fn fill(fleet: &mut Fleet) -> Result<(), Failure> {
+pub(crate) async fn fill_samples(fleet: &mut Fleet) -> Result<(), Failure> {
     for _ in 0..HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs() {
         for node in &mut fleet.nodes {
             let answer = node.heartbeat().await?;
@@ -140,8 +140,8 @@ pub(crate) async fn fill(fleet: &mut Fleet) -> Result<(), Failure> {
 }
 
 /// Runs all nodes for a minute. With `restart`, restarts the controller at the beginning.
-async fn watch(fleet: &mut Fleet, restart: bool) -> Result<Watched, Failure> {
-    let lives = Lives::begin(std::mem::take(&mut fleet.nodes), WARM + WATCHED + Duration::from_secs(5));
+async fn observe_fleet(fleet: &mut Fleet, restart: bool) -> Result<Observation, Failure> {
+    let lives = RunningNodes::start(std::mem::take(&mut fleet.nodes), WARM + WATCHED + Duration::from_secs(5));
     sleep(WARM).await;
     let from = Instant::now();
     let before = if restart {
@@ -153,15 +153,15 @@ async fn watch(fleet: &mut Fleet, restart: bool) -> Result<Watched, Failure> {
     sleep_until(from + WATCHED).await;
     let until = Instant::now();
     let spent = cost::process_time(fleet.controller.pid())? - before;
-    let (nodes, beats) = lives.end().await?;
+    let (nodes, beats) = lives.join().await?;
     fleet.nodes = nodes;
     let beats = beats.into_iter().filter(|beat| beat.at >= from && beat.at < until).collect();
-    Ok(Watched { beats, spent, from })
+    Ok(Observation { beats, spent, from })
 }
 
 /// Returns the seconds until the last node reported again, the ratio of the busiest second to the mean, and the failed
 /// calls.
-fn freshness(watched: &Watched, nodes: usize) -> (f64, f64, usize) {
+fn recovery_stats(watched: &Observation, nodes: usize) -> (f64, f64, usize) {
     let mut first: Vec<Option<Duration>> = vec![None; nodes];
     let mut seconds = vec![0_u32; usize::try_from(WATCHED.as_secs()).unwrap_or_default() + 1];
     let mut unheard = 0;

@@ -5,7 +5,7 @@ use hyper::Request;
 use hyper::body::Bytes;
 use lucia_daemon::clock::SystemClock;
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{Applied, DraftForm, DraftView};
+use lucia_people::owner_api::{ApplicationReceipt, DraftForm, DraftView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock as _;
@@ -19,7 +19,7 @@ use lucia_tests::sim::{Dialer, Failure};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::people::soon;
+use crate::people::retry_until_ok;
 use crate::site::Fleet;
 
 pub(crate) struct Signer {
@@ -36,9 +36,9 @@ impl Signer {
         let hex = owner.key.public().fingerprint().to_string();
         let signer = Self { owner, fleet, target: target.clone() };
         let (_, applied) = signer.post(PeopleCall::Apply.path(), &application).await?;
-        let code = serde_json::from_slice::<Applied>(&applied)?.verification_code;
+        let code = serde_json::from_slice::<ApplicationReceipt>(&applied)?.verification_code;
         let approve = ["owner", "approve", code.as_str(), "--fingerprint", &hex, "--config", &site.file("worker.toml")];
-        soon(|| site.run("lucia-enrollment-worker", &approve)).await?;
+        retry_until_ok(|| site.run("lucia-enrollment-worker", &approve)).await?;
         Ok(signer)
     }
 
@@ -54,7 +54,7 @@ impl Signer {
             revision: None,
         };
         let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
-        Ok(self.post(&PeopleCall::Sign.path_for(&draft.read()?.code()), &self.owner.sign(&draft)).await?.0)
+        Ok(self.post(&PeopleCall::Sign.path_for(&draft.parse()?.code()), &self.owner.sign(&draft)).await?.0)
     }
 
     /// One call with a proof: when it was sent, and its answer.

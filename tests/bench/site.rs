@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use lucia_proto::base::ids::TaskId;
-use lucia_tests::laid;
+use lucia_tests::generated_fleet;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use nix::unistd::Pid;
@@ -57,16 +57,16 @@ impl Driver {
     /// Brings up a site whose `count` nodes were all enrolled.
     pub(crate) fn enrolled(bin: &Path, count: u32) -> Result<Self, Failure> {
         let bin = bin.to_path_buf();
-        Self::up(move |runtime| runtime.block_on(Fleet::enrolled(&bin, count)))
+        Self::spawn(move |runtime| runtime.block_on(Fleet::enrolled(&bin, count)))
     }
 
     /// Brings up a site whose `count` nodes are generated as files.
-    pub(crate) fn laid(bin: &Path, count: u32, layout: Layout) -> Result<Self, Failure> {
+    pub(crate) fn generated(bin: &Path, count: u32, layout: Layout) -> Result<Self, Failure> {
         let bin = bin.to_path_buf();
-        Self::up(move |runtime| runtime.block_on(Fleet::laid(&bin, count, layout)))
+        Self::spawn(move |runtime| runtime.block_on(Fleet::generated(&bin, count, layout)))
     }
 
-    fn up(fleet: impl FnOnce(&Runtime) -> Result<Fleet, Failure> + Send + 'static) -> Result<Self, Failure> {
+    fn spawn(fleet: impl FnOnce(&Runtime) -> Result<Fleet, Failure> + Send + 'static) -> Result<Self, Failure> {
         let (jobs, inbox) = mpsc::channel::<Job>();
         let (ready, is_ready) = mpsc::channel();
         let thread = thread::spawn(move || {
@@ -116,9 +116,9 @@ impl Drop for Driver {
 impl Fleet {
     /// Brings up worker and controller and takes `count` nodes from discovery to their certificate.
     async fn enrolled(bin: &Path, count: u32) -> Result<Self, Failure> {
-        let site = Site::lay(bin, "bench", 2048, "journal")?;
+        let site = Site::create(bin, "bench", 2048, "journal")?;
         let (worker, controller) = site.up().await?;
-        let resident_empty = cost::resident(controller.pid())?;
+        let resident_empty = cost::resident_bytes(controller.pid())?;
         let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem()?)?;
         site.ctl(&["window", "open", "--minutes", "60"])?;
         let mut nodes = Vec::new();
@@ -170,7 +170,7 @@ impl Fleet {
             }
         }
         drop(controller);
-        let mut fleet = Self::begin(site, target, worker, resident_empty).await?;
+        let mut fleet = Self::start_controller(site, target, worker, resident_empty).await?;
         for node in &mut nodes {
             node.forget_challenge();
             node.reconnect().await?;
@@ -180,13 +180,13 @@ impl Fleet {
     }
 
     /// Brings up worker and controller with `count` connected nodes that are generated as files.
-    async fn laid(bin: &Path, count: u32, layout: Layout) -> Result<Self, Failure> {
-        let site = Site::lay(bin, "bench", usize::try_from(count)?, "journal")?;
+    async fn generated(bin: &Path, count: u32, layout: Layout) -> Result<Self, Failure> {
+        let site = Site::create(bin, "bench", usize::try_from(count)?, "journal")?;
         if layout == Layout::OwnAddresses {
             let path = site.file("controller.toml");
             let text = std::fs::read_to_string(&path)?;
-            let (kept, _) = text.split_once("[connections]").ok_or("no settings of connections")?;
-            std::fs::write(&path, kept)?;
+            let (prefix, _) = text.split_once("[connections]").ok_or("no settings of connections")?;
+            std::fs::write(&path, prefix)?;
         }
         if layout == Layout::WithPage {
             let name = format!("\"{CONTROLLER_NAME}\"");
@@ -198,11 +198,11 @@ impl Fleet {
             }
         }
         let (worker, controller) = site.up().await?;
-        let resident_empty = cost::resident(controller.pid())?;
+        let resident_empty = cost::resident_bytes(controller.pid())?;
         let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem()?)?;
         drop(controller);
-        let certificates = laid::lay(&site, count)?;
-        let mut fleet = Self::begin(site, target, worker, resident_empty).await?;
+        let certificates = generated_fleet::generate(&site, count)?;
+        let mut fleet = Self::start_controller(site, target, worker, resident_empty).await?;
         for (number, certificate) in (0..).zip(certificates) {
             let target = match layout {
                 Layout::OneAddress | Layout::WithPage => fleet.target.clone(),
@@ -220,22 +220,27 @@ impl Fleet {
     }
 
     /// Starts the site's controller on CPU 0.
-    async fn begin(site: Site, target: Dialer, worker: Running, resident_empty: u64) -> Result<Self, Failure> {
+    async fn start_controller(
+        site: Site,
+        target: Dialer,
+        worker: Running,
+        resident_empty: u64,
+    ) -> Result<Self, Failure> {
         let controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
         let mut fleet = Self { site, target, controller, nodes: Vec::new(), resident_empty, _worker: worker };
-        fleet.settle().await?;
+        fleet.pin_and_await_controller().await?;
         Ok(fleet)
     }
 
     /// Restarts the controller on CPU 0, which drops every connection and every challenge.
     pub(crate) async fn restart(&mut self) -> Result<(), Failure> {
-        self.controller.end();
+        self.controller.terminate();
         self.controller =
             self.site.start("lucia-controller", &["run", "--config", &self.site.file("controller.toml")])?;
-        self.settle().await
+        self.pin_and_await_controller().await
     }
 
-    pub(crate) async fn settle(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn pin_and_await_controller(&mut self) -> Result<(), Failure> {
         cost::pin_process(Pid::from_raw(self.controller.pid()), 0)?;
         self.wait_for_controller().await?;
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.controller.pid()))? {
@@ -252,6 +257,6 @@ impl Fleet {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Err(format!("the controller did not come back: {}", self.controller.said()).into())
+        Err(format!("the controller did not come back: {}", self.controller.output()).into())
     }
 }

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
 
-use lucia_tests::cgroup::Limited;
-use lucia_tests::laid;
-use lucia_tests::load::{Half, peak, start_limited, strangers, unit_limit};
+use lucia_tests::cgroup::MemoryCgroup;
+use lucia_tests::generated_fleet;
+use lucia_tests::load::{PartialRequest, flood_with_strangers, peak_memory, start_limited, unit_limit};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use tokio::runtime::Builder;
@@ -26,22 +26,22 @@ const FLOODING: u32 = 24;
 const HONEST: u32 = 100;
 const EVERY: Duration = Duration::from_millis(200);
 /// A slower answer counts as a failure.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
     cost::unpin()?;
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let result = runtime.block_on(async {
-        memory(bin, figures).await?;
-        discovery(bin, figures).await
+        measure_memory(bin, figures).await?;
+        measure_discovery(bin, figures).await
     });
     cost::pin(0)?;
     result
 }
 
 /// Returns a site with the default connection limits, and its worker.
-async fn site(bin: &Path) -> Result<(Site, Running), Failure> {
-    let site = Site::lay(bin, "strangers", 2048, "journal")?;
+async fn default_site(bin: &Path) -> Result<(Site, Running), Failure> {
+    let site = Site::create(bin, "strangers", 2048, "journal")?;
     let (worker, controller) = site.up().await?;
     drop(controller);
     let path = site.file("controller.toml");
@@ -50,7 +50,7 @@ async fn site(bin: &Path) -> Result<(Site, Running), Failure> {
     Ok((site, worker))
 }
 
-async fn target(site: &Site) -> Result<Dialer, Failure> {
+async fn await_controller(site: &Site) -> Result<Dialer, Failure> {
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem()?)?;
     for _ in 0..400 {
         if target.connect().await.is_ok() {
@@ -63,11 +63,11 @@ async fn target(site: &Site) -> Result<Dialer, Failure> {
 
 /// Measures memory, as a share of the unit's limit, with every connection in use: first with the strangers' buffers
 /// full, then with bodies.
-async fn memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+async fn measure_memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
     let limit = unit_limit()?;
-    let (site, _worker) = site(bin).await?;
-    let certificates = laid::lay(&site, NODES)?;
-    let cgroup = match Limited::new("strangers", limit) {
+    let (site, _worker) = default_site(bin).await?;
+    let certificates = generated_fleet::generate(&site, NODES)?;
+    let cgroup = match MemoryCgroup::new("strangers", limit) {
         Ok(cgroup) => cgroup,
         Err(err) => {
             figures.note(&format!("memory at the worst load: this machine limits no memory: {err}"));
@@ -75,7 +75,7 @@ async fn memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
         }
     };
     let mut controller = start_limited(&site, &cgroup)?;
-    let target = target(&site).await?;
+    let target = await_controller(&site).await?;
     let mut nodes = Vec::new();
     for (number, certificate) in (0..).zip(certificates) {
         let own = target.from_source(IpAddr::V4(Ipv4Addr::from(0x7f01_0001 + number)));
@@ -85,34 +85,34 @@ async fn memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
         nodes.push(node);
     }
     site.ctl(&["window", "open", "--minutes", "30"])?;
-    for half in [Half::Buffers, Half::Discovery] {
-        let sent = strangers(&target, half, Instant::now() + LOAD).await;
-        let most = if controller.has_ended() { limit } else { peak(controller.pid())? };
+    for half in [PartialRequest::Buffers, PartialRequest::Discovery] {
+        let sent = flood_with_strangers(&target, half, Instant::now() + LOAD).await;
+        let most = if controller.has_ended() { limit } else { peak_memory(controller.pid())? };
         figures.note(&format!("{half:?}: {sent} requests held, {} MiB at most so far", most >> 20));
     }
     let mut missed = 0;
     for node in &mut nodes {
         missed += u32::from(!node.heartbeat().await.is_ok_and(|answer| answer.status == 200));
     }
-    let most = if controller.has_ended() { limit } else { peak(controller.pid())? };
+    let most = if controller.has_ended() { limit } else { peak_memory(controller.pid())? };
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
     let share = most as f64 / limit as f64;
-    figures.add("memory at the worst permitted load, of the unit's limit", share, "", Goal::Most(0.8));
-    figures.note(&format!("{missed} of {NODES} nodes were cut meanwhile; killed {} times", cgroup.kills()?));
-    controller.end();
+    figures.add("memory at the worst permitted load, of the unit's limit", share, "", Goal::AtMost(0.8));
+    figures.note(&format!("{missed} of {NODES} nodes were cut meanwhile; killed {} times", cgroup.oom_kills()?));
+    controller.terminate();
     Ok(())
 }
 
 /// Measures discovery from distinct addresses while one source floods discovery on every connection it can get.
-async fn discovery(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let (site, _worker) = site(bin).await?;
+async fn measure_discovery(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+    let (site, _worker) = default_site(bin).await?;
     let _controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
-    let target = target(&site).await?;
+    let target = await_controller(&site).await?;
     site.ctl(&["window", "open", "--minutes", "30"])?;
     let mut flood = JoinSet::new();
     let source = target.from_source(IpAddr::V4(Ipv4Addr::new(127, 4, 0, 1)));
     for number in 0..FLOODING {
-        flood.spawn(flooding(source.clone(), 2_000_000 + number));
+        flood.spawn(flood_discovery(source.clone(), 2_000_000 + number));
     }
     let mut honest = JoinSet::new();
     let mut ticks = interval(EVERY);
@@ -122,7 +122,7 @@ async fn discovery(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
         let own = target.from_source(IpAddr::V4(Ipv4Addr::from(0x7f05_0001 + number)));
         honest.spawn(async move {
             let first = async { SimNode::connect(&own, 3_000_000 + number).await?.discover().await };
-            timeout(PATIENCE, first).await.is_ok_and(|found| found.is_ok())
+            timeout(TIMEOUT, first).await.is_ok_and(|found| found.is_ok())
         });
     }
     let mut answered = 0;
@@ -131,15 +131,15 @@ async fn discovery(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
     }
     flood.shutdown().await;
     let share = f64::from(answered) * 100.0 / f64::from(HONEST);
-    figures.add("discoveries within 2 s beside one source's flood", share, "%", Goal::Least(95.0));
+    figures.add("discoveries within 2 s beside one source's flood", share, "%", Goal::AtLeast(95.0));
     Ok(())
 }
 
 /// Repeats discovery as fast as it is answered, until stopped.
-async fn flooding(target: Dialer, number: u32) {
+async fn flood_discovery(target: Dialer, number: u32) {
     loop {
         if let Ok(mut node) = SimNode::connect(&target, number).await {
-            while !node.is_cut() {
+            while !node.is_disconnected() {
                 let _ = node.discover().await;
             }
         }

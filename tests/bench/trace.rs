@@ -8,7 +8,7 @@ pub(crate) struct Trace {
     /// The longest task of the main thread since the page was marked, in milliseconds of the wall clock.
     pub(crate) longest: f64,
     /// The costliest task, in milliseconds of that thread's CPU time, which excludes other programs.
-    pub(crate) dearest: f64,
+    pub(crate) costliest: f64,
     /// The longest task before the mark.
     pub(crate) longest_of_load: f64,
     /// The number of tasks since the mark.
@@ -24,7 +24,7 @@ const TASK: &str = "ThreadControllerImpl::RunTask";
 
 /// The fields of Chromium's format that are used here. Times are in microseconds.
 #[derive(Deserialize)]
-struct File {
+struct TraceFile {
     #[serde(rename = "traceEvents")]
     events: Vec<Event>,
 }
@@ -50,10 +50,10 @@ impl Trace {
     /// # Errors
     /// Fails if there is no mark, or no task after it.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, Failure> {
-        let File { events } = serde_json::from_slice(bytes)?;
+        let TraceFile { events } = serde_json::from_slice(bytes)?;
         let mark = events.iter().find(|event| event.name == MARK);
         let mark = mark.ok_or_else(|| format!("the trace of {} events has no mark", events.len()))?;
-        let mut read = Self { longest: 0.0, dearest: 0.0, longest_of_load: 0.0, tasks: 0, busy: 0.0 };
+        let mut read = Self { longest: 0.0, costliest: 0.0, longest_of_load: 0.0, tasks: 0, busy: 0.0 };
         let mut last = mark.ts;
         // The mark was left by the page's own thread.
         let own = events.iter().filter(|event| (event.pid, event.tid) == (mark.pid, mark.tid));
@@ -64,7 +64,7 @@ impl Trace {
                 continue;
             }
             read.longest = read.longest.max(took);
-            read.dearest = read.dearest.max(task.tdur / 1e3);
+            read.costliest = read.costliest.max(task.tdur / 1e3);
             read.tasks += 1;
             read.busy += task.dur;
             last = last.max(task.ts + task.dur);

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use lucia_agent::client::retry::Backoff;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL, REQUESTS_GAP, REQUESTS_HELD};
+use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL, REQUESTS_GAP, REQUESTS_LONG_POLL};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
 use lucia_proto::orders::OrderId;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
-use lucia_tests::cgroup::Limited;
-use lucia_tests::load::{peak, start_limited, unit_files, unit_limit};
+use lucia_tests::cgroup::MemoryCgroup;
+use lucia_tests::load::{peak_memory, start_limited, unit_files, unit_limit};
 use lucia_tests::sim::{Failure, SimNode};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::sync::{Notify, mpsc};
@@ -50,10 +50,10 @@ struct OrderRun {
 
 /// Returns the median and the 99th percentile from signature to delivery.
 pub(crate) fn measure(bin: &Path, count: u32, quick: bool, figures: &mut Figures) -> Result<[f64; 2], Failure> {
-    let cgroup = Limited::new("waiting", unit_limit()?);
+    let cgroup = MemoryCgroup::new("waiting", unit_limit()?);
     let cgroup =
         Arc::new(cgroup.inspect_err(|err| figures.note(&format!("MemoryMax is not enforced here: {err}"))).ok());
-    let driver = Driver::laid(bin, count, Layout::OwnAddresses)?;
+    let driver = Driver::generated(bin, count, Layout::OwnAddresses)?;
     let (limit, mut table) = (Arc::clone(&cgroup), std::mem::take(figures));
     let (delivery, table) = driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
@@ -62,81 +62,86 @@ pub(crate) fn measure(bin: &Path, count: u32, quick: bool, figures: &mut Figures
             if quick {
                 table.note("memory is without an hour of samples: run without QUICK=1");
             } else {
-                scale::fill(fleet).await?;
+                scale::fill_samples(fleet).await?;
             }
-            Ok((run(fleet, &signer, count, &mut table).await?, table))
+            Ok((measure_delivery(fleet, &signer, count, &mut table).await?, table))
         })
     })?;
     *figures = table;
     Ok(delivery)
 }
 
-async fn restart_limited(fleet: &mut Fleet, cgroup: Option<&Limited>) -> Result<(), Failure> {
+async fn restart_limited(fleet: &mut Fleet, cgroup: Option<&MemoryCgroup>) -> Result<(), Failure> {
     // The controller inherits this limit.
     setrlimit(Resource::RLIMIT_NOFILE, unit_files()?, getrlimit(Resource::RLIMIT_NOFILE)?.1)?;
     if let Some(cgroup) = cgroup {
-        fleet.controller.end();
+        fleet.controller.terminate();
         fleet.controller = start_limited(&fleet.site, cgroup)?;
-        fleet.settle().await?;
+        fleet.pin_and_await_controller().await?;
     } else {
         fleet.restart().await?;
     }
     for node in &mut fleet.nodes {
         node.reconnect().await?;
-        beat(node, None).await?;
+        send_heartbeat(node, None).await?;
     }
     cost::raise_file_limit()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "bytes and threads of one process are far below 2^53")]
-async fn run(fleet: &mut Fleet, signer: &Signer, count: u32, figures: &mut Figures) -> Result<[f64; 2], Failure> {
+async fn measure_delivery(
+    fleet: &mut Fleet,
+    signer: &Signer,
+    count: u32,
+    figures: &mut Figures,
+) -> Result<[f64; 2], Failure> {
     let pid = fleet.controller.pid();
     let ids: Vec<NodeId> = fleet.nodes.iter().map(|node| node.id.clone()).collect();
     let ((events, mut log), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
-    let (before, begun) = (cost::resident(pid)?, Instant::now());
+    let (before, begun) = (cost::resident_bytes(pid)?, Instant::now());
     for (number, node) in (0..).zip(std::mem::take(&mut fleet.nodes)) {
         // Spread over one hold, as the calls of a real fleet are.
-        sleep_until(begun + REQUESTS_HELD * number / count).await;
+        sleep_until(begun + REQUESTS_LONG_POLL * number / count).await;
         let source = fleet.target.from_source(Ipv4Addr::from(OWN_ADDRESSES + number).into());
         let (mut waiter, events) = (SimNode::connect(&source, number).await?, events.clone());
         waiter.certificate_pem.clone_from(&node.certificate_pem);
         tasks.spawn(async move {
             let wake = Notify::new();
-            let ended = tokio::try_join!(wait(waiter, &wake), live(node, number, &wake, &events));
+            let ended = tokio::try_join!(long_poll(waiter, &wake), run_node(node, number, &wake, &events));
             let _ = ended.map_err(|failure| events.send(NodeEvent::Failed(failure)));
         });
     }
     let spent = cost::process_time(pid)?;
     sleep(HEARTBEAT_INTERVAL).await;
     let load = (cost::process_time(pid)? - spent).div_duration_f64(HEARTBEAT_INTERVAL) * 100.0;
-    let resident = cost::resident(pid)?;
+    let resident = cost::resident_bytes(pid)?;
     let each = |base: u64| resident.saturating_sub(base) as f64 / f64::from(count) / 1000.0;
-    figures.add("memory of a held call with its TLS", each(before), "kB", Goal::Most(20.0));
+    figures.add("memory of a held call with its TLS", each(before), "kB", Goal::AtMost(20.0));
     figures.add(
         &format!("memory a node of {count}, both connections"),
         each(fleet.resident_empty),
         "kB",
-        Goal::Most(60.0),
+        Goal::AtMost(60.0),
     );
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.count();
     // The main thread, the runtime's, 16 that may block and 16 that sync files: none for a call.
-    figures.add(&format!("threads with {count} held calls"), threads as f64, "", Goal::Most(34.0));
+    figures.add(&format!("threads with {count} held calls"), threads as f64, "", Goal::AtMost(34.0));
     figures.note(&format!("the idle fleet takes {load:.1} % of a core"));
 
     let (mut delays, mut failures) = (Vec::new(), 0);
     for id in ids.iter().rev().take(ORDERS) {
-        let run = order(signer, vec![id.clone()], &mut log).await?;
+        let run = run_order(signer, vec![id.clone()], &mut log).await?;
         delays.push(run.last_delivery);
         failures += run.failures;
     }
     let slowest = delays.iter().max().copied().unwrap_or_default();
     let delivery = percentiles(delays);
-    figures.delay(&format!("signature to delivery, {count} waiting"), delivery);
+    figures.add_latency(&format!("signature to delivery, {count} waiting"), delivery);
     figures.note(&format!("the slowest of {ORDERS} took {slowest:.2?}"));
     figures.add("calls that failed so far", f64::from(failures), "", Goal::Exactly(0.0));
 
     let woken = ids.len().min(WOKEN);
-    let run = order(signer, ids.into_iter().take(woken).collect(), &mut log).await?;
+    let run = run_order(signer, ids.into_iter().take(woken).collect(), &mut log).await?;
     figures.add(
         &format!("heartbeats and calls lost to {woken} wakes at once"),
         f64::from(run.failures),
@@ -147,12 +152,12 @@ async fn run(fleet: &mut Fleet, signer: &Signer, count: u32, figures: &mut Figur
         "all delivered after {:.2?}, all results stored after {:.2?}; slowest heartbeat {:.2?}",
         run.last_delivery, run.last_result, run.slowest_beat
     ));
-    figures.add("peak resident, of MemoryMax", peak(pid)? as f64 / unit_limit()? as f64, "", Goal::Most(0.8));
+    figures.add("peak resident, of MemoryMax", peak_memory(pid)? as f64 / unit_limit()? as f64, "", Goal::AtMost(0.8));
     Ok(delivery)
 }
 
 /// Signs one order and follows it until each node's result is acknowledged.
-async fn order(
+async fn run_order(
     signer: &Signer,
     nodes: Vec<NodeId>,
     log: &mut mpsc::UnboundedReceiver<NodeEvent>,
@@ -174,7 +179,7 @@ async fn order(
     Ok(OrderRun { last_result: signed.elapsed(), ..run })
 }
 
-async fn wait(mut node: SimNode, wake: &Notify) -> Result<(), Failure> {
+async fn long_poll(mut node: SimNode, wake: &Notify) -> Result<(), Failure> {
     loop {
         let next = Instant::now() + REQUESTS_GAP;
         if node.requests().await?.wake {
@@ -185,25 +190,25 @@ async fn wait(mut node: SimNode, wake: &Notify) -> Result<(), Failure> {
 }
 
 /// Sends heartbeats as the agent does, and ends each job at once.
-async fn live(
+async fn run_node(
     mut node: SimNode,
     number: u32,
     wake: &Notify,
     events: &mpsc::UnboundedSender<NodeEvent>,
 ) -> Result<(), Failure> {
     let mut jitter = Backoff::new(number.into());
-    let (mut pause, mut accepted) = (jitter.spread(HEARTBEAT_INTERVAL), None);
+    let (mut pause, mut accepted) = (jitter.random_up_to(HEARTBEAT_INTERVAL), None);
     loop {
         let _ = timeout(pause, wake.notified()).await;
         let begun = Instant::now();
-        let delivered = beat(&mut node, accepted).await?;
+        let delivered = send_heartbeat(&mut node, accepted).await?;
         events.send(NodeEvent::Beat(begun.elapsed()))?;
         if let Some(order) = std::mem::replace(&mut accepted, delivered) {
             let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, UnixTime::EPOCH) };
             node.result(JobResult { order, summary, output: Default::default(), updates: None }).await?;
             events.send(NodeEvent::Acknowledged)?;
         }
-        pause = jitter.around(HEARTBEAT_INTERVAL);
+        pause = jitter.with_jitter(HEARTBEAT_INTERVAL);
         if delivered.is_some() {
             events.send(NodeEvent::Delivered(Instant::now()))?;
             pause = HEARTBEAT_GAP;
@@ -212,8 +217,8 @@ async fn live(
 }
 
 /// One heartbeat of a node that lacks neither bundle nor roster. Returns the order in its reply.
-async fn beat(node: &mut SimNode, accepted: Option<OrderId>) -> Result<Option<OrderId>, Failure> {
-    let outcomes = accepted.map(|intent| NodeOutcome { intent, refused: None }).into_iter().collect();
+async fn send_heartbeat(node: &mut SimNode, accepted: Option<OrderId>) -> Result<Option<OrderId>, Failure> {
+    let outcomes = accepted.map(|order_id| NodeOutcome { order_id, refused: None }).into_iter().collect();
     node.orders = Some(OrdersReport { bundle_version: 1000, roster_version: 1000, freshness: None, outcomes });
     let mut answer = node.heartbeat().await?;
     if answer.status == hyper::StatusCode::UNAUTHORIZED {
@@ -222,5 +227,5 @@ async fn beat(node: &mut SimNode, accepted: Option<OrderId>) -> Result<Option<Or
     }
     let reply: HeartbeatReply =
         serde_json::from_slice(&answer.body).map_err(|_| String::from_utf8_lossy(&answer.body).into_owned())?;
-    Ok(reply.orders.and_then(|orders| orders.intent).map(|order| order.id()))
+    Ok(reply.orders.and_then(|orders| orders.order).map(|order| order.id()))
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_agent::host::status::Doing;
+use lucia_agent::host::status::AgentPhase;
 use lucia_controller::config::Config;
 use lucia_controller::parts::Parts;
 use lucia_controller::store::{Generation, doctor, restore};
@@ -20,7 +20,7 @@ use crate::world::{Machine, SEEDS, World};
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Returns damaged variants of a file.
-fn damages(whole: &[u8], every: usize) -> Vec<(String, Vec<u8>)> {
+fn damaged_variants(whole: &[u8], every: usize) -> Vec<(String, Vec<u8>)> {
     let mut out: Vec<(String, Vec<u8>)> = vec![("empty".to_owned(), Vec::new())];
     out.extend((every..whole.len()).step_by(every).map(|at| (format!("cut at {at}"), whole[..at].to_vec())));
     for at in (0..whole.len()).step_by(every / 4 + 1) {
@@ -41,25 +41,25 @@ fn config(world: &World) -> Config {
 /// Starts the controller on this world's directory, or returns the full error.
 fn start(world: &World) -> Result<Parts, String> {
     let clock: Arc<dyn Clock> = Arc::new(lucia_proto::base::time::ManualClock::at(world.now()));
-    Parts::open(&config(world), clock, [9; 32]).map_err(|error| lucia_worker::chain(&error))
+    Parts::open(&config(world), clock, [9; 32]).map_err(|error| lucia_worker::error_chain(&error))
 }
 
 /// F-10: a damaged journal stops the start and is left untouched, whatever the damage. One command, `lucia-controller
 /// doctor --restore 1`, restores the last change but one. The registry is never empty.
 // spec: FT-10
 #[tokio::test(start_paused = true)]
-async fn f_10_a_damaged_journal_is_never_replaced_and_one_act_restores_it() {
+async fn f_10_damaged_journal_blocks_start_until_restored() {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
     machine.join().await;
-    world.settle();
+    world.flush_controller();
     world.kill_controller().await;
     let path = world.path("controller/onboarding/state.json");
     let whole = fs::read(&path).unwrap();
     let text = String::from_utf8(whole.clone()).unwrap();
     let version = |to: u32| text.replacen("\"version\":4", &format!("\"version\":{to}"), 1).into_bytes();
-    let mut all = damages(&whole, 512);
+    let mut all = damaged_variants(&whole, 512);
     all.extend([("version 3".to_owned(), version(3)), ("version 5".to_owned(), version(5))]);
     let (mut refused, before) = (0, Journal::from_bytes(&whole).unwrap());
     for (what, bytes) in all {
@@ -74,12 +74,12 @@ async fn f_10_a_damaged_journal_is_never_replaced_and_one_act_restores_it() {
             // valid and has all its nodes.
             Ok(controller) => {
                 drop(controller);
-                let there = Journal::from_bytes(&fs::read(&path).unwrap()).unwrap();
+                let stored = Journal::from_bytes(&fs::read(&path).unwrap()).unwrap();
                 let ids = |journal: &Journal| -> Vec<_> {
-                    journal.devices.iter().map(|device| (device.device_id.clone(), device.phase)).collect()
+                    journal.machines.iter().map(|row| (row.machine_id.clone(), row.phase)).collect()
                 };
                 assert!(what.contains("flipped"), "{what}");
-                assert_eq!(ids(&there), ids(&before), "{what}");
+                assert_eq!(ids(&stored), ids(&before), "{what}");
             }
         }
     }
@@ -97,11 +97,11 @@ async fn f_10_a_damaged_journal_is_never_replaced_and_one_act_restores_it() {
     world.start_controller();
     let back = world.now();
     machine.run(HOUR).await;
-    assert_eq!(machine.status().doing, Doing::Heartbeating);
-    assert!(world.now() > back && world.journal().device(&machine.id()).is_some());
+    assert_eq!(machine.status().doing, AgentPhase::Heartbeating);
+    assert!(world.now() > back && world.journal().machine(&machine.id()).is_some());
 }
 
-fn put(path: &Path, bytes: &[u8]) {
+fn write_private(path: &Path, bytes: &[u8]) {
     fs::write(path, bytes).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
@@ -110,7 +110,7 @@ fn put(path: &Path, bytes: &[u8]) {
 /// The agent never replaces a lost or damaged key: it reports the problem and does nothing else.
 // spec: FT-11
 #[tokio::test(start_paused = true)]
-async fn f_11_a_damaged_identity_is_healed_by_its_key_and_a_damaged_key_by_nobody() {
+async fn f_11_damaged_identity_heals_unless_key_is_damaged() {
     let world = World::new(SEEDS[1]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -133,13 +133,13 @@ async fn f_11_a_damaged_identity_is_healed_by_its_key_and_a_damaged_key_by_nobod
                 match kind {
                     // An optional file may not have been recreated since the last round.
                     0 => drop(fs::remove_file(path)),
-                    1 => put(path, b""),
-                    2 => put(path, &bytes[..bytes.len() / 2]),
-                    3 => put(path, &vec![0; bytes.len()]),
-                    _ => put(path, &[bytes.as_slice(), b"garbage"].concat()),
+                    1 => write_private(path, b""),
+                    2 => write_private(path, &bytes[..bytes.len() / 2]),
+                    3 => write_private(path, &vec![0; bytes.len()]),
+                    _ => write_private(path, &[bytes.as_slice(), b"garbage"].concat()),
                 }
             }
-            let beats = |machine: &Machine| machine.status().doing == Doing::Heartbeating;
+            let beats = |machine: &Machine| machine.status().doing == AgentPhase::Heartbeating;
             machine.run_until(HOUR, beats).await;
             assert_eq!(machine.file("node.key").unwrap(), key, "{set:?}, {kind}");
             // Without its list of starts the identity may be a copy. Every other file concerns only this node.
@@ -153,25 +153,25 @@ async fn f_11_a_damaged_identity_is_healed_by_its_key_and_a_damaged_key_by_nobod
             }
         }
     }
-    assert_eq!(machine.ends, Vec::<String>::new());
+    assert_eq!(machine.exits, Vec::<String>::new());
 
     // The key is never replaced.
     let path = machine.state_dir().join("node.key");
     for bytes in [None, Some(Vec::new()), Some(key[..key.len() / 2].to_vec()), Some(vec![0; key.len()])] {
         machine.kill();
-        machine.ends.clear();
+        machine.exits.clear();
         match &bytes {
             None => fs::remove_file(&path).unwrap(),
-            Some(bytes) => put(&path, bytes),
+            Some(bytes) => write_private(&path, bytes),
         }
         let from = world.now();
         machine.run(HOUR / 60).await;
-        assert!(machine.ends.iter().all(|why| why.contains("node.key")), "{:?}", machine.ends);
-        assert!(!machine.ends.is_empty() && world.seen().iter().all(|seen| seen.at < from), "it says nothing");
+        assert!(machine.exits.iter().all(|why| why.contains("node.key")), "{:?}", machine.exits);
+        assert!(!machine.exits.is_empty() && world.seen().iter().all(|seen| seen.at < from), "it says nothing");
         assert_eq!(fs::read(&path).ok(), bytes, "left as it is");
     }
-    put(&path, &key);
-    machine.run_until(HOUR, |machine| machine.status().doing == Doing::Heartbeating).await;
+    write_private(&path, &key);
+    machine.run_until(HOUR, |machine| machine.status().doing == AgentPhase::Heartbeating).await;
 }
 
 /// F-12: a second controller on the same directory is refused at once, naming the first. If the directory is taken over
@@ -179,7 +179,7 @@ async fn f_11_a_damaged_identity_is_healed_by_its_key_and_a_damaged_key_by_nobod
 /// it resumes.
 // spec: FT-12
 #[tokio::test(start_paused = true)]
-async fn f_12_of_two_controllers_one_writes() {
+async fn f_12_only_one_of_two_controllers_writes() {
     let world = World::new(SEEDS[2]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);

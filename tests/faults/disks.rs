@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_agent::host::root::Root;
-use lucia_agent::host::status::Doing;
-use lucia_agent::keys::files::{Brought, Files};
-use lucia_durable::crash_point::{Fate, ask_at};
+use lucia_agent::host::status::AgentPhase;
+use lucia_agent::keys::files::{KeyFiles, KeySyncReport};
+use lucia_durable::crash_point::{StepFate, decide_with};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::files::journal::EventActor;
@@ -18,7 +18,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::skip;
-use crate::walk::point;
+use crate::walk::classify_step;
 use crate::world::{Machine, Program, SEEDS, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ fn with_mounts(name: &str, story: impl AsyncFnOnce() + Send + 'static) {
 }
 
 /// Moves a directory onto a small disk of its own.
-pub(crate) fn onto_small(dir: &Path, options: &str) {
+pub(crate) fn move_to_tmpfs(dir: &Path, options: &str) {
     let aside = dir.with_extension("aside");
     fs::rename(dir, &aside).unwrap();
     fs::create_dir(dir).unwrap();
@@ -90,21 +90,21 @@ fn free(filler: &Path) {
     if filler.is_dir() { fs::remove_dir_all(filler) } else { fs::remove_file(filler) }.unwrap();
 }
 
-fn issued(world: &World) -> usize {
+fn issued_count(world: &World) -> usize {
     world.ledger().iter().filter(|line| line["kind"] == "issued").count()
 }
 
 /// A node's renewal is due while one of the three programs has a full disk. No data is lost, heartbeats continue, and
 /// the renewal completes by itself once there is space.
-async fn no_room(whose: Program, options: &'static str, take: fn(&Path) -> PathBuf) {
-    let what = format!("{whose:?} {options}");
+async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Path) -> PathBuf) {
+    let what = format!("{faulty:?} {options}");
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
     machine.join().await;
     machine.run(2 * MINUTE).await;
-    world.settle();
-    let dir = match whose {
+    world.flush_controller();
+    let dir = match faulty {
         Program::Agent => machine.state_dir(),
         Program::Controller => world.path("controller"),
         Program::Worker => world.path("worker"),
@@ -112,13 +112,13 @@ async fn no_room(whose: Program, options: &'static str, take: fn(&Path) -> PathB
     machine.kill();
     world.kill_controller().await;
     world.stop_worker();
-    onto_small(&dir, options);
+    move_to_tmpfs(&dir, options);
     world.start_controller();
     world.start_worker();
     machine.run(2 * MINUTE).await;
-    assert_eq!(machine.status().doing, Doing::Heartbeating, "{what}");
+    assert_eq!(machine.status().doing, AgentPhase::Heartbeating, "{what}");
     world.sleep_through(DAY).await;
-    world.calm();
+    world.disable_network_faults();
     let (id, key, leaf, journal) = (machine.id(), machine.file("node.key"), machine.certificate_pem(), world.journal());
     let filler = take(&dir);
     world.forget_seen();
@@ -126,42 +126,42 @@ async fn no_room(whose: Program, options: &'static str, take: fn(&Path) -> PathB
     let heartbeats = machine.status().heartbeats;
     assert!(heartbeats > 100, "{what}: {heartbeats} heartbeats in an hour");
     assert_eq!(machine.file("node.key"), key, "{what}");
-    assert_eq!(world.journal().devices, journal.devices, "{what}");
-    if whose == Program::Controller {
+    assert_eq!(world.journal().machines, journal.machines, "{what}");
+    if faulty == Program::Controller {
         // A request that expired meanwhile freed space for one file.
         take(&dir);
         let minutes = Minutes::new(5).unwrap();
         let refused = world.controller().enrollment.open_window(minutes, &EventActor::Operator(0)).unwrap_err();
         assert_eq!(refused.code, Code::PersistenceFailed, "{what}");
-        assert!(world.controller().journal.writes(), "{what}: the next one is tried");
+        assert!(world.controller().journal.is_writable(), "{what}: the next one is tried");
     }
-    if whose == Program::Agent {
+    if faulty == Program::Agent {
         assert_eq!(machine.certificate_pem(), leaf, "{what}");
     }
     free(&filler);
-    if whose == Program::Controller {
+    if faulty == Program::Controller {
         world.controller().enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
     }
     machine.run_until(HOUR, |machine| machine.certificate_pem() != leaf).await;
     machine.run(2 * MINUTE).await;
-    assert_eq!((machine.status().doing, machine.file("node.key")), (Doing::Heartbeating, key), "{what}");
-    assert_eq!(machine.ends, Vec::<String>::new(), "{what}: nothing had to be started again");
-    assert!(world.phase(&id).is_some() && issued(&world) == 2, "{what}: {} certificates", issued(&world));
+    assert_eq!((machine.status().doing, machine.file("node.key")), (AgentPhase::Heartbeating, key), "{what}");
+    assert_eq!(machine.exits, Vec::<String>::new(), "{what}: nothing had to be started again");
+    assert!(world.phase(&id).is_some() && issued_count(&world) == 2, "{what}: {} certificates", issued_count(&world));
 }
 
 // spec: FT-5
 #[test]
-fn f_5_a_full_disk_under_anybody_costs_no_heartbeat_and_heals_when_there_is_room() {
-    for whose in [Program::Controller, Program::Agent, Program::Worker] {
-        with_mounts("faults-full", move || no_room(whose, "size=512k", fill));
+fn f_5_full_disk_loses_no_heartbeat_and_recovers() {
+    for faulty in [Program::Controller, Program::Agent, Program::Worker] {
+        with_mounts("faults-full", move || renew_on_full_disk(faulty, "size=512k", fill));
     }
 }
 
 // spec: FT-7
 #[test]
-fn f_7_a_disk_without_inodes_is_a_full_one() {
-    for whose in [Program::Controller, Program::Agent, Program::Worker] {
-        with_mounts("faults-inodes", move || no_room(whose, "size=2m,nr_inodes=60", fill_inodes));
+fn f_7_inode_exhaustion_acts_as_full_disk() {
+    for faulty in [Program::Controller, Program::Agent, Program::Worker] {
+        with_mounts("faults-inodes", move || renew_on_full_disk(faulty, "size=2m,nr_inodes=60", fill_inodes));
     }
 }
 
@@ -169,7 +169,7 @@ fn f_7_a_disk_without_inodes_is_a_full_one() {
 /// removed, and the next turn does the rest.
 // spec: FT-5
 #[test]
-fn f_5_a_full_etc_keeps_the_keys_it_has_and_withdraws_nevertheless() {
+fn f_5_full_etc_keeps_keys_and_still_revokes() {
     for options in ["size=16k", "size=1m,nr_inodes=12"] {
         with_mounts("faults-etc", async move || {
             let world = World::new(SEEDS[0]);
@@ -183,10 +183,10 @@ fn f_5_a_full_etc_keeps_the_keys_it_has_and_withdraws_nevertheless() {
             for part in ["", "etc", "etc/ssh", "etc/ssh/lucia-authorized-keys"] {
                 fs::set_permissions(root.join(part), fs::Permissions::from_mode(0o755)).unwrap();
             }
-            let local = lucia_agent::keys::passwd::Local::default();
-            let bring = |accounts: &[&str]| -> Brought {
-                let (files, ordered) = (Files::open(&root).unwrap(), crate::ordered(accounts));
-                let mut brought = files.bring(&ordered, Some(&local), true).unwrap();
+            let local = lucia_agent::keys::passwd::LocalAccounts::default();
+            let bring = |accounts: &[&str]| -> KeySyncReport {
+                let (files, ordered) = (KeyFiles::open(&root).unwrap(), crate::ordered_keys(accounts));
+                let mut brought = files.sync(&ordered, Some(&local), true).unwrap();
                 for account in std::mem::take(&mut brought.new) {
                     files.write(&account, &ordered.accounts[&account], &mut brought);
                 }
@@ -218,7 +218,7 @@ struct Failures {
 
 /// F-6: the `nth` sync of one program fails once. The program must not retry it and assume success: it exits or stops
 /// writing, is restarted as systemd would, and continues from what is really on disk.
-async fn failing_sync(whose: Program, nth: usize) -> bool {
+async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     let world = World::new(SEEDS[nth % SEEDS.len()]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -230,92 +230,96 @@ async fn failing_sync(whose: Program, nth: usize) -> bool {
     let (noted, dir) = (Arc::clone(&seen), world.path(""));
     let deaths = world.deaths();
     let mut left = nth;
-    let plan = ask_at(&world.path(""), move |step, path| {
-        let (program, name) = point(step, path.strip_prefix(&dir).unwrap());
+    let plan = decide_with(&world.path(""), move |step, path| {
+        let (program, name) = classify_step(step, path.strip_prefix(&dir).unwrap());
         // Status files are only informational.
-        if program != whose || !step.ends_with("sync") || name.contains("status.json") || deaths.is_aside() {
-            return Fate::Live;
+        if program != faulty || !step.ends_with("sync") || name.contains("status.json") || deaths.is_untracked() {
+            return StepFate::Live;
         }
         let mut seen = noted.lock().unwrap();
         if let Some((failed, at)) = &seen.failed {
             seen.again += usize::from(*failed == step && at == path && program != Program::Worker);
-            return Fate::Live;
+            return StepFate::Live;
         }
         if left > 0 {
             left -= 1;
-            return Fate::Live;
+            return StepFate::Live;
         }
         seen.failed = Some((step, path.to_owned()));
-        Fate::Fail(nix::libc::EIO)
+        StepFate::Fail(nix::libc::EIO)
     });
     // The operator makes a change too, so that the controller has to write its journal.
     let controller = world.controller();
     let _ = controller.enrollment.open_window(Minutes::new(30).unwrap(), &EventActor::Operator(0));
     machine.run(HOUR / 3).await;
     let failed = seen.lock().unwrap().failed.clone();
-    let what = format!("{whose:?}, sync {nth}: {failed:?}");
-    if whose == Program::Controller && !controller.journal.writes() {
+    let what = format!("{faulty:?}, sync {nth}: {failed:?}");
+    if faulty == Program::Controller && !controller.journal.is_writable() {
         assert_eq!(seen.lock().unwrap().again, 0, "{what}");
-        // `serve` would exit by itself here: see `the_controller_ends_when_its_disk_is_in_doubt`.
+        // `serve` would exit by itself here: see `controller_exits_when_journal_sync_fails`.
         drop(controller);
         world.restart_controller().await;
     }
     drop(plan);
     machine.run_until(3 * HOUR, |machine| machine.certificate_pem() != leaf).await;
     machine.run(2 * MINUTE).await;
-    assert_eq!(machine.status().doing, Doing::Heartbeating, "{what}");
-    assert!(!machine.status().frozen && issued(&world) == 2, "{what}: {} certificates", issued(&world));
-    assert!(machine.ends.len() <= 1, "{what}: {:?}", machine.ends);
+    assert_eq!(machine.status().doing, AgentPhase::Heartbeating, "{what}");
+    assert!(!machine.status().frozen && issued_count(&world) == 2, "{what}: {} certificates", issued_count(&world));
+    assert!(machine.exits.len() <= 1, "{what}: {:?}", machine.exits);
     world.controller().enrollment.open_window(Minutes::new(30).unwrap(), &EventActor::Operator(0)).unwrap();
     failed.is_some()
 }
 
 // spec: FT-6
 #[tokio::test(start_paused = true)]
-async fn f_6_a_failed_sync_is_never_called_good() {
-    for whose in [Program::Agent, Program::Controller, Program::Worker] {
+async fn f_6_failed_sync_is_never_treated_as_success() {
+    for faulty in [Program::Agent, Program::Controller, Program::Worker] {
         let mut nth = 0;
         // Later syncs are of heartbeat records, which are all alike.
-        while nth < 12 && failing_sync(whose, nth).await {
+        while nth < 12 && renew_with_failing_sync(faulty, nth).await {
             nth += 1;
         }
-        assert!(nth >= 3, "{whose:?}: {nth} syncs only");
+        assert!(nth >= 3, "{faulty:?}: {nth} syncs only");
     }
 }
 
 /// F-7: one of the three programs cannot write for an hour, as after a read-only remount.
 // spec: FT-7
 #[tokio::test(start_paused = true)]
-async fn f_7_a_read_only_disk_costs_no_heartbeat_and_heals() {
-    for whose in [Program::Agent, Program::Controller, Program::Worker] {
+async fn f_7_read_only_disk_loses_no_heartbeat_and_recovers() {
+    for faulty in [Program::Agent, Program::Controller, Program::Worker] {
         let world = World::new(SEEDS[1]);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
         machine.join().await;
         machine.run(2 * MINUTE).await;
         world.sleep_through(DAY).await;
-        world.calm();
+        world.disable_network_faults();
         let (leaf, key) = (machine.certificate_pem(), machine.file("node.key"));
         let (dir, deaths) = (world.path(""), world.deaths());
-        let plan = ask_at(&world.path(""), move |step, path| {
-            let (program, _) = point(step, path.strip_prefix(&dir).unwrap());
+        let plan = decide_with(&world.path(""), move |step, path| {
+            let (program, _) = classify_step(step, path.strip_prefix(&dir).unwrap());
             let writes = ["create", "write", "unlink", "make", "sign"].iter().any(|end| step.ends_with(end));
-            if program == whose && writes && !deaths.is_aside() { Fate::Fail(nix::libc::EROFS) } else { Fate::Live }
+            if program == faulty && writes && !deaths.is_untracked() {
+                StepFate::Fail(nix::libc::EROFS)
+            } else {
+                StepFate::Live
+            }
         });
         world.forget_seen();
         machine.run(HOUR).await;
         let heartbeats = machine.status().heartbeats;
         // A worker that cannot write exits and is restarted; the others keep running.
-        assert!(heartbeats > 100, "{whose:?}: {heartbeats} heartbeats in an hour");
-        assert!(machine.certificate_pem() == leaf && issued(&world) <= 2, "{whose:?}");
+        assert!(heartbeats > 100, "{faulty:?}: {heartbeats} heartbeats in an hour");
+        assert!(machine.certificate_pem() == leaf && issued_count(&world) <= 2, "{faulty:?}");
         drop(plan);
-        if whose == Program::Controller && !world.controller().journal.writes() {
+        if faulty == Program::Controller && !world.controller().journal.is_writable() {
             world.restart_controller().await;
         }
         machine.run_until(3 * HOUR, |machine| machine.certificate_pem() != leaf).await;
         machine.run(2 * MINUTE).await;
-        assert_eq!((machine.status().doing, machine.file("node.key")), (Doing::Heartbeating, key), "{whose:?}");
-        assert_eq!(issued(&world), 2, "{whose:?}");
+        assert_eq!((machine.status().doing, machine.file("node.key")), (AgentPhase::Heartbeating, key), "{faulty:?}");
+        assert_eq!(issued_count(&world), 2, "{faulty:?}");
     }
 }
 
@@ -323,7 +327,7 @@ async fn f_7_a_read_only_disk_costs_no_heartbeat_and_heals() {
 /// intact state.
 // spec: FT-6
 #[tokio::test]
-async fn the_controller_ends_when_its_disk_is_in_doubt() {
+async fn controller_exits_when_journal_sync_fails() {
     use lucia_controller::app::{App, AppError};
     use lucia_controller::http::Timeouts;
     use lucia_daemon::notify::Notifier;
@@ -357,14 +361,14 @@ async fn the_controller_ends_when_its_disk_is_in_doubt() {
             body.len()
         );
         socket.write_all(head.as_bytes()).await.unwrap();
-        let mut said = String::new();
-        let _ = socket.read_to_string(&mut said).await;
-        said
+        let mut response = String::new();
+        let _ = socket.read_to_string(&mut response).await;
+        response
     };
     let notify = Notifier::from_environment();
     let both = async { tokio::join!(app.serve(&notify), ask) };
-    let (ended, said) = tokio::time::timeout(MINUTE, both).await.expect("serve ends by itself");
-    assert!(matches!(ended, Err(AppError::Doubtful)), "{ended:?}");
-    assert!(said.contains("persistence_failed"), "{said}");
+    let (ended, response) = tokio::time::timeout(MINUTE, both).await.expect("serve ends by itself");
+    assert!(matches!(ended, Err(AppError::DiskStateUnknown)), "{ended:?}");
+    assert!(response.contains("persistence_failed"), "{response}");
     drop(App::open(&config, clock(), Timeouts::default()).await.unwrap());
 }

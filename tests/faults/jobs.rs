@@ -6,16 +6,16 @@ use std::io::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_durable::crash_point::{Fate, ask_at};
+use lucia_durable::crash_point::{StepFate, decide_with};
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::test_support::TestOwner;
 
-use crate::points::Does::{self, Append, Create, MakeDir, Remove, Replace};
-use crate::walk::point;
+use crate::points::DurableOp::{self, Append, Create, MakeDir, Remove, Replace};
+use crate::walk::classify_step;
 use crate::world::World;
 
 /// The files written along the way.
-const FILES: &[(&str, &[Does])] = &[
+const FILES: &[(&str, &[DurableOp])] = &[
     ("agent machine/disk/var/lib/lucia/agent/orders.json", &[Replace]),
     ("agent machine/disk/var/lib/lucia/agent/jobs", &[MakeDir]),
     ("agent machine/disk/var/lib/lucia/agent/jobs/ID.json", &[Create, Replace, Remove]),
@@ -29,27 +29,27 @@ const ELSEWHERE: [&str; 7] =
 
 // spec: JB-30
 #[tokio::test(start_paused = true)]
-async fn a_death_at_any_step_loses_no_end_and_starts_nothing_twice() {
+async fn crash_at_any_step_neither_loses_nor_repeats_job() {
     let (world, owners) = (World::new(1), [TestOwner::new("alice", 41)]);
-    world.calm();
-    let mut machine = world.node_of(&owners).await;
+    world.disable_network_faults();
+    let mut machine = world.node_with_owners(&owners).await;
     let (mut hit, mut survived) = (BTreeSet::new(), false);
     for nth in 0..u8::MAX {
         let draft = world.exec(&owners[0], &machine, 2, nth);
         let died = Arc::new(Mutex::new(None));
         let (deaths, noted, dir, mut steps) = (world.deaths(), Arc::clone(&died), world.path(""), 0..);
-        let plan = ask_at(&world.path(""), move |step, path| {
-            if deaths.is_aside() {
-                return Fate::Live;
+        let plan = decide_with(&world.path(""), move |step, path| {
+            if deaths.is_untracked() {
+                return StepFate::Live;
             }
-            let (program, point) = point(step, path.strip_prefix(&dir).unwrap());
+            let (program, point) = classify_step(step, path.strip_prefix(&dir).unwrap());
             if !ELSEWHERE.iter().any(|file| point.contains(file)) && steps.next() == Some(u32::from(nth)) {
                 deaths.kill(program);
                 *noted.lock().unwrap() = Some(point);
             }
-            if deaths.is_dead(program) { Fate::Die } else { Fate::Live }
+            if deaths.is_dead(program) { StepFate::Die } else { StepFate::Live }
         });
-        let result = world.result(&mut machine, &draft).await;
+        let result = world.wait_for_result(&mut machine, &draft).await;
         machine.run(Duration::from_secs(120)).await;
         drop(plan);
         let died = died.lock().unwrap().take();
@@ -67,7 +67,7 @@ async fn a_death_at_any_step_loses_no_end_and_starts_nothing_twice() {
         let Some(point) = died else { break };
         hit.insert(point);
     }
-    let points = |&(file, does): &(&'static str, &'static [Does])| {
+    let points = |&(file, does): &(&'static str, &'static [DurableOp])| {
         does.iter().flat_map(|does| does.steps()).map(move |step| format!("{file} {step}"))
     };
     // The audit's directory is synced only when the controller starts.

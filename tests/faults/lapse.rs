@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use lucia_agent::host::status::Doing;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_agent::host::status::AgentPhase;
+use lucia_proto::node::phase::MachinePhase;
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -12,7 +12,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Returns a node that was off for this many days, and is back at another address.
-async fn away(seed: u64, days: u32) -> (World, Machine) {
+async fn node_offline_for(seed: u64, days: u32) -> (World, Machine) {
     let world = World::new(seed);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -26,13 +26,13 @@ async fn away(seed: u64, days: u32) -> (World, Machine) {
 
 // spec: FT-30
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_off_past_its_certificate_comes_back_without_hands() {
+async fn node_offline_past_certificate_expiry_recovers_automatically() {
     for (seed, days) in SEEDS.into_iter().zip([8, 20, 29]) {
-        let (world, mut machine) = away(seed, days).await;
+        let (world, mut machine) = node_offline_for(seed, days).await;
         let (id, key) = (machine.id(), machine.file("node.key"));
-        machine.run_until(HOUR, |machine| machine.status().doing == Doing::Heartbeating).await;
-        assert_eq!((world.phase(&id), machine.file("node.key")), (Some(DevicePhase::Managed), key), "{days} days");
-        assert_eq!(machine.ends, Vec::<String>::new());
+        machine.run_until(HOUR, |machine| machine.status().doing == AgentPhase::Heartbeating).await;
+        assert_eq!((world.phase(&id), machine.file("node.key")), (Some(MachinePhase::Managed), key), "{days} days");
+        assert_eq!(machine.exits, Vec::<String>::new());
         let acts = world.ledger().iter().filter(|line| line["kind"] == "lapseReleased").count();
         assert_eq!(acts, 0, "{days} days");
     }
@@ -40,15 +40,16 @@ async fn a_node_that_was_off_past_its_certificate_comes_back_without_hands() {
 
 // spec: FT-31
 #[tokio::test(start_paused = true)]
-async fn past_max_lapse_one_act_at_the_worker_brings_it_back() {
+async fn node_past_max_lapse_recovers_after_release() {
     for (seed, days) in SEEDS.into_iter().zip([39, 90, 300]) {
-        let (world, mut machine) = away(seed, days).await;
+        let (world, mut machine) = node_offline_for(seed, days).await;
         let (id, key) = (machine.id(), machine.file("node.key"));
-        let told = |machine: &Machine| machine.refusal("renew").is_some_and(|told| told.what.contains("release-lapse"));
+        let refused =
+            |machine: &Machine| machine.refusal("renew").is_some_and(|refused| refused.what.contains("release-lapse"));
         machine.run(HOUR).await;
-        machine.run_until(3 * HOUR, told).await;
+        machine.run_until(3 * HOUR, refused).await;
         machine.run(HOUR).await;
-        assert_eq!(machine.status().doing, Doing::Lapsed, "{days} days");
+        assert_eq!(machine.status().doing, AgentPhase::Lapsed, "{days} days");
         let issued = |world: &World| world.ledger().iter().filter(|line| line["kind"] == "issued").count();
         assert_eq!(issued(&world), 1, "{days} days: nothing is signed without the act");
         // This checks the data in the ledger and journal. That `release-lapse` shows it and asks for the code is tested
@@ -57,8 +58,8 @@ async fn past_max_lapse_one_act_at_the_worker_brings_it_back() {
         assert_eq!(seen.gone.as_secs() / 86_400, u64::from(days) - 7, "by the ledger, from the certificate's end");
         let at = |place: u8| std::net::IpAddr::from([10, 0, place, 1]);
         assert_eq!((seen.then, seen.now), (Some(at(0)), at(7)), "{days} days");
-        machine.run_until(HOUR, |machine| machine.status().doing == Doing::Heartbeating).await;
-        assert_eq!((world.phase(&id), machine.file("node.key")), (Some(DevicePhase::Managed), key), "{days} days");
-        assert_eq!((issued(&world), machine.ends.len()), (2, 0), "{days} days");
+        machine.run_until(HOUR, |machine| machine.status().doing == AgentPhase::Heartbeating).await;
+        assert_eq!((world.phase(&id), machine.file("node.key")), (Some(MachinePhase::Managed), key), "{days} days");
+        assert_eq!((issued(&world), machine.exits.len()), (2, 0), "{days} days");
     }
 }

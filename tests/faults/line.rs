@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lucia_agent::client::clock::ServerClock;
 use lucia_agent::client::config::Config;
-use lucia_agent::client::tls::{TlsTransport, settings};
+use lucia_agent::client::tls::{TlsTransport, client_config};
 use lucia_agent::client::{CallError, Client};
 use lucia_daemon::clock::SystemClock;
 use lucia_proto::calls::Endpoint;
@@ -20,19 +20,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::real::{joined, programs};
+use crate::real_programs::{join_node, programs_dir};
 use crate::skip;
 
 /// No agent call may take longer, whatever the link does. The agent's own timeout is 15 s.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A link to the controller, and its faults.
-struct Line {
+struct FaultyLink {
     port: u16,
-    state: Arc<State>,
+    state: Arc<LinkState>,
 }
 
-struct State {
+struct LinkState {
     /// One-way delay in milliseconds.
     delay: AtomicU64,
     /// The largest chunk that gets through, in bytes. A larger one blocks its direction, since TCP keeps retransmitting
@@ -42,11 +42,11 @@ struct State {
     connections: AtomicUsize,
 }
 
-impl Line {
+impl FaultyLink {
     async fn to(site: &Site) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let state = Arc::new(State {
+        let state = Arc::new(LinkState {
             delay: AtomicU64::new(0),
             largest: AtomicUsize::new(usize::MAX),
             lost: AtomicUsize::new(0),
@@ -68,7 +68,7 @@ impl Line {
         Self { port, state }
     }
 
-    fn is(&self, delay: Duration, largest: usize) {
+    fn set_faults(&self, delay: Duration, largest: usize) {
         self.state.delay.store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
         self.state.largest.store(largest, Ordering::SeqCst);
     }
@@ -83,14 +83,18 @@ impl Line {
             proxy: None,
         };
         let root = Root::from_pem(&site.root_pem().unwrap()).unwrap();
-        let transport = TlsTransport::new(&config, &settings(&root).unwrap()).unwrap();
+        let transport = TlsTransport::new(&config, &client_config(&root).unwrap()).unwrap();
         let key = Arc::new(key_of(number).unwrap());
         Client::new(transport, key, Arc::new(SystemClock), Arc::new(ServerClock::new()))
     }
 }
 
 /// Forwards one direction, in order. Each chunk is delayed without holding up the next.
-async fn pump(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin + Send + 'static, state: Arc<State>) {
+async fn pump(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin + Send + 'static,
+    state: Arc<LinkState>,
+) {
     let (pieces, mut waiting) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
     tokio::spawn(async move {
         while let Some((at, piece)) = waiting.recv().await {
@@ -117,67 +121,68 @@ async fn pump(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin 
     }
 }
 
-async fn beat(client: &mut Client<TlsTransport>, node: &SimNode) -> Result<(), CallError> {
+async fn send_heartbeat(client: &mut Client<TlsTransport>, node: &SimNode) -> Result<(), CallError> {
     let report = node.report().unwrap();
     let call = client.call(Endpoint::Heartbeat, &report, node.certificate_pem.as_deref());
-    timeout(PATIENCE, call).await.expect("a call ends within a minute").map(drop)
+    timeout(TIMEOUT, call).await.expect("a call ends within a minute").map(drop)
 }
 
 /// With a round trip of three seconds, every heartbeat arrives, over one connection.
-async fn slow(site: &Site, node: &SimNode, number: u32) {
-    let line = Line::to(site).await;
-    line.is(Duration::from_millis(1500), usize::MAX);
+async fn check_slow_link(site: &Site, node: &SimNode, number: u32) {
+    let line = FaultyLink::to(site).await;
+    line.set_faults(Duration::from_millis(1500), usize::MAX);
     let mut client = line.client(site, number);
     for _ in 0..2 {
-        beat(&mut client, node).await.unwrap();
+        send_heartbeat(&mut client, node).await.unwrap();
     }
     assert_eq!(line.state.connections.load(Ordering::SeqCst), 1);
 }
 
 /// The path becomes a black hole under an established connection, so the call and the connection are abandoned. Once
 /// the path recovers, the next call succeeds.
-async fn black_hole(site: &Site, node: &SimNode, number: u32) {
-    let line = Line::to(site).await;
+async fn check_black_hole(site: &Site, node: &SimNode, number: u32) {
+    let line = FaultyLink::to(site).await;
     let mut client = line.client(site, number);
-    beat(&mut client, node).await.unwrap();
-    line.is(Duration::ZERO, 1200);
-    let refused = beat(&mut client, node).await.unwrap_err();
+    send_heartbeat(&mut client, node).await.unwrap();
+    line.set_faults(Duration::ZERO, 1200);
+    let refused = send_heartbeat(&mut client, node).await.unwrap_err();
     assert!(matches!(refused, CallError::Unreachable(_)), "{refused}");
     assert!(line.state.lost.load(Ordering::SeqCst) > 0, "nothing was large enough");
-    line.is(Duration::ZERO, usize::MAX);
-    beat(&mut client, node).await.unwrap();
+    line.set_faults(Duration::ZERO, usize::MAX);
+    send_heartbeat(&mut client, node).await.unwrap();
     assert_eq!(line.state.connections.load(Ordering::SeqCst), 2, "the dead connection is not waited for");
 }
 
 /// The path is a black hole from the start. The TLS failure is reported as an unreachable controller, not as an
 /// impostor or a wrong clock.
-async fn black_hole_at_first(site: &Site, node: &SimNode, number: u32) {
-    let line = Line::to(site).await;
-    line.is(Duration::ZERO, 400);
+async fn check_black_hole_during_handshake(site: &Site, node: &SimNode, number: u32) {
+    let line = FaultyLink::to(site).await;
+    line.set_faults(Duration::ZERO, 400);
     let mut client = line.client(site, number);
-    let refused = beat(&mut client, node).await.unwrap_err();
+    let refused = send_heartbeat(&mut client, node).await.unwrap_err();
     let CallError::Unreachable(error) = refused else { panic!("{refused}") };
-    assert!(!error.cure().is_empty(), "{error}");
-    line.is(Duration::ZERO, usize::MAX);
-    beat(&mut client, node).await.unwrap();
+    assert!(!error.hint().is_empty(), "{error}");
+    line.set_faults(Duration::ZERO, usize::MAX);
+    send_heartbeat(&mut client, node).await.unwrap();
 }
 
 // spec: FT-13
 #[tokio::test]
-async fn f_13_latency_and_a_black_hole_on_a_real_line_are_forgotten() {
-    let Some(bin) = programs() else { return skip("faults-line", "no built programs beside this test") };
-    let site = Site::lay(&bin, "faults-line", 16, "journal").unwrap();
+async fn f_13_agent_survives_latency_and_black_hole() {
+    let Some(bin) = programs_dir() else { return skip("faults-line", "no built programs beside this test") };
+    let site = Site::create(&bin, "faults-line", 16, "journal").unwrap();
     let (_worker, _controller) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-    let nodes = [joined(&site, &target, 1).await, joined(&site, &target, 2).await, joined(&site, &target, 3).await];
+    let nodes =
+        [join_node(&site, &target, 1).await, join_node(&site, &target, 2).await, join_node(&site, &target, 3).await];
     // Run concurrently, since they mostly wait.
     let lines = async {
         tokio::join!(
-            slow(&site, &nodes[0], 1),
-            black_hole(&site, &nodes[1], 2),
-            black_hole_at_first(&site, &nodes[2], 3),
+            check_slow_link(&site, &nodes[0], 1),
+            check_black_hole(&site, &nodes[1], 2),
+            check_black_hole_during_handshake(&site, &nodes[2], 3),
         )
     };
-    timeout(3 * PATIENCE, lines).await.expect("three lines, each with calls of 15 s at most");
+    timeout(3 * TIMEOUT, lines).await.expect("three lines, each with calls of 15 s at most");
 }

@@ -16,7 +16,7 @@ mod line;
 mod points;
 mod pressure;
 mod races;
-mod real;
+mod real_programs;
 mod table;
 mod takeover;
 mod time;
@@ -27,7 +27,7 @@ pub(crate) const SSH_KEY: &str =
     concat!("ssh-ed25519 ", "AAAAC3NzaC1lZDI1NTE5AAAAIFNmpFiR81Ty15cVVljNq7KMn9Z1ot0e+1vH/NWJy47T");
 
 /// Returns that key for each of these accounts, as ordered by owners.
-pub(crate) fn ordered(accounts: &[&str]) -> lucia_agent::keys::OrderedKeys {
+pub(crate) fn ordered_keys(accounts: &[&str]) -> lucia_agent::keys::OrderedKeys {
     let keys = |account: &&str| (account.parse().unwrap(), vec![SSH_KEY.parse().unwrap()]);
     lucia_agent::keys::OrderedKeys { accounts: accounts.iter().map(keys).collect(), is_partial: false }
 }

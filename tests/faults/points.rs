@@ -13,7 +13,7 @@ use crate::world::Program;
 
 /// What a durable call does, step by step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Does {
+pub(crate) enum DurableOp {
     /// `PrivateDir::replace`.
     Replace,
     /// `PrivateDir::replace_all`, which syncs the directory and completes only once.
@@ -56,7 +56,7 @@ const STAGED: [&str; 7] = [
     "replace/rename",
 ];
 
-impl Does {
+impl DurableOp {
     /// Returns the steps that concern the file itself.
     pub(crate) fn steps(self) -> Vec<&'static str> {
         let staged = |but: usize, more: &[&'static str]| [&STAGED[..STAGED.len() - but], more].concat();
@@ -83,8 +83,8 @@ impl Does {
 }
 
 /// Every kind of file that the three programs write, and how.
-pub(crate) const FILES: &[(Program, &str, &[Does])] = {
-    use Does::*;
+pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
+    use DurableOp::*;
     use Program::{Agent, Controller, Worker};
     &[
         // The installer.
@@ -223,7 +223,7 @@ pub(crate) const FILES: &[(Program, &str, &[Does])] = {
         (Worker, "controller/nodes/enrollment-responses/ID.waiting", &[ReplaceAll, Remove]),
         (Worker, "controller/nodes/enrollment-responses/endpoint.json", &[ReplaceAll]),
         (Worker, "controller/nodes/enrollment-responses/enrollment-worker.json", &[ReplaceAll]),
-        // Without owners; worker/src/turn/tests/owners.rs walks roster, orders and the answers to them.
+        // Without owners; worker/src/cycle/tests/owners.rs walks roster, orders and the answers to them.
         (Worker, "controller/nodes/owner-responses/bundle.json", &[ReplaceAll]),
         (Worker, "controller/nodes/owner-responses/barred.json", &[ReplaceAll]),
         (Worker, "controller/nodes/owner-responses/names.json", &[ReplaceAll]),
@@ -261,47 +261,53 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // `policy allow|two-owners|forbid`: the agent's own tests walk it (AG-442).
     ("agent/src/owners/policy/edit.rs", 1),
     ("controller/src/bridge/files.rs", 3),
-    ("controller/src/bridge/queue.rs", 1),
+    ("controller/src/bridge/queue.rs", 2),
     ("controller/src/parts/fleet/mod.rs", 1),
     ("controller/src/parts/fleet/records.rs", 1),
     ("controller/src/parts/history.rs", 1),
     ("controller/src/parts/journal/approvals.rs", 1),
     ("controller/src/parts/orders/book.rs", 1),
-    ("controller/src/parts/orders/carry.rs", 1),
+    ("controller/src/parts/orders/dispatch.rs", 1),
     ("controller/src/parts/orders/drafts.rs", 1),
     ("controller/src/parts/orders/waves.rs", 1),
-    ("controller/src/parts/people/requests.rs", 1),
+    ("controller/src/parts/people/passkey_requests.rs", 1),
     ("controller/src/parts/people/sign_in.rs", 1),
     ("controller/src/store/audit_log.rs", 3),
     ("controller/src/store/doctor.rs", 5),
-    // controller/src/parts/tests/jobs/care.rs walks them (WV-21).
+    // controller/src/parts/tests/jobs/monitoring.rs walks them (WV-21).
     ("controller/src/store/history.rs", 5),
     ("controller/src/store/journal_file.rs", 5),
-    ("controller/src/store/json_file.rs", 3),
+    ("controller/src/store/json_file.rs", 4),
     ("controller/src/store/layout.rs", 4),
     ("controller/src/store/records.rs", 2),
     // Results, labels and saved scripts: tests/faults/jobs.rs and controller/src/parts/tests/jobs walk them.
     ("controller/src/store/results.rs", 1),
     ("controller/src/store/table.rs", 1),
     ("controller/src/tls.rs", 3),
-    ("worker/src/applications.rs", 1),
+    ("worker/src/owners/applications.rs", 1),
     ("worker/src/cli/node.rs", 2),
     ("worker/src/directory/prepare.rs", 1),
     ("worker/src/init.rs", 4),
     ("worker/src/ledger.rs", 2),
     ("worker/src/ledger/anchor.rs", 1),
-    ("worker/src/ledger/records.rs", 2),
-    ("worker/src/orders/kept.rs", 1),
+    ("worker/src/ledger/records.rs", 3),
+    ("worker/src/orders/store.rs", 1),
     ("worker/src/queue.rs", 1),
-    // The new key beside the old one, the bundle, then the key again: worker/src/turn/tests/rotation.rs crashes at each
+    // The new key beside the old one, the bundle, then the key again: worker/src/cycle/tests/rotation.rs crashes at each
     // (OA-91).
     ("worker/src/retire.rs", 3),
-    ("worker/src/roster.rs", 3),
-    ("worker/src/turn.rs", 3),
-    ("worker/src/turn/deliver.rs", 1),
-    ("worker/src/turn/pass.rs", 1),
+    ("worker/src/owners/roster.rs", 3),
+    ("worker/src/cycle.rs", 3),
+    ("worker/src/cycle/deliver.rs", 1),
+    ("worker/src/cycle/pass.rs", 1),
     // `setup` writes each file once and is safe to repeat; its crash points are not walked.
     ("worker/src/cli/setup/steps.rs", 3),
+    // These only call a wrapper, of the same name, around a write that is counted above.
+    ("agent/src/managed/results.rs", 1),
+    ("controller/src/parts/enrollment/mod.rs", 1),
+    ("controller/src/parts/mod.rs", 1),
+    ("controller/src/store/passkeys.rs", 1),
+    ("controller/src/store/tokens.rs", 1),
 ];
 
 /// Returns the sources of the three programs, without test files or trailing test modules.
@@ -335,7 +341,7 @@ fn walk(root: &Path, dir: &Path, out: &mut Vec<(String, String)>) {
 }
 
 /// Returns the named points between durable steps. Each name must be unique.
-pub(crate) fn named() -> BTreeSet<String> {
+pub(crate) fn named_points() -> BTreeSet<String> {
     let mut out = BTreeSet::new();
     let mut add = |name: &str, file: &str| {
         assert!(name.contains('/') && out.insert(name.to_owned()), "{name} in {file} is taken already");
@@ -355,17 +361,17 @@ pub(crate) fn named() -> BTreeSet<String> {
 }
 
 /// Returns every crash point.
-pub(crate) fn registered() -> BTreeSet<String> {
-    let mut out = named();
-    for (program, file, does) in FILES {
-        for step in does.iter().flat_map(|does| does.steps()) {
+pub(crate) fn registered_points() -> BTreeSet<String> {
+    let mut out = named_points();
+    for (program, file, ops) in FILES {
+        for step in ops.iter().flat_map(|ops| ops.steps()) {
             out.insert(format!("{} {file} {step}", program.as_str()));
         }
     }
     // When several files are replaced at once, the last steps belong to the directory.
-    for (program, file, does) in FILES.iter().filter(|(_, _, does)| does.contains(&Does::ReplaceAll)) {
+    for (program, file, ops) in FILES.iter().filter(|(_, _, ops)| ops.contains(&DurableOp::ReplaceAll)) {
         let dir = file.rsplit_once('/').map_or(*file, |(dir, _)| dir);
-        assert!(!does.is_empty());
+        assert!(!ops.is_empty());
         for step in ["replace/dir-sync", "replace/done"] {
             out.insert(format!("{} {dir} {step}", program.as_str()));
         }
@@ -382,21 +388,24 @@ fn is_write(line: &str, next: &str) -> bool {
         ".create_new(",
         ".remove(",
         ".remove_leftovers(",
-        ".put_aside(",
+        ".save_key_backup(",
         ".confirm(",
     ]
     .into_iter()
     .chain([".append(", "AppendFile::open(", "Lease::take(", "PrivateDir::create(", ".create_subdir("]);
     let mut found = calls.filter_map(|call| line.split_once(call));
     let handled = |rest: &str| {
-        let told = |text: &&str| text.contains("map_err(") || text.contains("or_failed(");
+        let handles_error = |text: &&str| text.contains("map_err(") || text.contains("or_failed(");
         // The JSON writer's name is unique, and it is often called on a function's last line.
-        [rest, next].iter().any(told) || rest.contains(")?") || line.contains("Err(") || line.contains(".replace_json(")
+        [rest, next].iter().any(handles_error)
+            || rest.contains(")?")
+            || line.contains("Err(")
+            || line.contains(".replace_json(")
     };
     !line.trim_start().starts_with("//") && found.any(|(_, rest)| !rest.starts_with(['"', '\'']) && handled(rest))
 }
 
-fn writes() -> BTreeMap<String, usize> {
+fn count_writes() -> BTreeMap<String, usize> {
     let mut out = BTreeMap::new();
     for (file, text) in sources() {
         let lines: Vec<&str> = text.lines().collect();
@@ -412,7 +421,7 @@ fn writes() -> BTreeMap<String, usize> {
 #[test]
 fn every_durable_write_of_the_sources_is_registered() {
     let known: BTreeMap<String, usize> = WRITES.iter().map(|(file, count)| ((*file).to_owned(), *count)).collect();
-    let found = writes();
+    let found = count_writes();
     let wrong: Vec<String> = found
         .keys()
         .chain(known.keys())
@@ -434,7 +443,7 @@ fn every_durable_write_of_the_sources_is_registered() {
 
 // spec: FT-2
 #[test]
-fn every_step_of_the_durable_crate_belongs_to_a_call() {
+fn every_durable_step_belongs_to_an_operation() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/durable/src");
     let mut names = BTreeSet::new();
     for file in ["append.rs", "lease.rs", "private_dir.rs", "replace.rs"] {
@@ -447,8 +456,8 @@ fn every_step_of_the_durable_crate_belongs_to_a_call() {
             }
         }
     }
-    use Does::*;
+    use DurableOp::*;
     let files = [Replace, ReplaceAll, Create, Remove, Leftover, Begin, Append, Cut];
     let all = files.into_iter().chain([Take, TakeAgain, Confirm, MakeDir, OpenUp, Share]);
-    assert_eq!(names, all.flat_map(Does::steps).map(str::to_owned).collect::<BTreeSet<_>>());
+    assert_eq!(names, all.flat_map(DurableOp::steps).map(str::to_owned).collect::<BTreeSet<_>>());
 }

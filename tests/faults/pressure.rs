@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_proto::files::journal::Journal;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::Dialer;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::real::{is_up, programs};
+use crate::real_programs::{is_up, programs_dir};
 use crate::skip;
 use crate::world::{Machine, SEEDS, Tamper, World};
 
@@ -22,12 +22,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// intact, and accepts calls again once they are gone.
 // spec: FT-24
 #[tokio::test]
-async fn f_24_a_controller_out_of_descriptors_lives_and_keeps_its_state() {
+async fn f_24_controller_survives_descriptor_exhaustion() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
-    let (Some(bin), true) = (programs(), limiter.is_file()) else {
+    let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
         return skip("faults-descriptors", "no built programs beside this test, or no prlimit");
     };
-    let site = Site::lay(&bin, "faults-fd", 16, "journal").unwrap();
+    let site = Site::create(&bin, "faults-fd", 16, "journal").unwrap();
     let (controller, worker) = site.up().await.unwrap();
     drop(controller);
     let config = site.file("controller.toml");
@@ -36,7 +36,7 @@ async fn f_24_a_controller_out_of_descriptors_lives_and_keeps_its_state() {
     let args = ["--nofile=64:64", program.to_str().unwrap(), "run", "--config", &config];
     let mut few = Running::start(&limiter, &args, &log).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-    assert!(is_up(&target).await, "{}", few.said());
+    assert!(is_up(&target).await, "{}", few.output());
     let before = fs::read(site.dir.path().join("controller/onboarding/state.json")).unwrap();
     let crowd: Vec<_> = (0..200).map_while(|_| TcpStream::connect(site.address).ok()).collect();
     assert!(crowd.len() > 64, "{} connections only", crowd.len());
@@ -45,12 +45,12 @@ async fn f_24_a_controller_out_of_descriptors_lives_and_keeps_its_state() {
     let during = fs::read(site.dir.path().join("controller/onboarding/state.json")).unwrap();
     assert!(opened || during == before, "half a change");
     drop(crowd);
-    assert!(is_up(&target).await, "{}", few.said());
+    assert!(is_up(&target).await, "{}", few.output());
     site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
-    few.end();
+    few.terminate();
     drop(worker);
-    let said = few.said();
-    assert!(!said.contains("panicked"), "{said}");
+    let output = few.output();
+    assert!(!output.contains("panicked"), "{output}");
     let (controller, worker) = site.up().await.unwrap();
     drop((controller, worker));
 }
@@ -60,12 +60,12 @@ async fn f_24_a_controller_out_of_descriptors_lives_and_keeps_its_state() {
 /// acknowledged, and it continues from there with normal memory.
 // spec: FT-24
 #[tokio::test]
-async fn f_24_a_controller_out_of_memory_lives_or_ends_and_keeps_its_state() {
+async fn f_24_controller_out_of_memory_keeps_its_state() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
-    let (Some(bin), true) = (programs(), limiter.is_file()) else {
+    let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
         return skip("faults-memory", "no built programs beside this test, or no prlimit");
     };
-    let site = Site::lay(&bin, "faults-memory", 16, "journal").unwrap();
+    let site = Site::create(&bin, "faults-memory", 16, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();
     drop((worker, controller));
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
@@ -82,14 +82,14 @@ async fn f_24_a_controller_out_of_memory_lives_or_ends_and_keeps_its_state() {
         let before = journal().last_event_id;
         let mut small = Running::start(&limiter, &args, &log).unwrap();
         let (mut crowd, mut acknowledged, mut unheard) = (Vec::new(), 0, 0);
-        is_up_or_ended(&target, &mut small).await;
+        wait_until_up_or_exited(&target, &mut small).await;
         // Send half a report each, until it exits or stops responding.
         while crowd.len() < 200 && unheard < 5 && !small.has_ended() {
-            let Ok(mut stream) = target.secure_within(Duration::from_secs(2)).await else {
+            let Ok(mut stream) = target.connect_tls_within(Duration::from_secs(2)).await else {
                 unheard += 1;
                 continue;
             };
-            let _ = stream.write_all(HALF.as_bytes()).await;
+            let _ = stream.write_all(UNFINISHED_REQUEST.as_bytes()).await;
             let _ = stream.write_all(&[b' '; 16 * 1024]).await;
             crowd.push(stream);
             if crowd.len() % 20 == 0 {
@@ -98,10 +98,14 @@ async fn f_24_a_controller_out_of_memory_lives_or_ends_and_keeps_its_state() {
         }
         let alive = !small.has_ended();
         drop(crowd);
-        small.end();
-        ends.push(format!("{mebibytes} MiB: alive {alive}, {acknowledged} changes, {:?}", small.ended()));
+        small.terminate();
+        ends.push(format!("{mebibytes} MiB: alive {alive}, {acknowledged} changes, {:?}", small.wait_for_exit()));
         let after = journal().last_event_id;
-        assert!(after >= before + acknowledged, "{mebibytes} MiB: {acknowledged} were acknowledged; {}", small.said());
+        assert!(
+            after >= before + acknowledged,
+            "{mebibytes} MiB: {acknowledged} were acknowledged; {}",
+            small.output()
+        );
     }
     println!("{}", ends.join("\n"));
     let (worker, controller) = site.up().await.unwrap();
@@ -110,9 +114,9 @@ async fn f_24_a_controller_out_of_memory_lives_or_ends_and_keeps_its_state() {
     site.run("lucia-controller", &["doctor", "--config", &config]).unwrap();
 }
 
-async fn is_up_or_ended(target: &Dialer, program: &mut Running) {
+async fn wait_until_up_or_exited(target: &Dialer, program: &mut Running) {
     for _ in 0..400 {
-        if program.has_ended() || target.secure_within(Duration::from_secs(2)).await.is_ok() {
+        if program.has_ended() || target.connect_tls_within(Duration::from_secs(2)).await.is_ok() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -120,14 +124,14 @@ async fn is_up_or_ended(target: &Dialer, program: &mut Running) {
 }
 
 /// The head of a report whose body never ends.
-const HALF: &str = "POST /api/boot/discover HTTP/1.1\r\nHost: controller.test\r\nContent-Type: application/json\r\n\
+const UNFINISHED_REQUEST: &str = "POST /api/boot/discover HTTP/1.1\r\nHost: controller.test\r\nContent-Type: application/json\r\n\
                     Content-Length: 32768\r\n\r\n";
 
 /// F-25, as far as one machine can show it: two guests of one image, with the same boot id, clock and hardware,
 /// generate different keys and start ids. Only the kernel's random generator determines them.
 // spec: FT-25
 #[tokio::test(start_paused = true)]
-async fn f_25_two_guests_of_one_image_have_two_keys() {
+async fn f_25_guests_of_one_image_get_distinct_keys() {
     let keys: BTreeSet<String> = (0..8)
         .map(|_| {
             let world = World::new(SEEDS[0]);
@@ -140,7 +144,7 @@ async fn f_25_two_guests_of_one_image_have_two_keys() {
 /// F-26: the default network behavior of every story.
 // spec: FT-26
 #[tokio::test(start_paused = true)]
-async fn f_26_every_story_has_an_unruly_controller_unless_it_says_otherwise() {
+async fn f_26_simulated_controller_is_unreliable_by_default() {
     let (mut all, mut refused, mut busy, mut cut) = (0, 0, 0, 0);
     for seed in SEEDS {
         let world = World::new(seed);
@@ -148,7 +152,7 @@ async fn f_26_every_story_has_an_unruly_controller_unless_it_says_otherwise() {
         let mut machine = Machine::new(&world, 1);
         machine.join().await;
         machine.run(2 * HOUR).await;
-        assert_eq!((world.phase(&machine.id()), machine.ends.len()), (Some(DevicePhase::Managed), 0), "seed {seed}");
+        assert_eq!((world.phase(&machine.id()), machine.exits.len()), (Some(MachinePhase::Managed), 0), "seed {seed}");
         for seen in world.seen() {
             all += 1;
             match seen.act {

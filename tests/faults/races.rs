@@ -6,16 +6,16 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lucia_agent::host::root::Root;
-use lucia_agent::keys::files::Files;
-use lucia_agent::keys::passwd::Local;
+use lucia_agent::keys::files::KeyFiles;
+use lucia_agent::keys::passwd::LocalAccounts;
 use lucia_proto::test_support::soak::rounds;
 
-use crate::disks::onto_small;
-use crate::real::{on_memory, snapshot};
+use crate::disks::move_to_tmpfs;
+use crate::real_programs::{run_with_tmpfs, snapshot};
 use crate::world::{Machine, SEEDS, World};
 
 /// Turns of the worker against the swapping thread.
-const TURNS: usize = 2_000;
+const CYCLES: usize = 2_000;
 /// Rounds of the agent against it.
 const ROUNDS: usize = 30_000;
 
@@ -23,7 +23,7 @@ const ROUNDS: usize = 30_000;
 const SLOW: usize = 10;
 
 /// Runs `work` while another thread runs `swap` in a tight loop. Returns the number of swaps.
-fn against(swap: impl Fn() + Sync, work: impl FnOnce()) -> u64 {
+fn race_against(swap: impl Fn() + Sync, work: impl FnOnce()) -> u64 {
     /// Stops the thread even if `work` panics; otherwise the scope would wait forever.
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
@@ -51,10 +51,10 @@ fn against(swap: impl Fn() + Sync, work: impl FnOnce()) -> u64 {
 // spec: FT-22
 #[test]
 fn f_22_swapping_queue_files_moves_nothing_outside() {
-    on_memory(queue);
+    run_with_tmpfs(race_queue_files);
 }
 
-async fn queue(fast: bool) {
+async fn race_queue_files(fast: bool) {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -65,7 +65,7 @@ async fn queue(fast: bool) {
         world.kill_controller().await;
         world.stop_worker();
         for dir in ["controller", "worker"] {
-            onto_small(&world.path(dir), "size=32m");
+            move_to_tmpfs(&world.path(dir), "size=32m");
         }
         world.start_controller();
         world.start_worker();
@@ -92,9 +92,9 @@ async fn queue(fast: bool) {
         let _ = fs::write(&request, &whole);
         let _ = fs::set_permissions(&request, fs::Permissions::from_mode(0o640));
     };
-    let swaps = against(swap, || {
-        for _ in 0..rounds(TURNS / SLOW, if fast { TURNS } else { TURNS / SLOW }) {
-            world.worker_turn(world.now());
+    let swaps = race_against(swap, || {
+        for _ in 0..rounds(CYCLES / SLOW, if fast { CYCLES } else { CYCLES / SLOW }) {
+            world.run_worker_cycle(world.now());
         }
     });
     println!("{swaps} swaps");
@@ -111,13 +111,13 @@ async fn queue(fast: bool) {
 // spec: FT-22
 #[test]
 fn f_22_swapping_etc_moves_nothing_outside() {
-    on_memory(etc);
+    run_with_tmpfs(race_etc_files);
 }
 
-async fn etc(fast: bool) {
+async fn race_etc_files(fast: bool) {
     let home = lucia_tests::programs::Scratch::new("faults-etc").unwrap();
     if fast {
-        onto_small(home.path(), "size=32m");
+        move_to_tmpfs(home.path(), "size=32m");
     }
     let root = Root::at(&home.path().join("root"));
     let (etc, keys) = (root.join("etc/ssh"), root.join("etc/ssh/lucia-authorized-keys"));
@@ -142,12 +142,12 @@ async fn etc(fast: bool) {
             let _ = symlink(outside.join("ada"), keys.join(name));
         }
     };
-    let ordered = crate::ordered(&["ada", "bob"]);
+    let ordered = crate::ordered_keys(&["ada", "bob"]);
     let mut done = 0;
-    let swaps = against(swap, || {
+    let swaps = race_against(swap, || {
         for _ in 0..rounds(ROUNDS / SLOW, if fast { ROUNDS } else { ROUNDS / SLOW }) {
-            let Ok(files) = Files::open(&root) else { continue };
-            let Ok(mut brought) = files.bring(&ordered, Some(&Local::default()), true) else { continue };
+            let Ok(files) = KeyFiles::open(&root) else { continue };
+            let Ok(mut brought) = files.sync(&ordered, Some(&LocalAccounts::default()), true) else { continue };
             for account in std::mem::take(&mut brought.new) {
                 files.write(&account, &ordered.accounts[&account], &mut brought);
             }

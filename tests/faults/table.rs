@@ -5,157 +5,157 @@ use std::path::Path;
 
 /// How the system recovers from a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ends {
+enum Recovery {
     /// Automatically.
-    Alone,
+    Automatic,
     /// Automatically, except in the named case, which takes one documented manual action.
-    Act(&'static str),
+    Manual(&'static str),
 }
 
-use Ends::{Act, Alone};
+use Recovery::{Automatic, Manual};
 
 /// Each fault, its recovery, and its tests as `file: function`.
-const FAULTS: &[(&str, Ends, &[&str])] = &[
+const FAULTS: &[(&str, Recovery, &[&str])] = &[
     (
         "F-1",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/walk.rs: every_crash_point_is_died_at_and_the_story_ends_the_same",
-            "tests/faults/walk.rs: a_death_at_one_point_alone_ends_the_same",
+            "tests/faults/walk.rs: lifecycle_survives_a_crash_at_every_point",
+            "tests/faults/walk.rs: lifecycle_survives_each_single_crash",
             "tests/it/lost.rs: the_agent_may_die_at_any_call",
-            "agent/src/identity/tests.rs: f_1_a_crash_at_any_step_heals_by_a_restart_with_the_same_key",
-            "agent/src/managed/tests.rs: f_1_a_daemon_that_dies_at_any_durable_step_is_managed_after_its_next_start",
+            "agent/src/identity/tests.rs: f_1_restart_recovers_from_a_crash_at_any_step",
+            "agent/src/managed/tests.rs: f_1_daemon_recovers_from_a_crash_at_any_step",
         ],
     ),
     (
         "F-2",
-        Alone,
+        Automatic,
         &[
-            "tests/it/lost.rs: f_2_a_controller_that_dies_at_any_durable_step_has_all_it_acknowledged",
-            "controller/src/parts/tests/durability.rs: f_2_a_crash_at_any_step_of_a_removal_needs_no_hands",
-            "controller/src/store/journal_file/tests.rs: f_2_a_change_cut_short_anywhere_is_there_or_not",
+            "tests/it/lost.rs: f_2_controller_crash_loses_nothing_acknowledged",
+            "controller/src/parts/tests/durability.rs: f_2_removal_recovers_from_every_crash",
+            "controller/src/store/journal_file/tests.rs: f_2_interrupted_change_is_atomic",
         ],
     ),
     (
         "F-3",
-        Alone,
+        Automatic,
         &[
-            "tests/it/lost.rs: f_1_and_f_3_a_death_at_any_durable_step_costs_nothing",
-            "worker/src/turn/tests.rs: a_crash_at_each_durable_step_leaves_one_live_leaf",
+            "tests/it/lost.rs: f_1_f_3_crash_at_durable_steps_is_harmless",
+            "worker/src/cycle/tests.rs: a_crash_at_each_durable_step_leaves_one_live_leaf",
         ],
     ),
     (
         "F-5",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/disks.rs: f_5_a_full_disk_under_anybody_costs_no_heartbeat_and_heals_when_there_is_room",
-            "tests/faults/disks.rs: f_5_a_full_etc_keeps_the_keys_it_has_and_withdraws_nevertheless",
-            "controller/src/parts/tests/durability.rs: f_5_a_full_disk_refuses_one_change_and_no_heartbeat",
-            "worker/src/turn/tests.rs: a_full_disk_is_waited_out",
+            "tests/faults/disks.rs: f_5_full_disk_loses_no_heartbeat_and_recovers",
+            "tests/faults/disks.rs: f_5_full_etc_keeps_keys_and_still_revokes",
+            "controller/src/parts/tests/durability.rs: f_5_full_disk_refuses_changes_but_not_heartbeats",
+            "worker/src/cycle/tests.rs: a_full_disk_is_waited_out",
             "proto/durable/src/replace/tests.rs: a_full_disk_leaves_the_old_file",
         ],
     ),
     (
         "F-6",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/disks.rs: f_6_a_failed_sync_is_never_called_good",
-            "tests/faults/disks.rs: the_controller_ends_when_its_disk_is_in_doubt",
+            "tests/faults/disks.rs: f_6_failed_sync_is_never_treated_as_success",
+            "tests/faults/disks.rs: controller_exits_when_journal_sync_fails",
         ],
     ),
     (
         "F-7",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/disks.rs: f_7_a_disk_without_inodes_is_a_full_one",
-            "tests/faults/disks.rs: f_7_a_read_only_disk_costs_no_heartbeat_and_heals",
+            "tests/faults/disks.rs: f_7_inode_exhaustion_acts_as_full_disk",
+            "tests/faults/disks.rs: f_7_read_only_disk_loses_no_heartbeat_and_recovers",
         ],
     ),
     (
         "F-8",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/time.rs: f_8_a_wrong_clock_of_anybody_costs_nothing_that_lasts",
-            "tests/it/clock.rs: f_8_a_machine_with_any_clock_joins_beats_and_renews",
-            "tests/it/clock.rs: f_8_steps_of_the_controller_s_clock_discard_nothing",
-            "tests/it/clock.rs: f_8_a_worker_with_a_wrong_clock_signs_nothing_that_is_taken",
+            "tests/faults/time.rs: f_8_wrong_clock_causes_no_lasting_damage",
+            "tests/it/clock.rs: f_8_machine_works_with_any_clock",
+            "tests/it/clock.rs: f_8_controller_clock_steps_lose_nothing",
+            "tests/it/clock.rs: f_8_wrong_worker_clock_only_delays_renewal",
         ],
     ),
     (
         "F-9",
-        Act("away past max-lapse: lucia-enrollment-worker release-lapse"),
+        Manual("away past max-lapse: lucia-enrollment-worker release-lapse"),
         &[
             "tests/faults/time.rs: f_9_a_suspended_node_resumes_with_one_heartbeat",
-            "tests/faults/lapse.rs: a_node_that_was_off_past_its_certificate_comes_back_without_hands",
-            "tests/faults/lapse.rs: past_max_lapse_one_act_at_the_worker_brings_it_back",
+            "tests/faults/lapse.rs: node_offline_past_certificate_expiry_recovers_automatically",
+            "tests/faults/lapse.rs: node_past_max_lapse_recovers_after_release",
         ],
     ),
     (
         "F-10",
-        Act("lucia-controller doctor --restore 1"),
+        Manual("lucia-controller doctor --restore 1"),
         &[
-            "tests/faults/damage.rs: f_10_a_damaged_journal_is_never_replaced_and_one_act_restores_it",
-            "controller/src/parts/tests/durability.rs: f_10_what_is_not_a_whole_journal_stops_the_start",
+            "tests/faults/damage.rs: f_10_damaged_journal_blocks_start_until_restored",
+            "controller/src/parts/tests/durability.rs: f_10_damaged_journal_prevents_startup",
         ],
     ),
     (
         "F-11",
-        Act("a lost key: the machine is installed anew and approved with --replaces"),
+        Manual("a lost key: the machine is installed anew and approved with --replaces"),
         &[
-            "tests/faults/damage.rs: f_11_a_damaged_identity_is_healed_by_its_key_and_a_damaged_key_by_nobody",
-            "agent/src/identity/tests.rs: f_11_with_the_key_whole_the_rest_is_healed_or_asked_for_again",
+            "tests/faults/damage.rs: f_11_damaged_identity_heals_unless_key_is_damaged",
+            "agent/src/identity/tests.rs: f_11_intact_key_recovers_all_other_files",
         ],
     ),
     (
         "F-12",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/damage.rs: f_12_of_two_controllers_one_writes",
-            "tests/faults/takeover.rs: f_12_a_stopped_controller_that_wakes_after_a_take_over_writes_nothing",
-            "proto/durable/src/lease/tests.rs: what_is_written_under_a_lease_is_not_once_it_was_taken_away",
-            "proto/durable/src/lease/tests.rs: a_holder_whose_lease_was_taken_away_is_told_so",
+            "tests/faults/damage.rs: f_12_only_one_of_two_controllers_writes",
+            "tests/faults/takeover.rs: f_12_resumed_controller_writes_nothing_after_takeover",
+            "proto/durable/src/lease/tests.rs: guarded_writes_fail_after_a_takeover",
+            "proto/durable/src/lease/tests.rs: check_detects_a_takeover",
             "controller/src/parts/tests/durability.rs: a_second_controller_is_refused_naming_the_first",
         ],
     ),
     (
         "F-13",
-        Alone,
+        Automatic,
         &[
             "tests/faults/time.rs: f_13_a_partition_that_heals_is_forgotten",
             "tests/faults/time.rs: f_13_three_seconds_each_way_cost_no_heartbeat",
-            "tests/faults/line.rs: f_13_latency_and_a_black_hole_on_a_real_line_are_forgotten",
+            "tests/faults/line.rs: f_13_agent_survives_latency_and_black_hole",
             "tests/it/lost.rs: any_request_or_answer_may_be_lost",
         ],
     ),
     (
         "F-14",
-        Alone,
+        Automatic,
         &[
             "tests/faults/time.rs: f_14_two_thousand_nodes_return_spread_out",
-            "tests/it/lost.rs: a_controller_that_returns_hears_its_node_at_once_and_knows_all_it_knew",
+            "tests/it/lost.rs: node_reports_promptly_after_a_controller_outage",
         ],
     ),
     (
         "F-15",
-        Alone,
+        Automatic,
         &[
             "tests/it/renew.rs: a_node_lives_through_five_days_without_a_worker",
-            "worker/src/turn/tests/ca.rs: a_ca_that_is_down_is_left_alone_for_30_s_to_15_min_and_nothing_is_lost",
-            "worker/src/turn/tests/ca.rs: what_is_wrong_about_one_node_is_not_stored_and_does_not_hold_up_the_others",
+            "worker/src/cycle/tests/ca.rs: unreachable_ca_is_retried_with_backoff_without_loss",
+            "worker/src/cycle/tests/ca.rs: bad_response_is_discarded_and_blocks_no_other_node",
         ],
     ),
     (
         "F-16",
-        Alone,
+        Automatic,
         &[
-            "worker/src/directory/readers/tests.rs: a_directory_that_is_down_is_left_alone_for_a_while",
-            "worker/tests/directory/turn.rs: a_request_waits_for_the_directory_and_then_gets_a_password_that_opens_it",
+            "worker/src/directory/readers/tests.rs: unreachable_directory_is_retried_with_backoff",
+            "worker/tests/directory/cycle.rs: request_waits_for_directory_then_gets_working_password",
         ],
     ),
-    ("F-21", Alone, &["worker/tests/cli.rs: run_tells_systemd_answers_within_the_poll_and_ends_at_sigterm"]),
+    ("F-21", Automatic, &["worker/tests/cli.rs: run_notifies_systemd_answers_promptly_and_stops_on_sigterm"]),
     (
         "F-22",
-        Alone,
+        Automatic,
         &[
             "tests/faults/races.rs: f_22_swapping_queue_files_moves_nothing_outside",
             "tests/faults/races.rs: f_22_swapping_etc_moves_nothing_outside",
@@ -163,28 +163,28 @@ const FAULTS: &[(&str, Ends, &[&str])] = &[
     ),
     (
         "F-24",
-        Alone,
+        Automatic,
         &[
-            "tests/faults/pressure.rs: f_24_a_controller_out_of_descriptors_lives_and_keeps_its_state",
-            "tests/faults/pressure.rs: f_24_a_controller_out_of_memory_lives_or_ends_and_keeps_its_state",
+            "tests/faults/pressure.rs: f_24_controller_survives_descriptor_exhaustion",
+            "tests/faults/pressure.rs: f_24_controller_out_of_memory_keeps_its_state",
         ],
     ),
-    ("F-25", Alone, &["tests/faults/pressure.rs: f_25_two_guests_of_one_image_have_two_keys"]),
-    ("F-26", Alone, &["tests/faults/pressure.rs: f_26_every_story_has_an_unruly_controller_unless_it_says_otherwise"]),
+    ("F-25", Automatic, &["tests/faults/pressure.rs: f_25_guests_of_one_image_get_distinct_keys"]),
+    ("F-26", Automatic, &["tests/faults/pressure.rs: f_26_simulated_controller_is_unreliable_by_default"]),
 ];
 
 /// The faults that must be covered.
-const WANTED: [u8; 20] = [1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 21, 22, 24, 25, 26];
+const REQUIRED_FAULTS: [u8; 20] = [1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 21, 22, 24, 25, 26];
 
 // spec: FT-3
 #[test]
-fn every_fault_has_a_test_that_is_there() {
+fn every_fault_has_an_existing_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let faults: Vec<String> = FAULTS.iter().map(|(fault, ..)| (*fault).to_owned()).collect();
-    assert_eq!(faults, WANTED.map(|number| format!("F-{number}")));
+    assert_eq!(faults, REQUIRED_FAULTS.map(|number| format!("F-{number}")));
     for (fault, ends, tests) in FAULTS {
         assert!(!tests.is_empty(), "{fault} has no test");
-        assert!(!matches!(ends, Act(act) if act.is_empty()), "{fault}");
+        assert!(!matches!(ends, Manual(act) if act.is_empty()), "{fault}");
         for test in *tests {
             let (file, function) = test.split_once(": ").unwrap();
             let text = fs::read_to_string(root.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));

@@ -7,11 +7,11 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::Dialer;
 use nix::sys::signal::Signal;
 
-use crate::real::{is_up, joined, programs, snapshot};
+use crate::real_programs::{is_up, join_node, programs_dir, snapshot};
 use crate::skip;
 
 /// Waits until a process is stopped.
-fn stands(program: &Running) {
+fn suspend(program: &Running) {
     program.signal(Signal::SIGSTOP);
     for _ in 0..2000 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", program.pid())).unwrap();
@@ -29,16 +29,16 @@ fn stands(program: &Running) {
 /// continues with all the state.
 // spec: FT-12
 #[tokio::test]
-async fn f_12_a_stopped_controller_that_wakes_after_a_take_over_writes_nothing() {
-    let Some(bin) = programs() else { return skip("faults-takeover", "no built programs beside this test") };
-    let site = Site::lay(&bin, "faults-takeover", 16, "journal").unwrap();
+async fn f_12_resumed_controller_writes_nothing_after_takeover() {
+    let Some(bin) = programs_dir() else { return skip("faults-takeover", "no built programs beside this test") };
+    let site = Site::create(&bin, "faults-takeover", 16, "journal").unwrap();
     let (mut worker, mut first) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-    let mut node = joined(&site, &target, 1).await;
-    worker.end();
+    let mut node = join_node(&site, &target, 1).await;
+    worker.terminate();
     assert_eq!(node.heartbeat().await.unwrap().status, 200);
-    stands(&first);
+    suspend(&first);
 
     // The first controller still holds its socket and port.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -46,26 +46,29 @@ async fn f_12_a_stopped_controller_that_wakes_after_a_take_over_writes_nothing()
     let config = config.replace(&site.address.to_string(), &free.to_string()).replace("controller.sock", "second.sock");
     fs::write(site.file("second.toml"), config).unwrap();
     let own = site.file("second.toml");
-    let held = site.run("lucia-controller", &["run", "--config", &own]).unwrap_err().to_string();
-    assert!(held.contains(".onboarding.lease") && held.contains(&first.pid().to_string()), "{held}");
+    let lease_error = site.run("lucia-controller", &["run", "--config", &own]).unwrap_err().to_string();
+    assert!(
+        lease_error.contains(".onboarding.lease") && lease_error.contains(&first.pid().to_string()),
+        "{lease_error}"
+    );
     fs::remove_file(site.dir.path().join("controller/onboarding/.onboarding.lease")).unwrap();
     site.run("lucia-controller", &["doctor", "--restore", "0", "--config", &own]).unwrap();
     let log = site.dir.path().join("second.log");
     let mut second = Running::start(&bin.join("lucia-controller"), &["run", "--config", &own], &log).unwrap();
-    let there = Dialer::new(free, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-    assert!(is_up(&there).await, "{}", second.said());
+    let second_target = Dialer::new(free, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
+    assert!(is_up(&second_target).await, "{}", second.output());
     let socket = site.file("second.sock");
     let ask = |args: &[&str]| site.run("luciactl", &[&["--socket", &socket], args].concat());
     ask(&["window", "open", "--minutes", "20"]).unwrap();
-    stands(&second);
+    suspend(&second);
 
     let before = snapshot(&site.dir.path().join("controller"));
     first.signal(Signal::SIGCONT);
     let refused = site.ctl(&["window", "open", "--minutes", "5"]);
     assert!(refused.is_err(), "it changed a state that is not its own any more");
-    let status = first.ended();
-    assert!(status.is_some_and(|status| !status.success()), "{status:?}: {}", first.said());
-    assert!(first.said().contains(".onboarding.lease"), "{}", first.said());
+    let status = first.wait_for_exit();
+    assert!(status.is_some_and(|status| !status.success()), "{status:?}: {}", first.output());
+    assert!(first.output().contains(".onboarding.lease"), "{}", first.output());
     let after = snapshot(&site.dir.path().join("controller"));
     let names = |files: &[(std::path::PathBuf, u32, Vec<u8>)]| -> Vec<_> {
         files.iter().filter(|file| !before.contains(file) || !after.contains(file)).map(|file| file.0.clone()).collect()
@@ -74,8 +77,8 @@ async fn f_12_a_stopped_controller_that_wakes_after_a_take_over_writes_nothing()
 
     second.signal(Signal::SIGCONT);
     ask(&["window", "close"]).unwrap();
-    let mut moved = node.moved_to(&there).await.unwrap();
+    let mut moved = node.moved_to(&second_target).await.unwrap();
     assert_eq!(moved.heartbeat().await.unwrap().status, 200);
-    second.end();
+    second.terminate();
     site.run("lucia-controller", &["doctor", "--config", &own]).unwrap();
 }

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_agent::client::retry::{Backoff, Pace};
-use lucia_agent::host::status::Doing;
+use lucia_agent::client::retry::{Backoff, RetryPolicy};
+use lucia_agent::host::status::AgentPhase;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Coming, Machine, SEEDS, START, StoryClock, Tamper, World};
+use crate::world::{Machine, OutgoingCall, SEEDS, START, StoryClock, Tamper, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 const TEN_YEARS: i64 = 3650 * 86_400;
 
-async fn node(seed: u64) -> (World, Machine) {
+async fn joined_node(seed: u64) -> (World, Machine) {
     let world = World::new(seed);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -25,24 +25,24 @@ async fn node(seed: u64) -> (World, Machine) {
 }
 
 /// Heartbeats since then, and how many of them were accepted.
-fn beats(world: &World, from: UnixTime) -> (usize, usize) {
+fn count_heartbeats(world: &World, from: UnixTime) -> (usize, usize) {
     let seen = world.seen();
     let beats: Vec<_> = seen.iter().filter(|seen| seen.call == Endpoint::Heartbeat && seen.at >= from).collect();
     (beats.len(), beats.iter().filter(|seen| seen.status == Some(200)).count())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
+enum ClockOwner {
     Agent,
     Controller,
     Worker,
 }
 
-fn clock<'a>(whose: Whose, world: &'a World, machine: &'a Machine) -> &'a StoryClock {
-    match whose {
-        Whose::Agent => machine.clock(),
-        Whose::Controller => world.controller_clock(),
-        Whose::Worker => world.worker_clock(),
+fn clock<'a>(owner: ClockOwner, world: &'a World, machine: &'a Machine) -> &'a StoryClock {
+    match owner {
+        ClockOwner::Agent => machine.clock(),
+        ClockOwner::Controller => world.controller_clock(),
+        ClockOwner::Worker => world.worker_clock(),
     }
 }
 
@@ -51,35 +51,35 @@ fn clock<'a>(whose: Whose, world: &'a World, machine: &'a Machine) -> &'a StoryC
 /// most one certificate a day was signed.
 // spec: FT-8
 #[tokio::test(start_paused = true)]
-async fn f_8_a_wrong_clock_of_anybody_costs_nothing_that_lasts() {
+async fn f_8_wrong_clock_causes_no_lasting_damage() {
     let since_1970 = i64::try_from(START.secs()).unwrap();
     let day = 86_400;
     for (at, wrong_by) in [day, TEN_YEARS, -day, -since_1970].into_iter().enumerate() {
-        for whose in [Whose::Agent, Whose::Controller, Whose::Worker] {
+        for owner in [ClockOwner::Agent, ClockOwner::Controller, ClockOwner::Worker] {
             for at_boot in [false, true] {
-                let what = format!("{whose:?} {wrong_by} s, at boot: {at_boot}");
-                let (world, mut machine) = node(SEEDS[at % SEEDS.len()]).await;
+                let what = format!("{owner:?} {wrong_by} s, at boot: {at_boot}");
+                let (world, mut machine) = joined_node(SEEDS[at % SEEDS.len()]).await;
                 let (id, key) = (machine.id(), machine.file("node.key"));
                 machine.run(2 * MINUTE).await;
-                clock(whose, &world, &machine).set_wrong_by(wrong_by);
+                clock(owner, &world, &machine).set_skew(wrong_by);
                 if at_boot {
-                    match whose {
-                        Whose::Agent => machine.reboot(0),
-                        Whose::Controller => world.restart_controller().await,
-                        Whose::Worker => world.restart_worker(),
+                    match owner {
+                        ClockOwner::Agent => machine.reboot(0),
+                        ClockOwner::Controller => world.restart_controller().await,
+                        ClockOwner::Worker => world.restart_worker(),
                     }
                 }
                 machine.run(10 * MINUTE).await;
                 world.sleep_through(DAY).await;
                 machine.run(10 * MINUTE).await;
                 // NTP corrects the clock.
-                clock(whose, &world, &machine).set_wrong_by(0);
+                clock(owner, &world, &machine).set_skew(0);
                 let right = world.now();
                 machine.run(2 * MINUTE).await;
-                assert!(beats(&world, right).1 >= 1, "{what}: {:?}", machine.status());
+                assert!(count_heartbeats(&world, right).1 >= 1, "{what}: {:?}", machine.status());
                 machine.run(2 * HOUR).await;
-                assert_eq!(machine.status().doing, Doing::Heartbeating, "{what}");
-                assert_eq!(world.phase(&id), Some(DevicePhase::Managed), "{what}");
+                assert_eq!(machine.status().doing, AgentPhase::Heartbeating, "{what}");
+                assert_eq!(world.phase(&id), Some(MachinePhase::Managed), "{what}");
                 assert_eq!(machine.file("node.key"), key, "{what}");
                 let issued = world.ledger().iter().filter(|line| line["kind"] == "issued").count();
                 assert!(issued <= 3, "{what}: {issued} certificates in a day");
@@ -96,18 +96,18 @@ async fn f_8_a_wrong_clock_of_anybody_costs_nothing_that_lasts() {
 async fn f_9_a_suspended_node_resumes_with_one_heartbeat() {
     for seed in SEEDS {
         for away in [10 * MINUTE, 8 * HOUR, 8 * DAY] {
-            let (world, mut machine) = node(seed).await;
+            let (world, mut machine) = joined_node(seed).await;
             machine.run(5 * MINUTE).await;
-            world.calm();
+            world.disable_network_faults();
             world.sleep_through(away).await;
             let back = world.now();
             machine.run(20 * Duration::from_secs(1)).await;
-            let (sent, _) = beats(&world, back);
+            let (sent, _) = count_heartbeats(&world, back);
             assert!(sent <= 1, "seed {seed}, {away:?}: {sent} heartbeats in twenty seconds");
             machine.run(5 * MINUTE).await;
-            let (sent, accepted) = beats(&world, back);
+            let (sent, accepted) = count_heartbeats(&world, back);
             assert!((8..=13).contains(&sent) && sent == accepted, "seed {seed}, {away:?}: {accepted} of {sent}");
-            assert_eq!((machine.ends.len(), machine.status().frozen), (0, false));
+            assert_eq!((machine.exits.len(), machine.status().frozen), (0, false));
         }
     }
 }
@@ -118,7 +118,7 @@ async fn f_9_a_suspended_node_resumes_with_one_heartbeat() {
 // spec: FT-13
 #[tokio::test(start_paused = true)]
 async fn f_13_a_partition_that_heals_is_forgotten() {
-    type Line = fn(&Coming) -> Tamper;
+    type Line = fn(&OutgoingCall) -> Tamper;
     let lines: [(&str, Line); 7] = [
         ("nothing arrives", |_| Tamper::LoseRequest),
         ("no answer arrives", |_| Tamper::LoseAnswer),
@@ -134,23 +134,23 @@ async fn f_13_a_partition_that_heals_is_forgotten() {
     ];
     for (at, (name, line)) in lines.into_iter().enumerate() {
         for away in [5 * MINUTE, 8 * DAY] {
-            let (world, mut machine) = node(SEEDS[at % SEEDS.len()]).await;
+            let (world, mut machine) = joined_node(SEEDS[at % SEEDS.len()]).await;
             machine.run(2 * MINUTE).await;
             let files = machine.file("node.key");
-            world.calm();
-            world.script(move |coming| Some(line(coming)));
+            world.disable_network_faults();
+            world.set_fault_script(move |coming| Some(line(coming)));
             machine.run(away.min(10 * MINUTE)).await;
             if away > DAY {
                 world.sleep_through(away).await;
                 machine.run(MINUTE).await;
             }
-            world.unscript();
+            world.clear_fault_script();
             let healed = world.now();
             let limit = if away > DAY { 16 * MINUTE } else { Duration::from_secs(75) };
             machine.run(limit).await;
-            assert!(beats(&world, healed).1 >= 1, "{name}, {away:?}: {:?}", machine.status());
+            assert!(count_heartbeats(&world, healed).1 >= 1, "{name}, {away:?}: {:?}", machine.status());
             assert_eq!(machine.file("node.key"), files, "{name}, {away:?}");
-            assert_eq!((machine.ends.len(), machine.status().frozen), (0, false), "{name}, {away:?}");
+            assert_eq!((machine.exits.len(), machine.status().frozen), (0, false), "{name}, {away:?}");
         }
     }
 }
@@ -161,16 +161,16 @@ async fn f_13_a_partition_that_heals_is_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn f_13_three_seconds_each_way_cost_no_heartbeat() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed).await;
+        let (world, mut machine) = joined_node(seed).await;
         machine.run(2 * MINUTE).await;
-        world.calm();
-        world.script(|_| Some(Tamper::Slow(3)));
+        world.disable_network_faults();
+        world.set_fault_script(|_| Some(Tamper::Slow(3)));
         let from = world.now();
         machine.run(HOUR).await;
-        let (sent, accepted) = beats(&world, from);
+        let (sent, accepted) = count_heartbeats(&world, from);
         // The last one may be in flight. The interval is a little over 30 s, and the link adds six.
         assert!((85..=130).contains(&accepted) && sent - accepted <= 1, "seed {seed}: {accepted} of {sent}");
-        assert_eq!((machine.ends.len(), machine.status().frozen), (0, false), "seed {seed}");
+        assert_eq!((machine.exits.len(), machine.status().frozen), (0, false), "seed {seed}");
     }
 }
 
@@ -187,7 +187,7 @@ fn f_14_two_thousand_nodes_return_spread_out() {
         // The controller goes down at 0. Each node next calls within thirty seconds, and retries until it is back.
         let mut at = Duration::from_millis(node * 30_000 / NODES);
         while at < away {
-            at += backoff.next(Pace::ANSWERLESS, None);
+            at += backoff.next_delay(RetryPolicy::UNREACHABLE, None);
         }
         *seconds.entry((at - away).as_secs()).or_default() += 1;
     }

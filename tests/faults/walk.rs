@@ -9,26 +9,26 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lucia_agent::directory::change::{ChangeError, Ground};
-use lucia_agent::directory::files::Wanted;
-use lucia_agent::directory::ldap::{Directory, LdapError, Reader};
+use lucia_agent::directory::change::{ChangeContext, ChangeError};
+use lucia_agent::directory::files::ConfigContents;
+use lucia_agent::directory::ldap::{Directory, LdapError, ReaderAccount};
 use lucia_agent::directory::{sshd, sssd};
 use lucia_agent::host::root::Root;
-use lucia_agent::host::state::State;
-use lucia_agent::host::status::Doing;
-use lucia_agent::keys::files::Files;
-use lucia_agent::keys::passwd::Local;
-use lucia_agent::units::{Ended, Program as Run, Runner, ServiceAct, UnitError};
+use lucia_agent::host::state::StateDir;
+use lucia_agent::host::status::AgentPhase;
+use lucia_agent::keys::files::KeyFiles;
+use lucia_agent::keys::passwd::LocalAccounts;
+use lucia_agent::systemd::{Program as Run, ProgramOutput, Runner, ServiceAction, UnitError};
 use lucia_controller::config::Config;
 use lucia_controller::store::{Generation, restore};
-use lucia_durable::crash_point::{Armed, Fate, ask_at};
+use lucia_durable::crash_point::{Armed, StepFate, decide_with};
 use lucia_proto::files::journal::EventActor;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_worker::config::Settings;
 use lucia_worker::init::init;
 
 use crate::points;
-use crate::world::{Deaths, Machine, Program, World};
+use crate::world::{CrashTracker, Machine, Program, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -36,7 +36,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Where the walk crashes.
 #[derive(Clone, Debug)]
-enum Where {
+enum CrashAt {
     /// At each point, once.
     Everywhere,
     /// Only at this point, once.
@@ -44,52 +44,58 @@ enum Where {
 }
 
 /// The most crashes allowed in one action: far more than it has points.
-const DEATHS: usize = 1000;
+const CRASHES_MAX: usize = 1000;
 
 /// The most times that the story is run.
 const ROUNDS_MAX: u64 = 6;
 
 /// The points that the walk has reached and crashed at.
-type Walked = Arc<Mutex<BTreeSet<String>>>;
+type VisitedPoints = Arc<Mutex<BTreeSet<String>>>;
 
-fn walk(world: &World, at: Where, walked: &Walked) -> Armed {
+fn arm_crashes(world: &World, at: CrashAt, walked: &VisitedPoints) -> Armed {
     let (deaths, noted, dir) = (world.deaths(), Arc::clone(walked), world.path(""));
-    ask_at(&world.path(""), move |step, path| {
+    decide_with(&world.path(""), move |step, path| {
         let mut walked = noted.lock().unwrap_or_else(PoisonError::into_inner);
-        ask(&deaths, &mut walked, &at, step, path.strip_prefix(&dir).unwrap())
+        decide_fate(&deaths, &mut walked, &at, step, path.strip_prefix(&dir).unwrap())
     })
 }
 
-fn ask(deaths: &Deaths, walked: &mut BTreeSet<String>, at: &Where, step: &'static str, path: &Path) -> Fate {
-    if deaths.is_aside() {
-        return Fate::Live;
+fn decide_fate(
+    deaths: &CrashTracker,
+    walked: &mut BTreeSet<String>,
+    at: &CrashAt,
+    step: &'static str,
+    path: &Path,
+) -> StepFate {
+    if deaths.is_untracked() {
+        return StepFate::Live;
     }
-    let (program, point) = point(step, path);
+    let (program, point) = classify_step(step, path);
     if deaths.is_dead(program) {
-        return Fate::Die;
+        return StepFate::Die;
     }
     // Which of these steps a story reaches depends on the clock, so the controller's own tests walk them (WV-21).
     if point.contains("controller/history/") {
-        return Fate::Live;
+        return StepFate::Live;
     }
     let kills = match at {
-        Where::Everywhere => true,
-        Where::At(one) => *one == point,
+        CrashAt::Everywhere => true,
+        CrashAt::At(one) => *one == point,
     };
     if walked.insert(point) && kills {
         deaths.kill(program);
-        return Fate::Die;
+        return StepFate::Die;
     }
-    Fate::Live
+    StepFate::Live
 }
 
-fn count(walked: &Walked) -> usize {
+fn count(walked: &VisitedPoints) -> usize {
     walked.lock().unwrap_or_else(PoisonError::into_inner).len()
 }
 
 /// Returns the program that a step belongs to, and the name of its point.
-pub(crate) fn point(step: &'static str, path: &Path) -> (Program, String) {
-    let parts: Vec<String> = path.iter().map(|part| kind_of(part.to_str().unwrap())).collect();
+pub(crate) fn classify_step(step: &'static str, path: &Path) -> (Program, String) {
+    let parts: Vec<String> = path.iter().map(|part| normalize_component(part.to_str().unwrap())).collect();
     let text = parts.join("/");
     let program = match parts.first().map(String::as_str) {
         Some("controller")
@@ -111,7 +117,7 @@ pub(crate) fn point(step: &'static str, path: &Path) -> (Program, String) {
 }
 
 /// Strips the node-specific parts from a path component.
-fn kind_of(part: &str) -> String {
+fn normalize_component(part: &str) -> String {
     let numbered = part.strip_prefix("machine-").is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit()));
     let part = if numbered { "machine" } else { part };
     // A Unix time, a node's id or an order's.
@@ -124,49 +130,49 @@ fn kind_of(part: &str) -> String {
 }
 
 /// Runs one action of the agent to completion, restarting it from the beginning after each crash.
-async fn until_alive(world: &World, mut act: impl AsyncFnMut() -> Result<(), String>) {
-    for _ in 0..DEATHS {
+async fn retry_after_crashes(world: &World, mut act: impl AsyncFnMut() -> Result<(), String>) {
+    for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Agent);
         let done = act().await;
         if !world.deaths().is_dead(Program::Agent) {
             return done.unwrap();
         }
     }
-    panic!("the agent died at each of {DEATHS} starts");
+    panic!("the agent died at each of {CRASHES_MAX} starts");
 }
 
 /// The effective configuration that sshd reports with the drop-in.
-const SHOWN: &str =
+const SSHD_CONFIG: &str =
     "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2 /etc/ssh/lucia-authorized-keys/%u\nusepam yes\n";
 
 /// Succeeds at everything, or fails sshd's configuration check.
-struct Says {
+struct FakeSystem {
     sshd: i32,
 }
 
-impl Runner for Says {
-    async fn run(&self, program: &Run) -> Result<Ended, UnitError> {
+impl Runner for FakeSystem {
+    async fn run(&self, program: &Run) -> Result<ProgramOutput, UnitError> {
         let (code, output) = match program {
             Run::CheckSshd => (self.sshd, String::new()),
-            Run::ShowSshd => (0, SHOWN.to_owned()),
+            Run::ShowSshd => (0, SSHD_CONFIG.to_owned()),
             _ => (0, String::new()),
         };
-        Ok(Ended { code: Some(code), output })
+        Ok(ProgramOutput { code: Some(code), output })
     }
 
-    async fn act(&self, _: ServiceAct) -> Result<(), UnitError> {
+    async fn control_service(&self, _: ServiceAction) -> Result<(), UnitError> {
         Ok(())
     }
 }
 
-impl Directory for Says {
-    async fn read(&self, _: &Reader) -> Result<(), LdapError> {
+impl Directory for FakeSystem {
+    async fn probe(&self, _: &ReaderAccount) -> Result<(), LdapError> {
         Ok(())
     }
 }
 
 /// A node gets a directory, a different one, a broken change, and finally no directory. Keys are added and removed.
-async fn directory(world: &World) {
+async fn exercise_directory(world: &World) {
     let root = Root::at(&world.path("machine-9/disk"));
     for dir in ["etc/sssd", "etc/ssh/sshd_config.d", "etc/ssh/lucia-authorized-keys", "run"] {
         fs::create_dir_all(root.join(dir)).unwrap();
@@ -174,18 +180,18 @@ async fn directory(world: &World) {
     for dir in ["", "etc", "etc/sssd", "etc/ssh", "etc/ssh/sshd_config.d", "etc/ssh/lucia-authorized-keys"] {
         fs::set_permissions(root.join(dir), fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let wanted = |number: u8| Wanted {
+    let wanted = |number: u8| ConfigContents {
         sssd: Some(format!("{}\n# {number}\n", sssd::MARK).into()),
         sshd: Some(sshd::DROP_IN.to_owned()),
     };
-    let apply = async |wanted: &Wanted, sshd: i32| {
-        until_alive(world, async || {
-            let state = State::hold(&root, "managed-run").map_err(|error| lucia_worker::chain(&error))?;
-            let says = Says { sshd };
-            let ground = Ground { root: &root, state: &state, runner: &says, directory: &says };
+    let apply = async |wanted: &ConfigContents, sshd: i32| {
+        retry_after_crashes(world, async || {
+            let state = StateDir::lock(&root, "managed-run").map_err(|error| lucia_worker::error_chain(&error))?;
+            let system = FakeSystem { sshd };
+            let ground = ChangeContext { root: &root, state: &state, runner: &system, directory: &system };
             match ground.apply(wanted, None).await {
                 Err(ChangeError::Sshd { .. }) if sshd != 0 => Ok(()),
-                done => done.map(drop).map_err(|error| lucia_worker::chain(&error)),
+                done => done.map(drop).map_err(|error| lucia_worker::error_chain(&error)),
             }
         })
         .await;
@@ -195,29 +201,29 @@ async fn directory(world: &World) {
     apply(&wanted(1), 0).await;
     apply(&wanted(2), 0).await;
     assert!(fs::read_to_string(&sssd_conf).unwrap().ends_with("# 2\n"));
-    apply(&Wanted::default(), 255).await;
+    apply(&ConfigContents::default(), 255).await;
     assert!(fs::read_to_string(&sssd_conf).unwrap().ends_with("# 2\n") && drop_in.exists());
-    apply(&Wanted::default(), 0).await;
+    apply(&ConfigContents::default(), 0).await;
     assert!(!sssd_conf.exists() && !drop_in.exists());
 
     let keys = async |accounts: &[&str]| {
-        let ordered = crate::ordered(accounts);
-        until_alive(world, async || {
-            let files = Files::open(&root).map_err(|error| lucia_worker::chain(&error))?;
-            let brought = files.bring(&ordered, Some(&Local::default()), true);
-            let mut brought = brought.map_err(|error| lucia_worker::chain(&error))?;
+        let ordered = crate::ordered_keys(accounts);
+        retry_after_crashes(world, async || {
+            let files = KeyFiles::open(&root).map_err(|error| lucia_worker::error_chain(&error))?;
+            let brought = files.sync(&ordered, Some(&LocalAccounts::default()), true);
+            let mut brought = brought.map_err(|error| lucia_worker::error_chain(&error))?;
             for account in std::mem::take(&mut brought.new) {
                 files.write(&account, &ordered.accounts[&account], &mut brought);
             }
             Ok(())
         })
         .await;
-        let mut there: Vec<String> = fs::read_dir(root.join("etc/ssh/lucia-authorized-keys"))
+        let mut existing: Vec<String> = fs::read_dir(root.join("etc/ssh/lucia-authorized-keys"))
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
-        there.sort();
-        assert_eq!(there, accounts);
+        existing.sort();
+        assert_eq!(existing, accounts);
     };
     keys(&["ada"]).await;
     keys(&[]).await;
@@ -226,34 +232,34 @@ async fn directory(world: &World) {
 }
 
 /// Runs `lucia-enrollment-worker init`. After a crash, follows its advice: move the directory away and run it again.
-fn begin(world: &World) {
+fn init_fleet(world: &World) {
     let text = fs::read_to_string(world.path("worker.toml")).unwrap();
     let text = text.replace(world.path("worker").to_str().unwrap(), world.path("fleet").to_str().unwrap());
     let config = Settings::parse(&text).unwrap().resolve().unwrap();
-    for _ in 0..DEATHS {
+    for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Worker);
         let Err(error) = init(&config, world.now()) else { return };
-        assert!(world.deaths().is_dead(Program::Worker), "{}", lucia_worker::chain(&error));
+        assert!(world.deaths().is_dead(Program::Worker), "{}", lucia_worker::error_chain(&error));
         let _ = fs::remove_dir_all(world.path("fleet"));
     }
-    panic!("init died {DEATHS} times");
+    panic!("init died {CRASHES_MAX} times");
 }
 
 /// Repeats `lucia-controller doctor --restore` until it completes.
-fn bring_back(world: &World, generation: Generation) {
+fn restore_journal(world: &World, generation: Generation) {
     let config = Config::parse(&fs::read_to_string(world.path("controller.toml")).unwrap()).unwrap();
-    for _ in 0..DEATHS {
+    for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Controller);
         let Err(error) = restore(&config, generation) else { return };
-        assert!(world.deaths().is_dead(Program::Controller), "{}", lucia_worker::chain(&error));
+        assert!(world.deaths().is_dead(Program::Controller), "{}", lucia_worker::error_chain(&error));
     }
-    panic!("the restore died {DEATHS} times");
+    panic!("the restore died {CRASHES_MAX} times");
 }
 
-async fn mended(world: &World, mut act: impl FnMut() -> bool) {
+async fn retry_with_controller_restarts(world: &World, mut act: impl FnMut() -> bool) {
     for _ in 0..200 {
         let done = act();
-        world.mend_controller().await;
+        world.restart_controller_if_dead().await;
         if done {
             return;
         }
@@ -262,23 +268,23 @@ async fn mended(world: &World, mut act: impl FnMut() -> bool) {
 }
 
 /// Covers everything that is written only at first: the fleet, the controller's directories and the endpoint.
-async fn beginnings(world: &World) {
-    begin(world);
+async fn exercise_first_start(world: &World) {
+    init_fleet(world);
     world.start_controller();
     for _ in 0..200 {
-        if world.endpoint_turn() {
+        if world.endpoint_tick() {
             break;
         }
-        world.mend_controller().await;
-        world.worker_turn(world.now());
+        world.restart_controller_if_dead().await;
+        world.run_worker_cycle(world.now());
         // The endpoint gets at most four certificates an hour, regardless of crashes.
         tokio::time::sleep(HOUR / 3).await;
     }
-    assert!(world.endpoint_turn());
+    assert!(world.endpoint_tick());
 }
 
 /// Takes an unknown machine through enrollment, a day of operation, a new key, removal and replacement.
-async fn life(world: &World) {
+async fn exercise_node_lifecycle(world: &World) {
     let mut machine = Machine::new(world, 1);
     machine.make_key().await;
     machine.join().await;
@@ -292,8 +298,8 @@ async fn life(world: &World) {
     let leaf = machine.certificate_pem();
     machine.run_until(6 * HOUR, |machine| machine.certificate_pem() != leaf).await;
     machine.run(5 * MINUTE).await;
-    mended(world, || {
-        world.settle();
+    retry_with_controller_restarts(world, || {
+        world.flush_controller();
         !world.deaths().is_dead(Program::Controller)
     })
     .await;
@@ -301,32 +307,33 @@ async fn life(world: &World) {
     // Another key: the operator approves it under another name, and removes the former identity.
     machine.rekey("n1b").await;
     let second = machine.id();
-    machine.run_until(6 * HOUR, |_| world.phase(&second) == Some(DevicePhase::Managed)).await;
-    mended(world, || {
+    machine.run_until(6 * HOUR, |_| world.phase(&second) == Some(MachinePhase::Managed)).await;
+    retry_with_controller_restarts(world, || {
         world.phase(&first).is_none() || world.controller().enrollment.remove(&first, &EventActor::Operator(0)).is_ok()
     })
     .await;
     for _ in 0..30 {
-        world.worker_turn(world.now());
+        world.run_worker_cycle(world.now());
     }
     assert_ne!(first, second);
 
     // Another machine in its place.
-    let mut heir = Machine::new(world, 2).called("n1b").replacing(&second);
+    let mut heir = Machine::new(world, 2).with_hostname("n1b").replacing(&second);
     heir.make_key().await;
     heir.install().await;
     let third = heir.id();
     // If a crash lost the request or the note that it waits for a person, wait for the next one.
     let note = world.path(&format!("controller/nodes/enrollment-responses/{third}.waiting"));
-    heir.run_until(6 * HOUR, |heir| note.exists() && world.deaths().aside(|| world.admit(&heir.fingerprint()))).await;
-    heir.run_until(6 * HOUR, |_| world.phase(&third) == Some(DevicePhase::Managed)).await;
+    heir.run_until(6 * HOUR, |heir| note.exists() && world.deaths().run_untracked(|| world.admit(&heir.fingerprint())))
+        .await;
+    heir.run_until(6 * HOUR, |_| world.phase(&third) == Some(MachinePhase::Managed)).await;
     heir.run(5 * MINUTE).await;
     for _ in 0..30 {
-        world.worker_turn(world.now());
+        world.run_worker_cycle(world.now());
     }
-    world.mend_controller().await;
+    world.restart_controller_if_dead().await;
     assert_eq!((world.phase(&first), world.phase(&second)), (None, None));
-    assert_eq!(heir.status().doing, Doing::Heartbeating);
+    assert_eq!(heir.status().doing, AgentPhase::Heartbeating);
 
     // One identity and one admission each, and every removed node is barred and cleaned up.
     let ledger = world.ledger();
@@ -344,7 +351,7 @@ async fn life(world: &World) {
     }
     drop((machine, heir));
     world.kill_controller().await;
-    bring_back(world, Generation::First);
+    restore_journal(world, Generation::First);
     world.start_controller();
     // One change older. That may be the heartbeat's change, which is then repeated.
     assert!(world.phase(&third).is_some());
@@ -369,17 +376,17 @@ async fn blank_world(seed: u64) -> World {
 /// F-1, F-2, F-3: fails if a registered point is never reached, or an unregistered one is.
 // spec: FT-1
 #[tokio::test(start_paused = true)]
-async fn every_crash_point_is_died_at_and_the_story_ends_the_same() {
+async fn lifecycle_survives_a_crash_at_every_point() {
     // A crash can bypass a later step, as when a crash before a rename skips the point after it. So repeat the story
     // until it reaches nothing new, crashing only at new points each time.
-    let walked = Walked::default();
+    let walked = VisitedPoints::default();
     for round in 1.. {
         let before = count(&walked);
         let world = blank_world(round).await;
-        let plan = walk(&world, Where::Everywhere, &walked);
-        beginnings(&world).await;
-        directory(&world).await;
-        life(&world).await;
+        let plan = arm_crashes(&world, CrashAt::Everywhere, &walked);
+        exercise_first_start(&world).await;
+        exercise_directory(&world).await;
+        exercise_node_lifecycle(&world).await;
         drop(plan);
         println!("round {round}: {} deaths", count(&walked) - before);
         if count(&walked) == before || round == ROUNDS_MAX {
@@ -387,7 +394,7 @@ async fn every_crash_point_is_died_at_and_the_story_ends_the_same() {
         }
     }
     let walked = walked.lock().unwrap().clone();
-    let registered = points::registered();
+    let registered = points::registered_points();
     let hit = walked.intersection(&registered).count();
     // `println!` is shown only for failed tests, and this line belongs in the output of `make test`.
     writeln!(std::io::stderr(), "crash points: {} registered, {hit} hit", registered.len()).unwrap();
@@ -399,16 +406,16 @@ async fn every_crash_point_is_died_at_and_the_story_ends_the_same() {
 /// Tests each point between two durable steps in a fresh world, with no other crash before or after.
 // spec: FT-1
 #[tokio::test(start_paused = true)]
-async fn a_death_at_one_point_alone_ends_the_same() {
-    for (at, name) in points::named().into_iter().enumerate() {
+async fn lifecycle_survives_each_single_crash() {
+    for (at, name) in points::named_points().into_iter().enumerate() {
         let world = blank_world(1 + u64::try_from(at).unwrap()).await;
-        let walked = Walked::default();
-        let plan = walk(&world, Where::At(name.clone()), &walked);
+        let walked = VisitedPoints::default();
+        let plan = arm_crashes(&world, CrashAt::At(name.clone()), &walked);
         if name.starts_with("agent/directory") || name.starts_with("agent/keys") {
-            directory(&world).await;
+            exercise_directory(&world).await;
         } else {
-            beginnings(&world).await;
-            life(&world).await;
+            exercise_first_start(&world).await;
+            exercise_node_lifecycle(&world).await;
         }
         drop(plan);
         assert!(walked.lock().unwrap().contains(&name), "{name} was not come by");

@@ -18,22 +18,22 @@ fn bounded(name: &str) {
     let target = FuzzTarget::named(name).unwrap();
     let seeds = target.seeds(tests);
     assert!(seeds.len() >= 6, "{} seeds of {name}", seeds.len());
-    let words = mutate::words(&std::fs::read_to_string(tests.join("fuzz/dictionary")).unwrap());
+    let words = mutate::parse_dictionary(&std::fs::read_to_string(tests.join("fuzz/dictionary")).unwrap());
     assert!(words.len() > 50, "{} words", words.len());
     let all: Vec<&[u8]> = seeds.iter().map(|(_, bytes)| bytes.as_slice()).collect();
     let first = soak::seed_or(0);
     for (seed, bytes) in &seeds {
-        survive(target, bytes, seed);
+        assert_no_panic(target, bytes, seed);
         for number in 0..rounds(MUTATIONS, SOAK_MUTATIONS) / seeds.len() {
             let number = first.wrapping_add(u64::try_from(number).unwrap());
             let mutation = mutate::mutate(bytes, number, &all, &words);
-            survive(target, &mutation, &format!("{seed}, mutation {number}"));
+            assert_no_panic(target, &mutation, &format!("{seed}, mutation {number}"));
         }
     }
 }
 
 /// On failure, reports the input so that it can become a seed.
-fn survive(target: &FuzzTarget, bytes: &[u8], what: &str) {
+fn assert_no_panic(target: &FuzzTarget, bytes: &[u8], what: &str) {
     if catch_unwind(AssertUnwindSafe(|| (target.run)(bytes))).is_err() {
         let found = std::env::temp_dir().join(format!("lucia-fuzz-{}", target.name));
         std::fs::write(&found, bytes).unwrap();
@@ -91,8 +91,8 @@ fn release() {
 
 // spec: FZ-9
 #[test]
-fn intent() {
-    bounded("intent");
+fn order() {
+    bounded("order");
 }
 
 // spec: FZ-10

@@ -20,7 +20,7 @@ RUSTFLAGS="-Cpasses=sancov-module $sancov-level=4 $sancov-inline-8bit-counters $
 seeds=(seeds/"$target")
 case $target in
 json | report | queue | bundle) seeds+=(../vectors) ;;
-intent | roster | freshness | proof | sign-in | owner-queue) seeds+=(../vectors/owners-v1) ;;
+order | roster | freshness | proof | sign-in | owner-queue) seeds+=(../vectors/owners-v1) ;;
 esac
 FUZZ_TARGET=$target exec "$out/$host/release/fuzz" "$corpus" "${seeds[@]}" -dict=dictionary -max_len=16384 -timeout=20 \
   -rss_limit_mb=1024 -max_total_time="$seconds" -print_final_stats=1 -artifact_prefix="$out/found/$target-" "${@:3}"

@@ -6,50 +6,50 @@ use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::Scope;
 
-use crate::world::{Hand, Machine, SEEDS, START, World};
+use crate::world::{Machine, RawClient, SEEDS, START, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 const TEN_YEARS: i64 = 3650 * 86_400;
 
-fn signed(span: Duration) -> i64 {
+fn signed_secs(span: Duration) -> i64 {
     i64::try_from(span.as_secs()).unwrap()
 }
 
 /// The clock is ten years off or back in 1970 from the first boot, and is corrected midway.
 // spec: TS-9
 #[tokio::test(start_paused = true)]
-async fn f_8_a_machine_with_any_clock_joins_beats_and_renews() {
+async fn f_8_machine_works_with_any_clock() {
     let since_1970 = i64::try_from(START.secs()).unwrap();
     for (seed, wrong_by) in SEEDS.into_iter().zip([TEN_YEARS, -TEN_YEARS, -since_1970]) {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
-        machine.clock().set_wrong_by(wrong_by);
+        machine.clock().set_skew(wrong_by);
         machine.join().await;
         let offset = machine.status().clock_offset_seconds.unwrap();
         assert!((offset + wrong_by).abs() <= 5 || wrong_by == -since_1970, "{offset}");
         let key = machine.file("node.key");
         for step in [0, wrong_by, 0] {
-            machine.clock().set_wrong_by(step);
+            machine.clock().set_skew(step);
             let from = world.now();
             machine.run(HOUR / 4).await;
-            let beats = world.times(Endpoint::Heartbeat, from).len();
+            let beats = world.request_times(Endpoint::Heartbeat, from).len();
             assert!((20..60).contains(&beats), "{beats}");
-            assert_eq!(world.times(Endpoint::Renew, from), [], "no clock of its own makes it renew");
+            assert_eq!(world.request_times(Endpoint::Renew, from), [], "no clock of its own makes it renew");
         }
         world.sleep_through(DAY).await;
-        machine.clock().set_wrong_by(wrong_by);
+        machine.clock().set_skew(wrong_by);
         let first = machine.file("certificate.pem");
         machine.run_until(HOUR, |machine| machine.file("certificate.pem") != first).await;
-        assert_eq!((machine.file("node.key"), machine.ends.len()), (key, 0));
+        assert_eq!((machine.file("node.key"), machine.exits.len()), (key, 0));
     }
 }
 
 /// The controller's wall clock jumps back and forth by an hour while nodes call.
 // spec: TS-10
 #[tokio::test(start_paused = true)]
-async fn f_8_steps_of_the_controller_s_clock_discard_nothing() {
+async fn f_8_controller_clock_steps_lose_nothing() {
     for seed in SEEDS {
         let world = World::new(seed);
         world.admit_by_journal();
@@ -58,9 +58,9 @@ async fn f_8_steps_of_the_controller_s_clock_discard_nothing() {
         world.sleep_through(2 * HOUR).await;
         machine.run(HOUR / 6).await;
         let (id, files) = (machine.id(), machine.files());
-        world.calm();
-        for step in [signed(HOUR), 0, -signed(HOUR), 0] {
-            world.controller_clock().set_wrong_by(step);
+        world.disable_network_faults();
+        for step in [signed_secs(HOUR), 0, -signed_secs(HOUR), 0] {
+            world.controller_clock().set_skew(step);
             world.forget_seen();
             machine.run(HOUR / 4).await;
             let refused: Vec<_> = world.seen().into_iter().filter(|seen| seen.status != Some(200)).collect();
@@ -75,22 +75,22 @@ async fn f_8_steps_of_the_controller_s_clock_discard_nothing() {
 /// S-5: a challenge ages by elapsed time, whatever the wall clock says.
 // spec: TS-11
 #[tokio::test(start_paused = true)]
-async fn s_5_the_age_of_a_challenge_is_not_the_wall_clock_s() {
+async fn s_5_challenge_age_ignores_the_wall_clock() {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
     machine.join().await;
     let report = world.last_report(Endpoint::Heartbeat, &machine.id());
     world.sleep_through(2 * HOUR).await;
-    let mut hand = Hand::in_machine(&world, &machine);
-    for step in [0, signed(HOUR), -signed(HOUR)] {
+    let mut client = RawClient::in_machine(&world, &machine);
+    for step in [0, signed_secs(HOUR), -signed_secs(HOUR)] {
         for (age, want) in [(119, None), (121, Some(Code::ChallengeRefused))] {
-            world.controller_clock().set_wrong_by(0);
-            let challenge = hand.challenge_of(&Scope::Node(hand.id.clone()));
-            world.controller_clock().set_wrong_by(step);
+            world.controller_clock().set_skew(0);
+            let challenge = client.challenge_of(&Scope::Node(client.id.clone()));
+            world.controller_clock().set_skew(step);
             world.sleep_through(Duration::from_secs(age)).await;
-            let request = hand.carry(Endpoint::Heartbeat, hand.prove(&report, &challenge));
-            assert_eq!(hand.send(&request).await.code(), want, "age {age}, wall {step}");
+            let request = client.build_request(Endpoint::Heartbeat, client.prove(&report, &challenge));
+            assert_eq!(client.send(&request).await.code(), want, "age {age}, wall {step}");
         }
     }
 }
@@ -98,22 +98,22 @@ async fn s_5_the_age_of_a_challenge_is_not_the_wall_clock_s() {
 /// A worker whose clock is an hour off is not trusted, which only causes a delay.
 // spec: TS-10
 #[tokio::test(start_paused = true)]
-async fn f_8_a_worker_with_a_wrong_clock_signs_nothing_that_is_taken() {
+async fn f_8_wrong_worker_clock_only_delays_renewal() {
     for seed in SEEDS {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
         machine.join().await;
         let (id, first) = (machine.id(), machine.file("certificate.pem"));
-        for step in [signed(HOUR), -signed(HOUR), TEN_YEARS, -TEN_YEARS] {
-            world.worker_clock().set_wrong_by(step);
+        for step in [signed_secs(HOUR), -signed_secs(HOUR), TEN_YEARS, -TEN_YEARS] {
+            world.worker_clock().set_skew(step);
             world.sleep_through(DAY).await;
             machine.run(HOUR / 6).await;
             assert_eq!(machine.file("certificate.pem"), first, "seed {seed}, {step}");
         }
-        world.worker_clock().set_wrong_by(0);
+        world.worker_clock().set_skew(0);
         machine.run_until(HOUR, |machine| machine.file("certificate.pem") != first).await;
         assert!(world.phase(&id).is_some());
-        assert_eq!(machine.ends, Vec::<String>::new());
+        assert_eq!(machine.exits, Vec::<String>::new());
     }
 }

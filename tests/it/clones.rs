@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use lucia_durable::crash_point::crash_at;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::test_support::soak::rounds;
@@ -14,7 +14,7 @@ use crate::world::{Machine, SEEDS, Tamper, World};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A node, and a machine with a copy of its disk that was not started yet.
-async fn pair(world: &World) -> (Machine, Machine) {
+async fn node_and_copy(world: &World) -> (Machine, Machine) {
     world.admit_by_journal();
     let mut machine = Machine::new(world, 1);
     machine.join().await;
@@ -28,27 +28,27 @@ async fn run_both(one: &mut Machine, two: &mut Machine, span: Duration) {
 }
 
 /// Heartbeats from this address that were accepted.
-fn accepted(world: &World, from: IpAddr) -> usize {
+fn accepted_heartbeats(world: &World, from: IpAddr) -> usize {
     let heartbeats = world.seen().into_iter().filter(|seen| seen.call == Endpoint::Heartbeat && seen.from == from);
     heartbeats.filter(|seen| seen.status == Some(200)).count()
 }
 
-fn events(world: &World, kind: Act) -> usize {
+fn count_events(world: &World, kind: AuditAction) -> usize {
     world.journal().events.iter().filter(|event| event.kind == kind).count()
 }
 
 fn is_frozen(world: &World, id: &NodeId) -> bool {
-    world.journal().device(id).unwrap().frozen.is_some()
+    world.journal().machine(id).unwrap().frozen.is_some()
 }
 
 // spec: TS-40
 #[tokio::test(start_paused = true)]
-async fn a_copied_state_freezes_both_within_two_heartbeats_and_costs_neither_a_heartbeat() {
+async fn copied_state_freezes_both_without_losing_heartbeats() {
     for seed in SEEDS {
         let world = World::new(seed);
-        let (mut machine, mut copy) = pair(&world).await;
+        let (mut machine, mut copy) = node_and_copy(&world).await;
         let id = machine.id();
-        world.calm();
+        world.disable_network_faults();
         world.forget_seen();
         for second in 0.. {
             if is_frozen(&world, &id) {
@@ -56,24 +56,27 @@ async fn a_copied_state_freezes_both_within_two_heartbeats_and_costs_neither_a_h
             }
             assert!(second < 600, "seed {seed}: neither is heard in ten minutes");
             run_both(&mut machine, &mut copy, Duration::from_secs(1)).await;
-            let beats = [accepted(&world, machine.address()), accepted(&world, copy.address())];
+            let beats = [accepted_heartbeats(&world, machine.address()), accepted_heartbeats(&world, copy.address())];
             assert!(beats.iter().any(|beats| *beats <= 2), "seed {seed}: not frozen after {beats:?}");
         }
         run_both(&mut machine, &mut copy, 10 * MINUTE).await;
         assert!(machine.status().frozen && copy.status().frozen, "seed {seed}");
         let heartbeats: Vec<_> = world.seen().into_iter().filter(|seen| seen.call == Endpoint::Heartbeat).collect();
         assert!(heartbeats.len() > 36 && heartbeats.iter().all(|seen| seen.status == Some(200)), "seed {seed}");
-        assert!(accepted(&world, machine.address()) > 17 && accepted(&world, copy.address()) > 17, "seed {seed}");
+        assert!(
+            accepted_heartbeats(&world, machine.address()) > 17 && accepted_heartbeats(&world, copy.address()) > 17,
+            "seed {seed}"
+        );
 
         // Both instances are shown, in the event and in the current state.
-        assert_eq!(events(&world, Act::Frozen), 1);
+        assert_eq!(count_events(&world, AuditAction::Frozen), 1);
         let journal = world.journal();
-        let event = journal.events.iter().find(|event| event.kind == Act::Frozen).unwrap();
-        for holders in [event.holders.clone(), world.controller().node(&id).unwrap().frozen.unwrap().holders] {
-            let mut seen: Vec<_> = holders.iter().map(|holder| holder.address).collect();
+        let event = journal.events.iter().find(|event| event.kind == AuditAction::Frozen).unwrap();
+        for instances in [event.instances.clone(), world.controller().node(&id).unwrap().frozen.unwrap().instances] {
+            let mut seen: Vec<_> = instances.iter().map(|instance| instance.address).collect();
             seen.sort();
             assert_eq!(seen, [machine.address(), copy.address()], "seed {seed}");
-            let boots: Vec<_> = holders.iter().map(|holder| holder.boot_id.clone().expect("a boot id")).collect();
+            let boots: Vec<_> = instances.iter().map(|instance| instance.boot_id.clone().expect("a boot id")).collect();
             assert_ne!(boots[0], boots[1]);
         }
         // No restart ends the freeze.
@@ -82,17 +85,17 @@ async fn a_copied_state_freezes_both_within_two_heartbeats_and_costs_neither_a_h
         copy.reboot(0);
         run_both(&mut machine, &mut copy, 3 * MINUTE).await;
         assert!(machine.status().frozen && copy.status().frozen && is_frozen(&world, &id), "seed {seed}");
-        assert_eq!(world.controller().node(&id).unwrap().frozen.unwrap().holders.len(), 2);
-        assert_eq!((machine.ends.len(), copy.ends.len()), (0, 0));
+        assert_eq!(world.controller().node(&id).unwrap().frozen.unwrap().instances.len(), 2);
+        assert_eq!((machine.exits.len(), copy.exits.len()), (0, 0));
     }
 }
 
 // spec: TS-41
 #[tokio::test(start_paused = true)]
-async fn the_one_that_is_kept_goes_on_and_the_other_is_told_so_for_good() {
+async fn chosen_instance_continues_and_the_other_stays_frozen() {
     for (seed, keep_copy) in [(SEEDS[0], false), (SEEDS[1], true)] {
         let world = World::new(seed);
-        let (mut machine, mut copy) = pair(&world).await;
+        let (mut machine, mut copy) = node_and_copy(&world).await;
         let id = machine.id();
         run_both(&mut machine, &mut copy, 5 * MINUTE).await;
         assert!(is_frozen(&world, &id), "seed {seed}");
@@ -110,15 +113,18 @@ async fn the_one_that_is_kept_goes_on_and_the_other_is_told_so_for_good() {
             world.restart_controller().await;
             run_both(stays, goes, 5 * MINUTE).await;
         }
-        assert_eq!((events(&world, Act::Frozen), events(&world, Act::CloneKept)), (1, 1));
+        assert_eq!(
+            (count_events(&world, AuditAction::Frozen), count_events(&world, AuditAction::CloneResolved)),
+            (1, 1)
+        );
     }
 }
 
 // spec: TS-42
 #[tokio::test(start_paused = true)]
-async fn after_a_split_neither_is_the_node_any_more() {
+async fn split_removes_both_instances() {
     let world = World::new(SEEDS[2]);
-    let (mut machine, mut copy) = pair(&world).await;
+    let (mut machine, mut copy) = node_and_copy(&world).await;
     let id = machine.id();
     run_both(&mut machine, &mut copy, 5 * MINUTE).await;
     assert!(is_frozen(&world, &id));
@@ -128,7 +134,7 @@ async fn after_a_split_neither_is_the_node_any_more() {
         assert!(machine.refusal("heartbeat").unwrap().what.contains("node_identity_invalid"));
     }
     assert_eq!(world.phase(&id), None);
-    assert_eq!((events(&world, Act::CloneSplit), events(&world, Act::Removed)), (1, 1));
+    assert_eq!((count_events(&world, AuditAction::CloneSplit), count_events(&world, AuditAction::Removed)), (1, 1));
 }
 
 /// F-17: a disk restored from yesterday.
@@ -136,7 +142,7 @@ async fn after_a_split_neither_is_the_node_any_more() {
 #[tokio::test(start_paused = true)]
 async fn a_restored_snapshot_is_frozen_and_keeps_its_heartbeats() {
     let world = World::new(SEEDS[0]);
-    let (mut machine, mut restored) = pair(&world).await;
+    let (mut machine, mut restored) = node_and_copy(&world).await;
     let id = machine.id();
     machine.reboot(0);
     machine.run(2 * MINUTE).await;
@@ -177,7 +183,7 @@ async fn a_thousand_honest_faults_freeze_nobody() {
             _ => Tamper::Pass,
         });
         let reboot = once == Some(Tamper::Pass);
-        world.script(move |coming| if coming.call == Endpoint::Heartbeat { once.take() } else { None });
+        world.set_fault_script(move |coming| if coming.call == Endpoint::Heartbeat { once.take() } else { None });
         let plan = if reboot {
             machine.reboot(small(draw(4)));
             let nth = usize::try_from(draw(16)).unwrap();
@@ -192,8 +198,8 @@ async fn a_thousand_honest_faults_freeze_nobody() {
         }
         assert!(!is_frozen(&world, &id), "fault {fault}");
     }
-    world.unscript();
+    world.clear_fault_script();
     machine.run(5 * MINUTE).await;
     assert!(!machine.status().frozen && machine.status().heartbeats > 0);
-    assert_eq!(events(&world, Act::Frozen), 0);
+    assert_eq!(count_events(&world, AuditAction::Frozen), 0);
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Hand, Machine, SEEDS, Tamper, World};
+use crate::world::{Machine, RawClient, SEEDS, Tamper, World};
 
 const MINUTES: Duration = Duration::from_secs(600);
 
@@ -13,24 +13,24 @@ const MINUTES: Duration = Duration::from_secs(600);
 /// heartbeat.
 // spec: TS-1
 #[tokio::test(start_paused = true)]
-async fn a_machine_becomes_a_node_and_only_its_first_heartbeat_makes_it_managed() {
+async fn machine_becomes_managed_only_at_first_heartbeat() {
     for seed in SEEDS {
         let world = World::new(seed);
         let mut machine = Machine::new(&world, 1);
         machine.install().await;
         let id = machine.id();
-        assert_eq!(world.phase(&id), Some(DevicePhase::AwaitingEnrollment));
+        assert_eq!(world.phase(&id), Some(MachinePhase::AwaitingEnrollment));
         machine.run(MINUTES + MINUTES / 2).await;
         assert_eq!(machine.file("certificate.pem"), None, "nothing is signed before somebody admits it");
         assert_eq!(world.ledger().len(), 1);
         // The controller rewrites the request every ten minutes.
         machine.run_until(MINUTES, |machine| world.admit(&machine.fingerprint())).await;
         let before = world.now();
-        machine.run_until(MINUTES, |_| world.phase(&id) == Some(DevicePhase::Managed)).await;
-        assert!(!world.times(Endpoint::Heartbeat, before).is_empty());
+        machine.run_until(MINUTES, |_| world.phase(&id) == Some(MachinePhase::Managed)).await;
+        assert!(!world.request_times(Endpoint::Heartbeat, before).is_empty());
         let kinds: Vec<_> = world.ledger().iter().map(|line| line["kind"].clone()).collect();
         assert_eq!(kinds, ["initialised", "admitted", "issued"]);
-        assert_eq!(machine.ends, Vec::<String>::new());
+        assert_eq!(machine.exits, Vec::<String>::new());
     }
 }
 
@@ -43,21 +43,21 @@ async fn progress_reports_and_certificates_make_nobody_managed() {
     let mut machine = Machine::new(&world, 1);
     machine.install().await;
     let id = machine.id();
-    let mut hand = Hand::in_machine(&world, &machine);
-    for phase in DevicePhase::ALL {
+    let mut client = RawClient::in_machine(&world, &machine);
+    for phase in MachinePhase::ALL {
         let report = format!(r#"{{"nodeId":"{id}","purpose":"progress","phase":"{phase:?}","message":"trust me"}}"#);
-        let reply = hand.say(Endpoint::Progress, &report).await;
-        if phase != DevicePhase::AwaitingEnrollment && phase != DevicePhase::Failed {
+        let reply = client.send_report(Endpoint::Progress, &report).await;
+        if phase != MachinePhase::AwaitingEnrollment && phase != MachinePhase::Failed {
             assert_ne!(reply.status, 200, "{phase:?}");
         }
-        assert_ne!(world.phase(&id), Some(DevicePhase::Managed), "{phase:?}");
-        if phase == DevicePhase::AwaitingEnrollment {
-            world.script(|coming| (coming.call == Endpoint::Heartbeat).then_some(Tamper::LoseRequest));
+        assert_ne!(world.phase(&id), Some(MachinePhase::Managed), "{phase:?}");
+        if phase == MachinePhase::AwaitingEnrollment {
+            world.set_fault_script(|coming| (coming.call == Endpoint::Heartbeat).then_some(Tamper::LoseRequest));
             machine.run_until(MINUTES, |machine| machine.file("certificate.pem").is_some()).await;
             machine.run(MINUTES).await;
-            assert_eq!(world.phase(&id), Some(DevicePhase::AwaitingEnrollment));
-            world.unscript();
-            machine.run_until(MINUTES, |_| world.phase(&id) == Some(DevicePhase::Managed)).await;
+            assert_eq!(world.phase(&id), Some(MachinePhase::AwaitingEnrollment));
+            world.clear_fault_script();
+            machine.run_until(MINUTES, |_| world.phase(&id) == Some(MachinePhase::Managed)).await;
             return;
         }
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::{AnswerPayload, SignedAnswer};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::certificate::Leaf;
 use lucia_proto::test_support::TestNode;
-use lucia_tests::hostile_controller::{Deed, Loot, Trick, answers, tricks};
+use lucia_tests::hostile_controller::{ForgeryMaterial, ReplyAction, Trick, enrollment_tricks, tricks};
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -17,18 +17,18 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns a world with two nodes. The first is under test, and the second supplies stolen material.
-async fn two(seed: u64) -> (World, Machine, TestNode) {
+async fn world_with_two_nodes(seed: u64) -> (World, Machine, TestNode) {
     let world = World::new(seed);
     world.admit_by_journal();
-    let mut other = Machine::known(&world, 2);
+    let mut other = Machine::with_test_key(&world, 2);
     other.join().await;
     other.run(5 * MINUTE).await;
     other.kill();
-    let mut machine = Machine::known(&world, 1);
+    let mut machine = Machine::with_test_key(&world, 1);
     machine.join().await;
     machine.run(5 * MINUTE).await;
     let mut node = TestNode::new(1);
-    node.task_id = world.journal().device(&machine.id()).unwrap().task_id.clone().unwrap();
+    node.task_id = world.journal().machine(&machine.id()).unwrap().task_id.clone().unwrap();
     (world, machine, node)
 }
 
@@ -41,7 +41,7 @@ struct Credentials {
     bundle: u64,
 }
 
-fn kept(machine: &Machine) -> Credentials {
+fn credentials(machine: &Machine) -> Credentials {
     let file = |name: &str| machine.file(name).unwrap_or_else(|| panic!("{name} is gone"));
     let node = TestNode::new(1);
     let leaf = Leaf::parse(&machine.certificate_pem()).unwrap().check(&node.rules()).unwrap();
@@ -60,17 +60,17 @@ fn kept(machine: &Machine) -> Credentials {
 }
 
 impl Credentials {
-    fn holds(&self, machine: &Machine, what: &str) {
-        let now = kept(machine);
+    fn assert_intact(&self, machine: &Machine, what: &str) {
+        let now = credentials(machine);
         assert!(now.key == self.key && now.csr == self.csr && now.installed == self.installed, "{what}");
         assert!(now.until >= self.until && now.bundle >= self.bundle, "{what}: {} < {}", now.until, self.until);
-        assert!(machine.ends.is_empty(), "{what}: {:?}", machine.ends);
-        strange_keys(machine, what);
+        assert!(machine.exits.is_empty(), "{what}: {:?}", machine.exits);
+        assert_ssh_keys_are_valid(machine, what);
     }
 }
 
 /// Checks that SSH key files are named after users and contain only keys.
-fn strange_keys(machine: &Machine, what: &str) {
+fn assert_ssh_keys_are_valid(machine: &Machine, what: &str) {
     let root = machine.state_dir().ancestors().nth(4).unwrap().to_owned();
     let Ok(files) = std::fs::read_dir(root.join("etc/ssh/lucia-authorized-keys")) else { return };
     for path in files.map(|file| file.unwrap().path()) {
@@ -84,8 +84,8 @@ fn strange_keys(machine: &Machine, what: &str) {
 }
 
 /// Restores the honest controller, and checks that the node reports again.
-async fn recovers(world: &World, machine: &mut Machine, what: &str) {
-    world.play(None);
+async fn assert_recovers(world: &World, machine: &mut Machine, what: &str) {
+    world.set_trick(None);
     let beats = machine.status().heartbeats;
     let began = world.elapsed();
     while machine.status().heartbeats <= beats {
@@ -95,42 +95,42 @@ async fn recovers(world: &World, machine: &mut Machine, what: &str) {
 }
 
 /// Plays every kind of hostile answer for eight minutes each, on an unreliable network (F-26).
-async fn through(seed: u64, which: usize, of: usize) {
-    let (world, mut machine, node) = two(seed).await;
-    let count = tricks(&Loot { ca: world.ca(), node: &node, now: world.now() }).len();
+async fn play_tricks(seed: u64, which: usize, of: usize) {
+    let (world, mut machine, node) = world_with_two_nodes(seed).await;
+    let count = tricks(&ForgeryMaterial { ca: world.ca(), node: &node, now: world.now() }).len();
     assert!(count > 120, "{count}");
     for at in (which..count).step_by(of) {
-        let trick = tricks(&Loot { ca: world.ca(), node: &node, now: world.now() }).swap_remove(at);
-        let (name, before) = (trick.name.clone(), kept(&machine));
-        world.play(Some(trick));
+        let trick = tricks(&ForgeryMaterial { ca: world.ca(), node: &node, now: world.now() }).swap_remove(at);
+        let (name, before) = (trick.name.clone(), credentials(&machine));
+        world.set_trick(Some(trick));
         machine.run(8 * MINUTE).await;
-        assert!(world.played() > 0, "{name}: never asked");
-        before.holds(&machine, &name);
-        recovers(&world, &mut machine, &name).await;
-        before.holds(&machine, &name);
-        assert_eq!(world.phase(&machine.id()), Some(DevicePhase::Managed), "{name}");
+        assert!(world.calls_since_trick() > 0, "{name}: never asked");
+        before.assert_intact(&machine, &name);
+        assert_recovers(&world, &mut machine, &name).await;
+        before.assert_intact(&machine, &name);
+        assert_eq!(world.phase(&machine.id()), Some(MachinePhase::Managed), "{name}");
         world.forget_seen();
     }
 }
 
 // spec: HC-1
 #[tokio::test(start_paused = true)]
-async fn no_answer_of_a_hostile_controller_costs_a_node_anything() {
-    through(SEEDS[0], 0, 2).await;
+async fn hostile_controller_cannot_harm_a_node_first_half() {
+    play_tricks(SEEDS[0], 0, 2).await;
 }
 
 // spec: HC-1
 #[tokio::test(start_paused = true)]
-async fn nor_does_any_other() {
-    through(SEEDS[1], 1, 2).await;
+async fn hostile_controller_cannot_harm_a_node_second_half() {
+    play_tricks(SEEDS[1], 1, 2).await;
 }
 
 /// A renewing node is offered every kind of wrong certificate, then the right one.
 // spec: HC-2
 #[tokio::test(start_paused = true)]
 async fn no_forged_or_stolen_certificate_is_taken() {
-    let (world, mut machine, node) = two(SEEDS[2]).await;
-    let loot = |now| answers(&Loot { ca: world.ca(), node: &node, now });
+    let (world, mut machine, node) = world_with_two_nodes(SEEDS[2]).await;
+    let loot = |now| enrollment_tricks(&ForgeryMaterial { ca: world.ca(), node: &node, now });
     // Over a day old, so the node keeps trying to renew it, but it is still valid.
     world.sleep_through(DAY + HOUR).await;
     let before = machine.files();
@@ -141,50 +141,50 @@ async fn no_forged_or_stolen_certificate_is_taken() {
         if at % 8 == 0 {
             fresh = loot(world.now());
         }
-        let trick = std::mem::replace(&mut fresh[at], Trick::new("gone", |moment| Deed::Say(moment.honest)));
+        let trick = std::mem::replace(&mut fresh[at], Trick::new("gone", |moment| ReplyAction::Respond(moment.honest)));
         let name = trick.name.clone();
-        world.play(Some(trick));
+        world.set_trick(Some(trick));
         machine.run(16 * MINUTE).await;
         assert_eq!(machine.files(), before, "{name}");
-        assert!(machine.ends.is_empty(), "{name}: {:?}", machine.ends);
+        assert!(machine.exits.is_empty(), "{name}: {:?}", machine.exits);
         world.forget_seen();
     }
-    let until = kept(&machine).until;
-    world.play(None);
-    machine.run_until(HOUR, |machine| kept(machine).until > until).await;
+    let until = credentials(&machine).until;
+    world.set_trick(None);
+    machine.run_until(HOUR, |machine| credentials(machine).until > until).await;
 }
 
 /// A days-old answer is entirely valid, but never replaces a newer one, whatever time the controller claims.
 // spec: HC-3
 #[tokio::test(start_paused = true)]
 async fn its_own_old_answers_are_not_taken_again() {
-    let (world, mut machine, _) = two(SEEDS[0]).await;
+    let (world, mut machine, _) = world_with_two_nodes(SEEDS[0]).await;
     let first = machine.file("answer.json").unwrap();
     let began = world.now();
     for _ in 0..3 {
-        let until = kept(&machine).until;
+        let until = credentials(&machine).until;
         world.sleep_through(DAY + HOUR).await;
-        machine.run_until(HOUR, |machine| kept(machine).until > until).await;
+        machine.run_until(HOUR, |machine| credentials(machine).until > until).await;
     }
-    let before = kept(&machine);
+    let before = credentials(&machine);
     // Claim a time late enough for the agent to renew, then replay the very first answer with a time when it was fresh.
-    world.play(Some(replayed(first, began)));
+    world.set_trick(Some(replay_trick(first, began)));
     world.sleep_through(2 * DAY).await;
     machine.run(2 * HOUR).await;
-    before.holds(&machine, "replayed");
-    recovers(&world, &mut machine, "replayed").await;
-    machine.run_until(HOUR, |machine| kept(machine).until > before.until).await;
+    before.assert_intact(&machine, "replayed");
+    assert_recovers(&world, &mut machine, "replayed").await;
+    machine.run_until(HOUR, |machine| credentials(machine).until > before.until).await;
 }
 
-fn replayed(answer: Vec<u8>, at: UnixTime) -> Trick {
+fn replay_trick(answer: Vec<u8>, at: UnixTime) -> Trick {
     use lucia_proto::calls::Endpoint;
-    let mut asked = 0;
+    let mut renewals = 0;
     Trick::new("replayed", move |moment| {
         // Report the true time until the node asks for a certificate, and the old time from then on.
-        asked += usize::from(moment.call == Endpoint::Renew);
+        renewals += usize::from(moment.call == Endpoint::Renew);
         let mut reply = moment.honest;
-        if asked == 0 {
-            return Deed::Say(reply);
+        if renewals == 0 {
+            return ReplyAction::Respond(reply);
         }
         if let Some(mut next) = lucia_tests::hostile_controller::next_challenge(&reply) {
             next.server_time = at;
@@ -194,6 +194,6 @@ fn replayed(answer: Vec<u8>, at: UnixTime) -> Trick {
             *reply.status_mut() = hyper::StatusCode::OK;
             *reply.body_mut() = answer.clone().into();
         }
-        Deed::Say(reply)
+        ReplyAction::Respond(reply)
     })
 }

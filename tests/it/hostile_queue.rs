@@ -9,18 +9,18 @@ use lucia_proto::test_support::TestNode;
 use lucia_tests::hostile_queue::{FILES, JOURNALS, Queue, REQUESTS, ROWS};
 use lucia_tests::programs::{Scratch, run};
 use lucia_worker::config::Settings;
-use lucia_worker::turn::Worker;
+use lucia_worker::cycle::Worker;
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-struct Story {
+struct QueueFixture {
     scratch: Scratch,
     queue: Queue,
 }
 
-impl Story {
+impl QueueFixture {
     /// Sets up a worker with node 1 in its fleet. It admits whatever the journal grants, so only the check under test
     /// stands between a request and its certificate.
     fn new(now: UnixTime) -> Self {
@@ -29,15 +29,15 @@ impl Story {
         let settings = queue.settings(&scratch.path().join("worker"), "admission = \"journal\"");
         std::fs::write(scratch.path().join("worker.toml"), settings).unwrap();
         queue.approve(&TestNode::new(1));
-        queue.happen();
+        queue.add_event();
         Self { scratch, queue }
     }
 
-    fn begun() -> Self {
+    fn with_first_certificate() -> Self {
         let story = Self::new(NOW);
         lucia_worker::init::init(&story.config(), NOW).unwrap();
-        story.queue.ask(&story.queue.request(&TestNode::new(1)));
-        assert_eq!(story.worker().turn(NOW).unwrap().issued, 1);
+        story.queue.put_request(&story.queue.request(&TestNode::new(1)));
+        assert_eq!(story.worker().run_cycle(NOW).unwrap().issued, 1);
         story
     }
 
@@ -69,120 +69,120 @@ impl Story {
 
 // spec: HQ-1
 #[test]
-fn what_is_no_request_is_not_answered_and_others_are_served() {
-    let mut story = Story::begun();
+fn malformed_request_is_ignored_and_others_are_served() {
+    let mut story = QueueFixture::with_first_certificate();
     let bad = TestNode::new(2);
     story.queue.approve(&bad);
-    story.queue.happen();
+    story.queue.add_event();
     let mut worker = story.worker();
-    worker.turn(NOW).unwrap();
+    worker.run_cycle(NOW).unwrap();
     let before = story.files();
     let good = story.queue.request(&bad).to_bytes().unwrap();
     for (name, put) in FILES {
         story.queue.clear(&bad.node_id);
         put(&story.queue.request_path(&bad.node_id), &story.scratch.path().join("worker"), &good).unwrap();
-        let summary = worker.turn(NOW).unwrap();
+        let summary = worker.run_cycle(NOW).unwrap();
         assert_eq!((summary.issued, summary.reused), (0, 0), "{name}: {summary:?}");
         assert!(story.queue.answer(&bad.node_id).is_none_or(|answer| !answer.success), "{name}");
         assert_eq!(story.files(), before, "{name}");
     }
     story.queue.clear(&bad.node_id);
-    story.queue.ask(&story.queue.request(&bad));
-    assert_eq!(worker.turn(NOW).unwrap().issued, 1, "and a right one is taken");
+    story.queue.put_request(&story.queue.request(&bad));
+    assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1, "and a right one is taken");
 }
 
 // spec: HQ-2
 #[test]
 fn a_request_that_lies_is_refused_naming_the_field() {
-    let mut story = Story::begun();
+    let mut story = QueueFixture::with_first_certificate();
     let (node, other) = (TestNode::new(2), TestNode::new(3));
     story.queue.approve(&node);
     story.queue.approve(&other);
-    story.queue.happen();
+    story.queue.add_event();
     let mut worker = story.worker();
-    worker.turn(NOW).unwrap();
+    worker.run_cycle(NOW).unwrap();
     let before = story.files();
     for (name, field, lie) in REQUESTS {
         story.queue.clear(&node.node_id);
         let mut request = story.queue.request(&node);
         lie(&mut request, &other);
-        story.queue.ask(&request);
-        let summary = worker.turn(NOW).unwrap();
+        story.queue.put_request(&request);
+        let summary = worker.run_cycle(NOW).unwrap();
         assert_eq!((summary.issued, summary.refused), (0, 1), "{name}: {summary:?}");
         let answer = story.queue.answer(&node.node_id).unwrap();
-        let said = answer.message.to_string();
+        let output = answer.message.to_string();
         assert!(
-            !answer.success && field.split('|').any(|field| said.to_lowercase().contains(&field.to_lowercase())),
-            "{name}: {said}"
+            !answer.success && field.split('|').any(|field| output.to_lowercase().contains(&field.to_lowercase())),
+            "{name}: {output}"
         );
         assert_eq!(story.files(), before, "{name}");
     }
     story.queue.clear(&node.node_id);
-    story.queue.ask(&story.queue.request(&node));
-    assert_eq!(worker.turn(NOW).unwrap().issued, 1, "and a right one is taken");
+    story.queue.put_request(&story.queue.request(&node));
+    assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1, "and a right one is taken");
 }
 
 // spec: HQ-2
 #[test]
-fn a_journal_that_does_not_agree_is_named_by_its_field() {
+fn journal_mismatch_names_the_field() {
     for (name, field, change) in ROWS {
-        let mut story = Story::begun();
+        let mut story = QueueFixture::with_first_certificate();
         let node = TestNode::new(2);
         story.queue.approve(&node);
         story.queue.change(|journal| change(journal, &node.node_id));
-        story.queue.ask(&story.queue.request(&node));
-        let summary = story.worker().turn(NOW).unwrap();
+        story.queue.put_request(&story.queue.request(&node));
+        let summary = story.worker().run_cycle(NOW).unwrap();
         assert_eq!((summary.issued, summary.refused), (0, 1), "{name}: {summary:?}");
-        let said = story.queue.answer(&node.node_id).unwrap().message.to_string();
-        assert!(said.contains(field), "{name}: {said}");
+        let output = story.queue.answer(&node.node_id).unwrap().message.to_string();
+        assert!(output.contains(field), "{name}: {output}");
     }
 }
 
 // spec: HQ-3
 #[test]
 fn nothing_is_signed_on_a_journal_that_was_forged() {
-    let mut story = Story::begun();
+    let mut story = QueueFixture::with_first_certificate();
     let earlier = story.queue.journal().to_bytes().unwrap();
     let node = TestNode::new(2);
     story.queue.approve(&node);
-    (0..3).for_each(|_| story.queue.happen());
+    (0..3).for_each(|_| story.queue.add_event());
     let mut worker = story.worker();
-    worker.turn(NOW).unwrap();
-    story.queue.ask(&story.queue.request(&node));
+    worker.run_cycle(NOW).unwrap();
+    story.queue.put_request(&story.queue.request(&node));
     let before = story.files();
     for (name, want, forge) in JOURNALS {
         forge(&story.queue.journal_path(), story.queue.journal(), &earlier).unwrap();
-        let said = match worker.turn(NOW) {
+        let output = match worker.run_cycle(NOW) {
             Ok(summary) => {
                 assert!(!summary.ready && summary.issued == 0, "{name}: {summary:?}");
                 summary.problems.join("; ")
             }
-            Err(error) => lucia_worker::chain(&error),
+            Err(error) => lucia_worker::error_chain(&error),
         };
-        assert!(said.contains(want), "{name}: {said}");
+        assert!(output.contains(want), "{name}: {output}");
         assert!(story.queue.answer(&node.node_id).is_none_or(|answer| !answer.success), "{name}");
         assert_eq!(story.files(), before, "{name}");
         // Nor after a restart, when it rereads its ledger.
         drop(worker);
         worker = story.worker();
-        let again = worker.turn(NOW);
+        let again = worker.run_cycle(NOW);
         assert!(again.map_or(true, |summary| !summary.ready && summary.issued == 0), "{name}");
         assert_eq!(story.files(), before, "{name}");
         story.queue.write_journal();
     }
-    assert_eq!(worker.turn(NOW).unwrap().issued, 1, "and on the true one it goes on");
+    assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1, "and on the true one it goes on");
 }
 
 /// In the built program, `once` refuses, says why, and exits with the code in its man page.
 // spec: HQ-4
 #[test]
 fn the_program_itself_signs_nothing_for_an_enemy() {
-    let Some(bin) = programs() else {
+    let Some(bin) = built_programs_dir() else {
         skip("hostile-queue", "no built programs beside this test; `make test` builds them first");
         return;
     };
     let (program, now) = (bin.join("lucia-enrollment-worker"), now());
-    let mut story = Story::new(now);
+    let mut story = QueueFixture::new(now);
     let config = story.scratch.path().join("worker.toml");
     let config = config.to_str().unwrap();
     run(&program, &["init", "--config", config]).unwrap();
@@ -194,30 +194,30 @@ fn the_program_itself_signs_nothing_for_an_enemy() {
         story.queue.clear(&node.node_id);
         put(&story.queue.request_path(&node.node_id), &story.scratch.path().join("worker"), &good).unwrap();
         match run(&program, &["once", "--config", config]) {
-            Ok(said) => assert!(String::from_utf8_lossy(&said.stdout).contains("issued 0"), "{name}: {said:?}"),
+            Ok(output) => assert!(String::from_utf8_lossy(&output.stdout).contains("issued 0"), "{name}: {output:?}"),
             // A hard link to the CA's key implies access to the worker's own directory, so the worker refuses to start.
             Err(error) => assert!(name.contains("hard link") && error.to_string().contains("issuing.key"), "{error}"),
         }
         assert_eq!(story.files(), before, "{name}");
     }
     story.queue.clear(&node.node_id);
-    (0..3).for_each(|_| story.queue.happen());
+    (0..3).for_each(|_| story.queue.add_event());
     run(&program, &["once", "--config", config]).unwrap();
     let before = story.files();
-    story.queue.ask(&story.queue.request(&node));
+    story.queue.put_request(&story.queue.request(&node));
     for (name, want, forge) in JOURNALS {
-        forge(&story.queue.journal_path(), story.queue.journal(), &journal_of_old()).unwrap();
+        forge(&story.queue.journal_path(), story.queue.journal(), &empty_journal()).unwrap();
         let failed = run(&program, &["once", "--config", config]);
-        let said = failed.map_or_else(|error| error.to_string(), |_| String::new());
-        assert!(said.contains(want) || said.contains("exit status: 1"), "{name}: {said:?}");
+        let output = failed.map_or_else(|error| error.to_string(), |_| String::new());
+        assert!(output.contains(want) || output.contains("exit status: 1"), "{name}: {output:?}");
         assert_eq!(story.files(), before, "{name}");
         story.queue.write_journal();
     }
-    let said = run(&program, &["once", "--config", config]).unwrap();
-    assert!(String::from_utf8_lossy(&said.stdout).contains("issued 1"), "{said:?}");
+    let output = run(&program, &["once", "--config", config]).unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("issued 1"), "{output:?}");
 }
 
-fn journal_of_old() -> Vec<u8> {
+fn empty_journal() -> Vec<u8> {
     lucia_proto::files::journal::Journal::empty().to_bytes().unwrap()
 }
 

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::test_support::{TestNode, hostile_csrs, hostile_leaves};
 
-use crate::world::{Hand, Machine, SEEDS, World};
+use crate::world::{Machine, RawClient, SEEDS, World};
 
-/// Returns a calm world with one node, `TestNode::new(1)`, and a `Hand` with its credentials.
-async fn node() -> (World, Hand) {
+/// Returns a calm world with one node, `TestNode::new(1)`, and a `RawClient` with its credentials.
+async fn world_with_node() -> (World, RawClient) {
     let world = World::new(SEEDS[1]);
     world.admit_by_journal();
-    let mut machine = Machine::known(&world, 1);
+    let mut machine = Machine::with_test_key(&world, 1);
     machine.join().await;
-    world.calm();
+    world.disable_network_faults();
     machine.kill();
-    world.settle();
-    let hand = Hand::in_machine(&world, &machine);
-    (world, hand)
+    world.flush_controller();
+    let client = RawClient::in_machine(&world, &machine);
+    (world, client)
 }
 
 fn heartbeat(world: &World) -> String {
@@ -28,7 +28,7 @@ fn heartbeat(world: &World) -> String {
 }
 
 /// Returns the text with one substitution.
-fn with(text: &str, from: &str, to: &str) -> Vec<u8> {
+fn replace_once(text: &str, from: &str, to: &str) -> Vec<u8> {
     assert!(text.contains(from), "{from} in {text}");
     text.replacen(from, to, 1).into_bytes()
 }
@@ -37,8 +37,8 @@ fn with(text: &str, from: &str, to: &str) -> Vec<u8> {
 // spec: TS-23
 #[tokio::test(start_paused = true)]
 async fn j_a_signed_report_in_strange_json_is_refused() {
-    let (world, mut hand) = node().await;
-    let (before, good) = (world.durable(), heartbeat(&world));
+    let (world, mut client) = world_with_node().await;
+    let (before, good) = (world.durable_files(), heartbeat(&world));
     let deep = format!(r#""extensions":{}{}"#, "[".repeat(100), "]".repeat(100));
     let rows = [
         ("J-1", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","purpose":"heartbeat""#),
@@ -55,84 +55,91 @@ async fn j_a_signed_report_in_strange_json_is_refused() {
         ("J-7 second", "{", "{}{"),
     ];
     for (name, from, to) in rows {
-        let report = String::from_utf8(with(&good, from, to)).unwrap();
-        let reply = hand.say(Endpoint::Heartbeat, &report).await;
+        let report = String::from_utf8(replace_once(&good, from, to)).unwrap();
+        let reply = client.send_report(Endpoint::Heartbeat, &report).await;
         assert!(matches!(reply.code(), Some(Code::InvalidBody)), "{name}: {reply:?}");
     }
-    let trailing = hand.say(Endpoint::Heartbeat, &format!("{good}x")).await;
+    let trailing = client.send_report(Endpoint::Heartbeat, &format!("{good}x")).await;
     assert_eq!(trailing.code(), Some(Code::InvalidBody), "J-7");
-    assert_eq!(world.durable(), before);
+    assert_eq!(world.durable_files(), before);
     // J-8: another encoding of the same value is a different text, and a signature over those exact bytes is valid.
-    let spaced = String::from_utf8(with(&good, "{", "{ \n")).unwrap();
-    assert_eq!(hand.say(Endpoint::Heartbeat, &spaced).await.status, 200);
+    let spaced = String::from_utf8(replace_once(&good, "{", "{ \n")).unwrap();
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &spaced).await.status, 200);
 }
 
 /// The envelope is unsigned, and is refused before any key is checked.
 // spec: TS-23
 #[tokio::test(start_paused = true)]
 async fn j_a_strange_envelope_is_refused() {
-    let (world, mut hand) = node().await;
-    let before = world.durable();
-    let proof = hand.prove(&heartbeat(&world), &hand.challenge());
-    let good = hand.carry(Endpoint::Heartbeat, proof);
+    let (world, mut client) = world_with_node().await;
+    let before = world.durable_files();
+    let proof = client.prove(&heartbeat(&world), &client.challenge());
+    let good = client.build_request(Endpoint::Heartbeat, proof);
     let text = String::from_utf8(good.body.clone().unwrap()).unwrap();
     let mut invalid = text.clone().into_bytes();
     let at = text.find("reportJson").unwrap() + 20;
     invalid[at] = 0xff;
     let operations = world.controller().counters().public_key_operations;
     for (name, bytes) in [
-        ("J-1", with(&text, r#""proof":"#, r#""proof":{},"proof":"#)),
+        ("J-1", replace_once(&text, r#""proof":"#, r#""proof":{},"proof":"#)),
         ("J-2 array", format!("[{text}]").into_bytes()),
         ("J-2 positional", b"[\"pem\",{}]".to_vec()),
         ("J-2 string", b"\"x\"".to_vec()),
         ("J-2 number", b"1".to_vec()),
         ("J-2 null", b"null".to_vec()),
-        ("J-3", with(&text, r#""proof":"#, r#""extra":1,"proof":"#)),
-        ("J-3 inside", with(&text, r#""challengeId":"#, r#""alg":"none","challengeId":"#)),
-        ("J-5", with(&text, r#""proof":"#, &format!(r#""x":{}{},"proof":"#, "[".repeat(30_000), "]".repeat(30_000)))),
+        ("J-3", replace_once(&text, r#""proof":"#, r#""extra":1,"proof":"#)),
+        ("J-3 inside", replace_once(&text, r#""challengeId":"#, r#""alg":"none","challengeId":"#)),
+        (
+            "J-5",
+            replace_once(
+                &text,
+                r#""proof":"#,
+                &format!(r#""x":{}{},"proof":"#, "[".repeat(30_000), "]".repeat(30_000)),
+            ),
+        ),
         ("J-6 UTF-8", invalid),
         ("J-6 BOM", format!("\u{feff}{text}").into_bytes()),
         ("J-7", format!("{text}{text}").into_bytes()),
         ("J-7 empty", Vec::new()),
     ] {
-        let reply = hand.send(&hand.post_bytes(Endpoint::Heartbeat, bytes)).await;
+        let reply = client.send(&client.post_bytes(Endpoint::Heartbeat, bytes)).await;
         assert!(matches!(reply.code(), Some(Code::InvalidBody)), "{name}: {reply:?}");
     }
     assert_eq!(world.controller().counters().public_key_operations, operations);
-    assert_eq!(world.durable(), before);
-    assert_eq!(hand.send(&good).await.status, 200);
+    assert_eq!(world.durable_files(), before);
+    assert_eq!(client.send(&good).await.status, 200);
 }
 
 /// C-9, C-10: as the certificate of a heartbeat, and of a renewal.
 // spec: TS-24
 #[tokio::test(start_paused = true)]
 async fn c_9_no_hostile_leaf_opens_a_call() {
-    let (world, mut hand) = node().await;
+    let (world, mut client) = world_with_node().await;
     let (node, now) = (TestNode::new(1), world.now());
-    let (before, beat) = (world.durable(), heartbeat(&world));
+    let (before, beat) = (world.durable_files(), heartbeat(&world));
     let renew = renewal(&world, &node.csr(), "renew");
     let rows = hostile_leaves(world.ca(), &node, now);
     assert!(rows.len() > 60, "{}", rows.len());
     for row in rows {
-        hand.certificate_pem = row.pem;
+        client.certificate_pem = row.pem;
         for (call, report) in [(Endpoint::Heartbeat, &beat), (Endpoint::Renew, &renew)] {
             // Renewal accepts an expired certificate, but no other defect.
             if call == Endpoint::Renew && row.field == "expired" {
                 continue;
             }
-            let reply = hand.say(call, report).await;
+            let reply = client.send_report(call, report).await;
             let refused =
                 matches!(reply.code(), Some(Code::NodeIdentityInvalid | Code::InvalidBody | Code::BodyTooLarge));
             assert!(refused, "{} at {call:?}: {reply:?}", row.name);
-            assert_eq!(world.durable(), before, "{} at {call:?}", row.name);
+            assert_eq!(world.durable_files(), before, "{} at {call:?}", row.name);
         }
     }
-    hand.certificate_pem = world.ca().issue(&node, now);
-    assert_eq!(hand.say(Endpoint::Heartbeat, &beat).await.status, 200, "and a right one is taken");
+    client.certificate_pem = world.ca().issue(&node, now);
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &beat).await.status, 200, "and a right one is taken");
 }
 
 fn renewal(world: &World, csr: &str, purpose: &str) -> String {
-    let task = world.journal().devices[0].task_id.clone().unwrap();
+    let task = world.journal().machines[0].task_id.clone().unwrap();
     let node = TestNode::new(1).node_id;
     let csr = serde_json::to_string(csr).unwrap();
     format!(r#"{{"nodeId":"{node}","purpose":"{purpose}","taskId":"{task}","csrPem":{csr}}}"#)
@@ -144,35 +151,35 @@ fn renewal(world: &World, csr: &str, purpose: &str) -> String {
 async fn c_no_hostile_csr_reaches_the_worker() {
     let world = World::new(SEEDS[2]);
     world.admit_by_journal();
-    let mut machine = Machine::known(&world, 1);
+    let mut machine = Machine::with_test_key(&world, 1);
     machine.install().await;
-    world.calm();
-    world.worker_turn(world.now());
-    let mut hand = Hand::in_machine(&world, &machine);
-    let before = world.durable();
+    world.disable_network_faults();
+    world.run_worker_cycle(world.now());
+    let mut client = RawClient::in_machine(&world, &machine);
+    let before = world.durable_files();
     let rows = hostile_csrs(&TestNode::new(1));
     assert!(rows.len() > 40, "{}", rows.len());
     for row in rows {
-        let reply = hand.say(Endpoint::Enroll, &renewal(&world, &row.pem, "enroll")).await;
+        let reply = client.send_report(Endpoint::Enroll, &renewal(&world, &row.pem, "enroll")).await;
         let code = reply.code();
         let refused = matches!(code, Some(Code::EnrollmentMismatch | Code::InvalidBody | Code::BodyTooLarge));
         assert!(refused, "{}: {reply:?}", row.name);
-        world.worker_turn(world.now());
-        assert_eq!(world.durable(), before, "{}", row.name);
+        world.run_worker_cycle(world.now());
+        assert_eq!(world.durable_files(), before, "{}", row.name);
         world.sleep_through(Duration::from_millis(200)).await;
     }
-    let reply = hand.say(Endpoint::Enroll, &renewal(&world, &TestNode::new(1).csr(), "enroll")).await;
+    let reply = client.send_report(Endpoint::Enroll, &renewal(&world, &TestNode::new(1).csr(), "enroll")).await;
     assert_eq!(reply.status, 202, "and its own is taken: {reply:?}");
-    assert_eq!(world.phase(&machine.id()), Some(DevicePhase::AwaitingEnrollment));
+    assert_eq!(world.phase(&machine.id()), Some(MachinePhase::AwaitingEnrollment));
 }
 
 /// V-1, V-2: impossible numbers and texts. The last good reading stays.
 // spec: TS-26
 #[tokio::test(start_paused = true)]
-async fn v_1_and_v_2_readings_out_of_bounds_are_refused() {
-    let (world, mut hand) = node().await;
+async fn v_1_v_2_out_of_range_readings_are_refused() {
+    let (world, mut client) = world_with_node().await;
     let good = heartbeat(&world);
-    let before = (world.durable(), world.controller().node(&hand.id).unwrap());
+    let before = (world.durable_files(), world.controller().node(&client.id).unwrap());
     let value: serde_json::Value = serde_json::from_str(&good).unwrap();
     let features: Vec<String> = (0..10_000).map(|number| format!("f{number}")).collect();
     for (name, field, bad) in [
@@ -190,28 +197,28 @@ async fn v_1_and_v_2_readings_out_of_bounds_are_refused() {
     ] {
         let mut report = value.clone();
         report[field] = bad;
-        let reply = hand.say(Endpoint::Heartbeat, &report.to_string()).await;
+        let reply = client.send_report(Endpoint::Heartbeat, &report.to_string()).await;
         assert!(matches!(reply.code(), Some(Code::InvalidBody | Code::BodyTooLarge)), "{name}: {reply:?}");
     }
     let nan = good.replacen(r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","gpuPercent":NaN"#, 1);
-    assert_eq!(hand.say(Endpoint::Heartbeat, &nan).await.code(), Some(Code::InvalidBody), "V-1 NaN");
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &nan).await.code(), Some(Code::InvalidBody), "V-1 NaN");
     let long = format!("{good}{}", " ".repeat(33_000));
-    assert_eq!(hand.say(Endpoint::Heartbeat, &long).await.code(), Some(Code::InvalidBody), "H-6");
-    assert_eq!((world.durable(), world.controller().node(&hand.id).unwrap()), before);
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &long).await.code(), Some(Code::InvalidBody), "H-6");
+    assert_eq!((world.durable_files(), world.controller().node(&client.id).unwrap()), before);
 }
 
 /// V-3: a flooding node is rate limited, and no other node loses a call.
 // spec: TS-27
 #[tokio::test(start_paused = true)]
-async fn v_3_a_flood_of_one_node_is_its_own_loss() {
-    let (world, mut hand) = node().await;
-    let mut other = Machine::known(&world, 2);
+async fn v_3_flooding_node_affects_only_itself() {
+    let (world, mut client) = world_with_node().await;
+    let mut other = Machine::with_test_key(&world, 2);
     other.join().await;
     world.sleep_through(Duration::from_secs(2)).await;
     let beat = heartbeat(&world);
     let mut codes = Vec::new();
     for _ in 0..100 {
-        let reply = hand.say(Endpoint::Heartbeat, &beat).await;
+        let reply = client.send_report(Endpoint::Heartbeat, &beat).await;
         if reply.status != 200 {
             assert!(reply.headers.contains_key("retry-after"), "{reply:?}");
         }
@@ -221,6 +228,6 @@ async fn v_3_a_flood_of_one_node_is_its_own_loss() {
     assert_eq!(codes.iter().filter(|code| **code == Some(Code::TooManyRequests)).count(), 90);
     let from = world.now();
     other.run(Duration::from_secs(120)).await;
-    assert!(world.times(Endpoint::Heartbeat, from).len() >= 3);
+    assert!(world.request_times(Endpoint::Heartbeat, from).len() >= 3);
     assert!(world.seen().iter().filter(|seen| seen.at >= from).all(|seen| seen.status == Some(200)));
 }

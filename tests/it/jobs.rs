@@ -7,9 +7,9 @@ use lucia_people::owner_api::DraftState;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::orders::{Body, Draft, ExecStop, OrderId, OrderKind, RestartService, Rule};
-use lucia_tests::hostile_controller::{Deed, Trick};
+use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
-use crate::orders::{alice, bob, owned};
+use crate::orders::{alice, bob, node_with_owners};
 use crate::world::{Machine, SEEDS, Tamper, World};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -17,25 +17,28 @@ const MINUTE: Duration = Duration::from_secs(60);
 const THREE_DAYS: Duration = Duration::from_secs(3 * 86_400);
 
 fn id(draft: &Draft) -> OrderId {
-    OrderId::of(&draft.intent_json)
+    OrderId::from_head_json(&draft.head_json)
 }
 
 /// A node that waits at the controller, over a network without delays or losses.
-async fn waiting() -> (World, Machine) {
-    let (world, mut machine) = owned(1).await;
-    world.calm();
+async fn idle_node() -> (World, Machine) {
+    let (world, mut machine) = node_with_owners(1).await;
+    world.disable_network_faults();
     machine.run(2 * MINUTE).await;
     (world, machine)
 }
 
 fn stop(world: &World, machine: &Machine, draft: &Draft, number: u8) {
-    world.order(&alice(), &world.once(&alice(), &machine.id(), &Body::ExecStop(ExecStop { order: id(draft) }), number));
+    world.submit_order(
+        &alice(),
+        &world.draft_one_off(&alice(), &machine.id(), &Body::ExecStop(ExecStop { order: id(draft) }), number),
+    );
 }
 
 // spec: JB-20
 #[tokio::test(start_paused = true)]
-async fn scripts_start_at_once_four_at_a_time_and_in_order() {
-    let (world, mut machine) = waiting().await;
+async fn scripts_start_immediately_in_order_four_at_once() {
+    let (world, mut machine) = idle_node().await;
     let drafts: Vec<_> = (1..=7).map(|number| world.exec(&alice(), &machine, 20, number)).collect();
     let ids: Vec<_> = drafts.iter().map(id).collect();
     machine.run(2 * SECOND).await;
@@ -43,22 +46,22 @@ async fn scripts_start_at_once_four_at_a_time_and_in_order() {
     machine.run(15 * SECOND).await;
     assert_eq!(machine.init.ran.borrow().len(), 4);
     for draft in &drafts {
-        assert!(world.result(&mut machine, draft).await.summary.succeeded());
+        assert!(world.wait_for_result(&mut machine, draft).await.summary.succeeded());
     }
     assert_eq!(*machine.init.ran.borrow(), ids);
 }
 
 // spec: JB-21
 #[tokio::test(start_paused = true)]
-async fn lost_and_cut_answers_lose_no_result_and_start_nothing_twice() {
+async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
     for seed in SEEDS {
-        let (world, mut machine) = owned(seed).await;
+        let (world, mut machine) = node_with_owners(seed).await;
         let faults = [Tamper::LoseAnswer, Tamper::Cut, Tamper::LoseRequest, Tamper::AgentDies, Tamper::OtherJson(200)];
         let mut faults = faults.into_iter();
-        world.script(move |coming| (coming.call == Endpoint::Results).then(|| faults.next()).flatten());
+        world.set_fault_script(move |coming| (coming.call == Endpoint::Results).then(|| faults.next()).flatten());
         let drafts: Vec<_> = (1..=12).map(|number| world.exec(&alice(), &machine, 0, number)).collect();
         for draft in &drafts {
-            assert_eq!(world.result(&mut machine, draft).await.output.raw().len(), 32 * 1024);
+            assert_eq!(world.wait_for_result(&mut machine, draft).await.output.raw().len(), 32 * 1024);
         }
         machine.run(5 * MINUTE).await;
         assert_eq!((machine.init.ran.borrow().len(), machine.root().jobs().read_dir().unwrap().count()), (12, 0));
@@ -67,9 +70,9 @@ async fn lost_and_cut_answers_lose_no_result_and_start_nothing_twice() {
 
 // spec: JB-22
 #[tokio::test(start_paused = true)]
-async fn a_queued_job_starts_only_if_time_roster_and_policy_still_allow_it() {
+async fn queued_job_rechecks_time_roster_and_policy() {
     for change in ["nothing", "time", "roster", "policy"] {
-        let (world, mut machine) = waiting().await;
+        let (world, mut machine) = idle_node().await;
         let running: Vec<_> = (1..=4).map(|number| world.exec(&alice(), &machine, 600, number)).collect();
         let queued = world.exec(&bob(), &machine, 0, 5);
         machine.run(5 * SECOND).await;
@@ -77,35 +80,36 @@ async fn a_queued_job_starts_only_if_time_roster_and_policy_still_allow_it() {
         match change {
             "time" => world.sleep_through(THREE_DAYS).await,
             "roster" => world.remove_owner(&bob()),
-            "policy" => edit::set(machine.root(), OrderKind::Exec, Rule::TwoOwners).unwrap(),
+            "policy" => edit::set_rule(machine.root(), OrderKind::Exec, Rule::TwoOwners).unwrap(),
             _ => {}
         }
-        let end = world.result(&mut machine, &queued).await.summary.end;
+        let end = world.wait_for_result(&mut machine, &queued).await.summary.end;
         let expected = if change == "nothing" { (JobEnd::Done, 5) } else { (JobEnd::Expired, 4) };
         assert_eq!((end, machine.init.ran.borrow().len()), expected, "{change}");
-        assert_eq!(world.result(&mut machine, &running[0]).await.summary.end, JobEnd::Lost);
+        assert_eq!(world.wait_for_result(&mut machine, &running[0]).await.summary.end, JobEnd::Lost);
     }
 }
 
 // spec: JB-23
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_off_for_three_days_runs_only_what_is_still_valid() {
-    let (world, mut machine) = waiting().await;
+async fn returning_node_runs_only_unexpired_orders() {
+    let (world, mut machine) = idle_node().await;
     machine.reboot(0);
     let old = world.exec(&alice(), &machine, 0, 1);
     world.sleep_through(THREE_DAYS).await;
     let new = world.exec(&alice(), &machine, 0, 2);
-    world.result(&mut machine, &new).await;
-    assert_eq!((world.line(&old).state, machine.init.ran.take()), (DraftState::Expired, vec![id(&new)]));
+    world.wait_for_result(&mut machine, &new).await;
+    assert_eq!((world.order_line(&old).state, machine.init.ran.take()), (DraftState::Expired, vec![id(&new)]));
 }
 
 // spec: JB-24
 #[tokio::test(start_paused = true)]
 async fn a_stop_overtakes_its_script_and_stops_nothing_else() {
-    let (world, mut machine) = waiting().await;
+    let (world, mut machine) = idle_node().await;
     let body = Body::RestartService(RestartService { service: "ssh.service".parse().unwrap() });
-    let (service, running) = (world.once(&alice(), &machine.id(), &body, 1), world.exec(&alice(), &machine, 600, 2));
-    world.order(&alice(), &service);
+    let (service, running) =
+        (world.draft_one_off(&alice(), &machine.id(), &body, 1), world.exec(&alice(), &machine, 600, 2));
+    world.submit_order(&alice(), &service);
     machine.run(5 * SECOND).await;
     machine.kill();
     let unseen = world.exec(&alice(), &machine, 0, 3);
@@ -113,33 +117,33 @@ async fn a_stop_overtakes_its_script_and_stops_nothing_else() {
         stop(&world, &machine, draft, number);
     }
     for (draft, end) in [(&unseen, JobEnd::Stopped), (&running, JobEnd::Stopped), (&service, JobEnd::Done)] {
-        assert_eq!(world.result(&mut machine, draft).await.summary.end, end);
+        assert_eq!(world.wait_for_result(&mut machine, draft).await.summary.end, end);
     }
     assert_eq!(*machine.init.ran.borrow(), [id(&running), id(&service)]);
 }
 
 // spec: JB-24
 #[tokio::test(start_paused = true)]
-async fn a_node_that_returns_takes_all_stops_before_it_starts_queued_jobs() {
-    let (world, mut machine) = waiting().await;
+async fn returning_node_applies_stops_before_queued_jobs() {
+    let (world, mut machine) = idle_node().await;
     let drafts: Vec<_> = (1..=7).map(|number| world.exec(&alice(), &machine, 600, number)).collect();
     machine.run(5 * SECOND).await;
     machine.reboot(0);
     drafts[4..].iter().zip(10..).for_each(|(draft, number)| stop(&world, &machine, draft, number));
-    world.result(&mut machine, &drafts[6]).await;
+    world.wait_for_result(&mut machine, &drafts[6]).await;
     assert_eq!(machine.init.ran.borrow().len(), 4);
 }
 
 // spec: JB-25
 #[tokio::test(start_paused = true)]
-async fn beyond_64_waiting_results_the_oldest_lose_their_output_and_keep_their_end() {
-    let (world, mut machine) = waiting().await;
-    world.script(|coming| (coming.call == Endpoint::Results).then_some(Tamper::Busy));
+async fn oldest_results_lose_output_beyond_64_pending() {
+    let (world, mut machine) = idle_node().await;
+    world.set_fault_script(|coming| (coming.call == Endpoint::Results).then_some(Tamper::Busy));
     let drafts: Vec<_> = (1..=67).map(|number| world.exec(&alice(), &machine, 0, number)).collect();
     machine.run(MINUTE).await;
-    world.unscript();
+    world.clear_fault_script();
     for (place, draft) in drafts.iter().enumerate() {
-        let result = world.result(&mut machine, draft).await;
+        let result = world.wait_for_result(&mut machine, draft).await;
         assert_eq!(
             (result.summary.end, result.output.omitted_bytes),
             (JobEnd::Done, if place < 3 { 32 * 1024 } else { 0 })
@@ -150,43 +154,43 @@ async fn beyond_64_waiting_results_the_oldest_lose_their_output_and_keep_their_e
 // spec: JB-26
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_refuses_jobs_and_still_takes_a_stop() {
-    let (world, mut machine) = waiting().await;
+    let (world, mut machine) = idle_node().await;
     let drafts: Vec<_> = (1..=65).map(|number| world.exec(&alice(), &machine, 600, number)).collect();
-    world.comes_to(&mut machine, &drafts[64], DraftState::Refused).await;
+    world.run_until_state(&mut machine, &drafts[64], DraftState::Refused).await;
     stop(&world, &machine, &drafts[63], 99);
-    assert_eq!(world.result(&mut machine, &drafts[63]).await.summary.end, JobEnd::Stopped);
+    assert_eq!(world.wait_for_result(&mut machine, &drafts[63]).await.summary.end, JobEnd::Stopped);
 }
 
 // spec: JB-27
 #[tokio::test(start_paused = true)]
-async fn an_idle_node_holds_one_call_and_no_controller_gets_more_than_five_heartbeats_a_second() {
-    let (world, mut machine) = waiting().await;
+async fn idle_node_long_polls_and_heartbeats_are_rate_limited() {
+    let (world, mut machine) = idle_node().await;
     let since = world.now().plus(SECOND);
     machine.run(251 * SECOND).await;
-    assert!((9..=11).contains(&world.times(Endpoint::Requests, since).len()));
-    assert_eq!(world.times(Endpoint::Results, since), []);
+    assert!((9..=11).contains(&world.request_times(Endpoint::Requests, since).len()));
+    assert_eq!(world.request_times(Endpoint::Results, since), []);
     let mut serial = 0;
-    world.play(Some(Trick::on("a new order in every reply", &[Endpoint::Heartbeat], move |moment| {
+    world.set_trick(Some(Trick::on("a new order in every reply", &[Endpoint::Heartbeat], move |moment| {
         serial += 1;
         let order = serde_json::json!({"intentJson": serial.to_string(), "body": "", "signatures": []});
-        Deed::Say(
+        ReplyAction::Respond(
             moment
                 .honest
                 .map(|_| serde_json::json!({"accepted": true, "orders": {"intent": order}}).to_string().into()),
         )
     })));
     machine.run(40 * SECOND).await;
-    assert_eq!(world.times(Endpoint::Heartbeat, since).chunk_by(PartialEq::eq).map(<[_]>::len).max(), Some(5));
+    assert_eq!(world.request_times(Endpoint::Heartbeat, since).chunk_by(PartialEq::eq).map(<[_]>::len).max(), Some(5));
 }
 
 // spec: JB-28
 #[tokio::test(start_paused = true)]
 async fn a_frozen_node_starts_no_queued_job() {
-    let (world, mut machine) = waiting().await;
+    let (world, mut machine) = idle_node().await;
     (1..=5).for_each(|number| drop(world.exec(&alice(), &machine, 60, number)));
     machine.run(5 * SECOND).await;
-    world.play(Some(Trick::on("frozen", &[Endpoint::Heartbeat], |moment| {
-        Deed::Say(moment.honest.map(|_| r#"{"accepted":true,"frozen":true}"#.into()))
+    world.set_trick(Some(Trick::on("frozen", &[Endpoint::Heartbeat], |moment| {
+        ReplyAction::Respond(moment.honest.map(|_| r#"{"accepted":true,"frozen":true}"#.into()))
     })));
     machine.run(5 * MINUTE).await;
     assert_eq!(machine.init.ran.borrow().len(), 4);
@@ -194,14 +198,19 @@ async fn a_frozen_node_starts_no_queued_job() {
 
 // spec: LG-21
 #[tokio::test(start_paused = true)]
-async fn usage_is_read_every_30_seconds_however_often_the_node_beats() {
-    let (world, mut machine) = waiting().await;
+async fn usage_is_sampled_every_30_seconds() {
+    let (world, mut machine) = idle_node().await;
     let mut reported = Vec::new();
     for second in 0..=90_u8 {
         std::fs::write(machine.root().join("proc/uptime"), format!("{second}.0 0.0\n")).unwrap();
-        world.order(
+        world.submit_order(
             &alice(),
-            &world.once(&alice(), &machine.id(), &Body::ExecStop(ExecStop { order: OrderId::of("") }), second),
+            &world.draft_one_off(
+                &alice(),
+                &machine.id(),
+                &Body::ExecStop(ExecStop { order: OrderId::from_head_json("") }),
+                second,
+            ),
         );
         machine.run(SECOND).await;
         let report: serde_json::Value =

@@ -12,14 +12,14 @@ const DISK: &str = "machine-1/disk";
 
 fn server() -> (World, Machine) {
     let world = World::new(SEEDS[0]);
-    world.calm();
+    world.disable_network_faults();
     let machine = Machine::running(&world, "DB1.example.org");
     (world, machine)
 }
 
-async fn is_managed(world: &World, machine: &mut Machine) {
+async fn assert_becomes_managed(world: &World, machine: &mut Machine) {
     machine.run_until(MINUTE, |machine| machine.status().heartbeats > 0).await;
-    assert_eq!(world.journal().devices.len(), 1, "one key, whatever was repeated");
+    assert_eq!(world.journal().machines.len(), 1, "one key, whatever was repeated");
     assert_eq!(world.controller().node(&machine.id()).unwrap().node.hostname.as_str(), "db1");
     assert_eq!(machine.status().other_name, None);
 }
@@ -34,7 +34,7 @@ async fn the_controllers_approval_alone_installs_nothing() {
     assert!(world.admit(&machine.fingerprint()));
     machine.join_once().await.unwrap();
     assert!(policy.exists());
-    is_managed(&world, &mut machine).await;
+    assert_becomes_managed(&world, &mut machine).await;
 }
 
 // spec: JN-604
@@ -48,25 +48,25 @@ async fn join_cut_at_any_crash_point_continues() {
         let Some(crashed) = armed.crashed() else { return assert!(first.is_ok() && point > 30, "{point}: {first:?}") };
         drop(armed);
         assert_eq!(machine.join_once().await, Ok(()), "{point}: {crashed:?}");
-        is_managed(&world, &mut machine).await;
+        assert_becomes_managed(&world, &mut machine).await;
     }
     panic!("join has no last step");
 }
 
 // spec: JN-613
 #[tokio::test(start_paused = true)]
-async fn leave_cut_at_any_crash_point_tells_the_controller_first_and_destroys_the_key_last() {
+async fn interrupted_leave_notifies_first_and_destroys_key_last() {
     for point in 0..500 {
         let (world, mut machine) = server();
         world.admit_by_journal();
         machine.join_once().await.unwrap();
-        is_managed(&world, &mut machine).await;
+        assert_becomes_managed(&world, &mut machine).await;
         let id = machine.id();
         let armed = crash_at(&world.path(DISK), point);
         let first = machine.leave_once().await;
         let Some(crashed) = armed.crashed() else { return assert!(first.is_ok() && point > 10, "{point}: {first:?}") };
         drop(armed);
-        let has_left = || world.journal().device(&id).unwrap().left_at.is_some();
+        let has_left = || world.journal().machine(&id).unwrap().left_at.is_some();
         assert!(machine.file("leaving.json").is_none() || has_left(), "{crashed:?}");
         assert!(machine.file("node.key").is_some() || machine.file("certificate.pem").is_none(), "{crashed:?}");
         assert_eq!(machine.leave_once().await, Ok(()), "{point}: {crashed:?}");
@@ -79,7 +79,7 @@ async fn leave_cut_at_any_crash_point_tells_the_controller_first_and_destroys_th
 
 // spec: JN-614
 #[tokio::test(start_paused = true)]
-async fn join_refuses_a_changed_machine_id_and_an_expired_approval_and_leave_still_works() {
+async fn join_refuses_changed_machine_id_and_expired_approval() {
     let (world, mut machine) = server();
     world.admit_by_journal();
     machine.join_once().await.unwrap();
@@ -88,7 +88,7 @@ async fn join_refuses_a_changed_machine_id_and_an_expired_approval_and_leave_sti
     assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent rekey"));
     set_id("a");
     world.sleep_through(180 * MINUTE).await;
-    world.settle();
+    world.flush_controller();
     assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent leave"));
     machine.leave_once().await.unwrap();
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_agent::host::status::Doing;
+use lucia_agent::host::status::AgentPhase;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// F-9, F-13, S-12: a node is away for eight days, then recovers without help.
 // spec: TS-6
 #[tokio::test(start_paused = true)]
-async fn a_lapsed_node_renews_and_does_nothing_else_and_comes_back_by_itself() {
+async fn lapsed_node_only_renews_and_then_recovers() {
     for seed in SEEDS {
         let world = World::new(seed).with_requests();
         world.admit_by_journal();
@@ -28,19 +28,19 @@ async fn a_lapsed_node_renews_and_does_nothing_else_and_comes_back_by_itself() {
         world.forget_seen();
         let before = world.now();
         machine.run(2 * HOUR).await;
-        assert_eq!(machine.status().doing, Doing::Lapsed);
-        assert_eq!(world.times(Endpoint::Heartbeat, before), [], "seed {seed}");
-        assert!(world.times(Endpoint::Renew, before).len() >= 8);
+        assert_eq!(machine.status().doing, AgentPhase::Lapsed);
+        assert_eq!(world.request_times(Endpoint::Heartbeat, before), [], "seed {seed}");
+        assert!(world.request_times(Endpoint::Renew, before).len() >= 8);
         let calls = [Endpoint::Renew, Endpoint::NodeChallenge];
         assert!(world.seen().iter().all(|seen| calls.contains(&seen.call)));
         // The machine is power cycled meanwhile, so it knows only what is on its disk.
         machine.kill();
         machine.run(HOUR).await;
-        assert_eq!(world.times(Endpoint::Heartbeat, before), []);
+        assert_eq!(world.request_times(Endpoint::Heartbeat, before), []);
 
         world.start_worker();
-        machine.run_until(HOUR, |machine| machine.status().doing == Doing::Heartbeating).await;
-        assert_eq!((machine.file("node.key"), world.phase(&id)), (key, Some(DevicePhase::Managed)));
-        assert_eq!(machine.ends, Vec::<String>::new());
+        machine.run_until(HOUR, |machine| machine.status().doing == AgentPhase::Heartbeating).await;
+        assert_eq!((machine.file("node.key"), world.phase(&id)), (key, Some(MachinePhase::Managed)));
+        assert_eq!(machine.exits, Vec::<String>::new());
     }
 }

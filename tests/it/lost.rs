@@ -4,36 +4,36 @@ use std::time::Duration;
 
 use lucia_durable::crash_point::crash_at;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use tokio::time::sleep;
 
-use crate::world::{Machine, SEEDS, Seen, Tamper, World};
+use crate::world::{Machine, RecordedRequest, SEEDS, Tamper, World};
 
 /// Takes one machine to Managed, applying `act` to its `nth` call. Returns whether it made that call.
-async fn story(seed: u64, nth: usize, act: Tamper) -> bool {
+async fn join_with_fault(seed: u64, nth: usize, act: Tamper) -> bool {
     let world = World::new(seed);
     world.admit_by_journal();
-    world.script(move |coming| (coming.number == nth).then_some(act));
+    world.set_fault_script(move |coming| (coming.number == nth).then_some(act));
     let mut machine = Machine::new(&world, 1);
     machine.join().await;
-    one_node(&world, &machine, &format!("seed {seed}, {act:?} at call {nth}"));
+    assert_one_node(&world, &machine, &format!("seed {seed}, {act:?} at call {nth}"));
     world.seen().len() > nth && world.seen()[nth].act == act
 }
 
 /// Checks for one key, one admission, one live certificate, one machine and one task.
-fn one_node(world: &World, machine: &Machine, what: &str) {
+fn assert_one_node(world: &World, machine: &Machine, what: &str) {
     let kinds: Vec<String> = world.ledger().iter().map(|line| line["kind"].as_str().unwrap().to_owned()).collect();
     assert_eq!(kinds, ["initialised", "admitted", "issued"], "{what}");
     let journal = world.journal();
-    assert_eq!((journal.devices.len(), journal.tasks.len()), (1, 1), "{what}");
-    assert_eq!(journal.devices[0].device_id, machine.id(), "{what}");
-    assert_eq!(journal.devices[0].phase, DevicePhase::Managed, "{what}");
+    assert_eq!((journal.machines.len(), journal.tasks.len()), (1, 1), "{what}");
+    assert_eq!(journal.machines[0].machine_id, machine.id(), "{what}");
+    assert_eq!(journal.machines[0].phase, MachinePhase::Managed, "{what}");
 }
 
 async fn at_every_call(acts: &[Tamper]) {
     for act in acts {
         let mut nth = 0;
-        while story(SEEDS[nth % SEEDS.len()], nth, *act).await {
+        while join_with_fault(SEEDS[nth % SEEDS.len()], nth, *act).await {
             nth += 1;
             assert!(nth < 1000, "{act:?}: there is no end of calls");
         }
@@ -57,7 +57,7 @@ async fn the_agent_may_die_at_any_call() {
 /// F-2: everything acknowledged survives, and the window is closed after each start.
 // spec: TS-15
 #[tokio::test(start_paused = true)]
-async fn the_controller_and_the_worker_may_die_at_any_call() {
+async fn controller_and_worker_may_die_at_any_call() {
     at_every_call(&[Tamper::ControllerDies, Tamper::WorkerDies]).await;
 }
 
@@ -65,7 +65,7 @@ async fn the_controller_and_the_worker_may_die_at_any_call() {
 /// crate tests all of its own steps; this tests every fourth, each on a different network.
 // spec: TS-16
 #[tokio::test(start_paused = true)]
-async fn f_1_and_f_3_a_death_at_any_durable_step_costs_nothing() {
+async fn f_1_f_3_crash_at_durable_steps_is_harmless() {
     for worker in [false, true] {
         let mut tried = 0;
         while dies_at(worker, 4 * tried + usize::from(worker), SEEDS[tried % SEEDS.len()]).await {
@@ -89,10 +89,10 @@ async fn dies_at(worker: bool, nth: usize, seed: u64) -> bool {
     drop(plan);
     machine.kill();
     world.restart_worker();
-    world.mend_ledger();
+    world.repair_ledger();
     let id = machine.id();
-    machine.run_until(Duration::from_secs(600), |_| world.phase(&id) == Some(DevicePhase::Managed)).await;
-    one_node(&world, &machine, &format!("worker {worker}, step {nth}: {crashed:?}"));
+    machine.run_until(Duration::from_secs(600), |_| world.phase(&id) == Some(MachinePhase::Managed)).await;
+    assert_one_node(&world, &machine, &format!("worker {worker}, step {nth}: {crashed:?}"));
     crashed.is_some()
 }
 
@@ -100,7 +100,7 @@ async fn dies_at(worker: bool, nth: usize, seed: u64) -> bool {
 /// restarted. Everything that it acknowledged before survives.
 // spec: TS-16
 #[tokio::test(start_paused = true)]
-async fn f_2_a_controller_that_dies_at_any_durable_step_has_all_it_acknowledged() {
+async fn f_2_controller_crash_loses_nothing_acknowledged() {
     let mut tried = 0;
     while controller_dies_at(13 * tried, SEEDS[tried % SEEDS.len()]).await {
         tried += 1;
@@ -133,14 +133,14 @@ async fn controller_dies_at(nth: usize, seed: u64) -> bool {
             }
         }
     };
-    one_node(&world, &machine, &format!("step {nth}: {crashed:?}"));
+    assert_one_node(&world, &machine, &format!("step {nth}: {crashed:?}"));
     crashed.is_some()
 }
 
 /// F-13, F-14: after an hour's outage, the node reports again within two minutes.
 // spec: TS-29
 #[tokio::test(start_paused = true)]
-async fn a_controller_that_returns_hears_its_node_at_once_and_knows_all_it_knew() {
+async fn node_reports_promptly_after_a_controller_outage() {
     for seed in SEEDS {
         let world = World::new(seed);
         world.admit_by_journal();
@@ -154,9 +154,10 @@ async fn a_controller_that_returns_hears_its_node_at_once_and_knows_all_it_knew(
         let back = world.now();
         machine.run(Duration::from_secs(120)).await;
         let seen = world.seen();
-        let heard = |seen: &&Seen| seen.call == Endpoint::Heartbeat && seen.at >= back && seen.status == Some(200);
+        let heard =
+            |seen: &&RecordedRequest| seen.call == Endpoint::Heartbeat && seen.at >= back && seen.status == Some(200);
         assert!(seen.iter().any(|seen| heard(&seen)), "seed {seed}");
-        assert_eq!((machine.files(), machine.ends.len()), (files, 0));
-        assert_eq!(world.journal().devices, journal.devices);
+        assert_eq!((machine.files(), machine.exits.len()), (files, 0));
+        assert_eq!(world.journal().machines, journal.machines);
     }
 }

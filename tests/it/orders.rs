@@ -14,9 +14,9 @@ use lucia_proto::orders::roster::{Roster, SignedRoster};
 use lucia_proto::orders::{
     Admit, Body, Draft, OrderCode, OrderHead, OrderSignature, RemoveIdentity, SignedOrder, Terms,
 };
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
-use lucia_tests::hostile_controller::{Deed, Trick};
+use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -32,9 +32,9 @@ pub(crate) fn bob() -> TestOwner {
 }
 
 /// Returns a node in a fleet with two owners. It has their roster and the worker time.
-pub(crate) async fn owned(seed: u64) -> (World, Machine) {
+pub(crate) async fn node_with_owners(seed: u64) -> (World, Machine) {
     let world = World::new(seed);
-    let machine = world.node_of(&[alice(), bob()]).await;
+    let machine = world.node_with_owners(&[alice(), bob()]).await;
     (world, machine)
 }
 
@@ -45,60 +45,60 @@ fn is_fresh(machine: &Machine, roster: u64) -> bool {
 }
 
 /// Returns the node's on-disk record of orders.
-fn record(machine: &Machine) -> Option<Vec<u8>> {
+fn stored_orders(machine: &Machine) -> Option<Vec<u8>> {
     machine.file("orders.json")
 }
 
 /// Changes the orders member of a reply, and leaves the rest.
-fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &OrdersReply) -> Deed {
+fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &OrdersReply) -> ReplyAction {
     if let Ok(mut body) = serde_json::from_slice::<serde_json::Value>(reply.body())
         && let Some(members) = body.as_object_mut()
     {
         members.insert("orders".to_owned(), serde_json::to_value(orders).unwrap());
         *reply.body_mut() = serde_json::to_vec(&body).unwrap().into();
     }
-    Deed::Say(reply)
+    ReplyAction::Respond(reply)
 }
 
 // spec: OS-1, IN-27
 #[tokio::test(start_paused = true)]
 async fn an_owner_orders_keys_and_the_node_holds_them() {
     for seed in SEEDS {
-        let (world, mut machine) = owned(seed).await;
-        let first = world.keys(&alice(), &machine.id(), "alice", 1, 1);
-        world.order(&alice(), &first);
-        world.comes_to(&mut machine, &first, DraftState::Done).await;
-        assert!(record(&machine).is_some_and(|held| {
-            String::from_utf8(held).unwrap().contains(&first.intent_json.escape_default().to_string())
+        let (world, mut machine) = node_with_owners(seed).await;
+        let first = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+        world.submit_order(&alice(), &first);
+        world.run_until_state(&mut machine, &first, DraftState::Done).await;
+        assert!(stored_orders(&machine).is_some_and(|stored| {
+            String::from_utf8(stored).unwrap().contains(&first.head_json.escape_default().to_string())
         }));
-        let second = world.keys(&bob(), &machine.id(), "alice", 0, 2);
-        world.order(&bob(), &second);
-        world.comes_to(&mut machine, &second, DraftState::Done).await;
+        let second = world.draft_ssh_keys(&bob(), &machine.id(), "alice", 0, 2);
+        world.submit_order(&bob(), &second);
+        world.run_until_state(&mut machine, &second, DraftState::Done).await;
     }
 }
 
 // spec: OS-2, IN-27
 #[tokio::test(start_paused = true)]
-async fn a_new_node_is_let_in_by_an_owners_order_alone() {
-    let (world, machine) = owned(SEEDS[0]).await;
+async fn new_node_is_admitted_by_an_owner_order() {
+    let (world, machine) = node_with_owners(SEEDS[0]).await;
     drop(machine);
     std::fs::write(world.path("admission.toml"), "").unwrap();
     world.restart_worker();
     let mut second = Machine::new(&world, 2);
     second.install().await;
     second.run(30 * MINUTE).await;
-    assert_ne!(world.phase(&second.id()), Some(lucia_proto::node::phase::DevicePhase::Managed), "nobody let it in");
+    assert_ne!(world.phase(&second.id()), Some(lucia_proto::node::phase::MachinePhase::Managed), "nobody let it in");
     let fingerprint = second.fingerprint();
     let body = |fingerprint| {
         let hostname = "n2".parse().unwrap();
         Body::Admit(Admit { fingerprint, hostname, replaces: None })
     };
-    let admit = world.once(&alice(), &second.id(), &body(fingerprint), 1);
-    world.order(&alice(), &admit);
-    world.comes_to(&mut second, &admit, DraftState::Done).await;
+    let admit = world.draft_one_off(&alice(), &second.id(), &body(fingerprint), 1);
+    world.submit_order(&alice(), &admit);
+    world.run_until_state(&mut second, &admit, DraftState::Done).await;
     let id = second.id();
     let at = world.clone();
-    let managed = move |_: &Machine| at.phase(&id) == Some(lucia_proto::node::phase::DevicePhase::Managed);
+    let managed = move |_: &Machine| at.phase(&id) == Some(lucia_proto::node::phase::MachinePhase::Managed);
     second.run_until(2 * HOUR, managed).await;
     let admitted = world.ledger().into_iter().filter(|line| line["kind"] == "admitted").count();
     assert!(admitted >= 1);
@@ -107,25 +107,25 @@ async fn a_new_node_is_let_in_by_an_owners_order_alone() {
 // spec: OS-3
 #[tokio::test(start_paused = true)]
 async fn a_removed_owners_order_is_refused_at_the_next_heartbeat() {
-    let (world, mut machine) = owned(SEEDS[1]).await;
-    let unused = world.keys(&alice(), &machine.id(), "alice", 1, 1);
+    let (world, mut machine) = node_with_owners(SEEDS[1]).await;
+    let unused = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
     let unused_signed = signed(&unused, vec![alice().sign(&unused)]);
     world.remove_owner(&alice());
     machine.run_until(10 * MINUTE, |machine| is_fresh(machine, 3)).await;
-    let before = record(&machine);
-    world.play(Some(offering("removed", vec![unused_signed])));
-    machine.run_until(10 * MINUTE, |machine| refused_last(machine) == Some(OrderCode::OwnerUnknown)).await;
-    assert_eq!(record(&machine), before);
+    let before = stored_orders(&machine);
+    world.set_trick(Some(offer_orders_trick("removed", vec![unused_signed])));
+    machine.run_until(10 * MINUTE, |machine| last_refusal(machine) == Some(OrderCode::OwnerUnknown)).await;
+    assert_eq!(stored_orders(&machine), before);
 }
 
 /// Threat actors W and C together: an attacker with the worker's key and the controller becomes an owner, in a roster
 /// whose version no honest one will reach. The bundle that retires the key undoes all of it automatically.
 // spec: OS-90
 #[tokio::test(start_paused = true)]
-async fn a_stolen_workers_key_that_ran_ahead_ends_with_the_bundle_that_retires_it() {
-    let (world, mut machine) = owned(SEEDS[2]).await;
+async fn retiring_a_stolen_worker_key_undoes_its_roster() {
+    let (world, mut machine) = node_with_owners(SEEDS[2]).await;
     let (thief, mallory) = (world.worker_key(), TestOwner::new("mallory", 47));
-    let honest = world.controller().people.roster().roster.unwrap();
+    let honest = world.controller().people.roster_view().roster.unwrap();
     let mut roster: Roster =
         lucia_proto::base::json::from_slice(honest.parts().payload(), ROSTER_PAYLOAD_MAX, 16).unwrap();
     (roster.version, roster.owners) = (1 << 53, vec![mallory.entry(Role::Owner)]);
@@ -135,36 +135,36 @@ async fn a_stolen_workers_key_that_ran_ahead_ends_with_the_bundle_that_retires_i
             with_orders(moment.honest, &OrdersReply { roster: Some(roster.clone()), ..OrdersReply::default() })
         })
     };
-    world.play(Some(offers(far.clone())));
+    world.set_trick(Some(offers(far.clone())));
     let owner = |machine: &Machine| machine.status().owners.map(|owners| (owners.roster_version, owners.believed));
     machine.run_until(10 * MINUTE, |machine| owner(machine) == Some((1 << 53, true))).await;
-    world.play(None);
+    world.set_trick(None);
     machine.run(10 * MINUTE).await;
     assert_eq!(owner(&machine), Some((1 << 53, true)), "no honest roster is taken over it while its key counts");
     world.retire_worker_key();
     machine.run_until(10 * MINUTE, |machine| is_fresh(machine, 2) && owner(machine) == Some((2, true))).await;
     // The thief's roster and time are no longer accepted, and owners can order as before.
-    world.play(Some(offers(far)));
+    world.set_trick(Some(offers(far)));
     machine.run(10 * MINUTE).await;
     assert_eq!(owner(&machine), Some((2, true)));
-    world.play(None);
-    let keys = world.keys(&alice(), &machine.id(), "alice", 1, 1);
-    world.order(&alice(), &keys);
-    world.comes_to(&mut machine, &keys, DraftState::Done).await;
+    world.set_trick(None);
+    let keys = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+    world.submit_order(&alice(), &keys);
+    world.run_until_state(&mut machine, &keys, DraftState::Done).await;
     machine.reboot(1);
     machine.run_until(10 * MINUTE, |machine| is_fresh(machine, 2)).await;
 }
 
 /// The time that a lying controller claims, given when it began to lie and the true time.
-type Says = fn(UnixTime, UnixTime) -> UnixTime;
+type ClaimedTime = fn(UnixTime, UnixTime) -> UnixTime;
 
 /// Withholds all owner updates, claims a false time, replays an old worker answer, and offers this order.
-fn lying(name: &str, began: UnixTime, says: Says, order: Option<&SignedOrder>) -> Trick {
-    let intent = order.cloned().map(Box::new);
+fn lying_trick(name: &str, began: UnixTime, says: ClaimedTime, order: Option<&SignedOrder>) -> Trick {
+    let offered = order.cloned().map(Box::new);
     Trick::on(name.to_owned(), &[Endpoint::Heartbeat, Endpoint::NodeChallenge, Endpoint::Renew], move |moment| {
         if moment.call == Endpoint::Renew {
             // The worker's answer would bring the roster.
-            return Deed::Withhold;
+            return ReplyAction::Withhold;
         }
         let time = says(began, moment.now);
         let old = moment.tape.own(Endpoint::Heartbeat, moment.node).find_map(|beat| {
@@ -180,74 +180,74 @@ fn lying(name: &str, began: UnixTime, says: Says, order: Option<&SignedOrder>) -
         if moment.call == Endpoint::Heartbeat {
             return with_orders(
                 reply,
-                &OrdersReply { freshness: old, intent: intent.clone(), ..OrdersReply::default() },
+                &OrdersReply { freshness: old, order: offered.clone(), ..OrdersReply::default() },
             );
         }
         let mut body: serde_json::Value = serde_json::from_slice(reply.body()).unwrap();
         body["expiresAt"] = until.to_string().into();
         *reply.body_mut() = body.to_string().into();
-        Deed::Say(reply)
+        ReplyAction::Respond(reply)
     })
 }
 
 /// Takes effect within a day, even if the controller withholds the roster, replays old answers and lies about the time.
 // spec: OS-4
 #[tokio::test(start_paused = true)]
-async fn and_within_a_day_through_a_controller_that_withholds_it() {
+async fn owner_removal_applies_within_a_day_despite_withholding() {
     // A controller that claims it is 2099 gets no heartbeats, since no certificate lasts that long. That one offers its
     // order with the true time, after a day.
-    let lies: [(&str, Says, bool); 4] = [
+    let lies: [(&str, ClaimedTime, bool); 4] = [
         ("no time passes", |began, _| began, true),
         ("time goes back", |began, now| began.minus(now.since(began)), true),
         ("it is 1970", |_, _| UnixTime::EPOCH, true),
         ("it is 2099", |_, _| UnixTime::from_secs(4_070_908_800), false),
     ];
     for (name, says, is_heard) in lies {
-        let (world, mut machine) = owned(SEEDS[2]).await;
+        let (world, mut machine) = node_with_owners(SEEDS[2]).await;
         let unused = [1, 2].map(|revision| {
-            let draft = world.keys(&alice(), &machine.id(), "alice", 1, revision);
+            let draft = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, revision);
             signed(&draft, vec![alice().sign(&draft)])
         });
         world.remove_owner(&alice());
         let began = world.now();
-        let before = record(&machine);
+        let before = stored_orders(&machine);
         if is_heard {
             // It does not take effect at once, since the node's last worker time is valid for a day. Otherwise the rest
             // of the test would prove nothing.
-            world.play(Some(lying(name, began, says, unused.first())));
-            machine.run_until(10 * MINUTE, |machine| record(machine) != before).await;
+            world.set_trick(Some(lying_trick(name, began, says, unused.first())));
+            machine.run_until(10 * MINUTE, |machine| stored_orders(machine) != before).await;
         }
-        world.play(Some(lying(name, began, says, None)));
+        world.set_trick(Some(lying_trick(name, began, says, None)));
         while world.now().since(began) < 24 * HOUR {
             machine.run(MINUTE).await;
             world.sleep_through(HOUR - MINUTE).await;
             world.forget_seen();
         }
-        let before = record(&machine);
+        let before = stored_orders(&machine);
         let late = unused.last().cloned().unwrap();
         // Renewals stay withheld: one that came before the heartbeat would bring the roster.
-        world.play(Some(lying(name, began, if is_heard { says } else { |_, now| now }, Some(&late))));
-        machine.run_until(HOUR, |machine| refused_last(machine) == Some(OrderCode::NoFreshness)).await;
-        assert_eq!(record(&machine), before, "{name}");
-        assert!(machine.ends.is_empty(), "{name}: {:?}", machine.ends);
+        world.set_trick(Some(lying_trick(name, began, if is_heard { says } else { |_, now| now }, Some(&late))));
+        machine.run_until(HOUR, |machine| last_refusal(machine) == Some(OrderCode::NoFreshness)).await;
+        assert_eq!(stored_orders(&machine), before, "{name}");
+        assert!(machine.exits.is_empty(), "{name}: {:?}", machine.exits);
     }
 }
 
 // spec: OS-16
 #[tokio::test(start_paused = true)]
-async fn nor_after_a_restart_nor_beside_an_answer_that_speaks_of_the_newer_roster() {
-    let (world, mut machine) = owned(SEEDS[1]).await;
-    let unused = world.keys(&alice(), &machine.id(), "alice", 1, 1);
+async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
+    let (world, mut machine) = node_with_owners(SEEDS[1]).await;
+    let unused = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
     let order = signed(&unused, vec![alice().sign(&unused)]);
     world.remove_owner(&alice());
-    let (began, before) = (world.now(), record(&machine));
+    let (began, before) = (world.now(), stored_orders(&machine));
     // After a restart, an old worker answer does not match the new question.
-    world.play(Some(lying("restarted", began, |began, _| began, Some(&order))));
+    world.set_trick(Some(lying_trick("restarted", began, |began, _| began, Some(&order))));
     machine.kill();
-    machine.run_until(10 * MINUTE, |machine| refused_last(machine) == Some(OrderCode::NoFreshness)).await;
-    assert_eq!(record(&machine), before);
+    machine.run_until(10 * MINUTE, |machine| last_refusal(machine) == Some(OrderCode::NoFreshness)).await;
+    assert_eq!(stored_orders(&machine), before);
     // A new answer reveals that there is a newer roster, even if the roster itself is withheld.
-    world.play(Some(Trick::on("no roster", &[Endpoint::Heartbeat], move |moment| {
+    world.set_trick(Some(Trick::on("no roster", &[Endpoint::Heartbeat], move |moment| {
         let mut reply = moment.honest;
         let mut body: serde_json::Value = serde_json::from_slice(reply.body()).unwrap_or_default();
         if let Some(members) = body.as_object_mut() {
@@ -256,135 +256,131 @@ async fn nor_after_a_restart_nor_beside_an_answer_that_speaks_of_the_newer_roste
             orders["intent"] = serde_json::to_value(&order).unwrap();
             *reply.body_mut() = body.to_string().into();
         }
-        Deed::Say(reply)
+        ReplyAction::Respond(reply)
     })));
-    machine.run_until(10 * MINUTE, |machine| refused_last(machine) == Some(OrderCode::RosterBehind)).await;
-    assert_eq!(record(&machine), before);
+    machine.run_until(10 * MINUTE, |machine| last_refusal(machine) == Some(OrderCode::RosterBehind)).await;
+    assert_eq!(stored_orders(&machine), before);
 }
 
 // spec: OS-5
 #[tokio::test(start_paused = true)]
-async fn nothing_that_a_hostile_controller_makes_of_orders_is_carried_out() {
-    let (world, mut machine) = owned(SEEDS[0]).await;
+async fn orders_forged_by_the_controller_are_never_executed() {
+    let (world, mut machine) = node_with_owners(SEEDS[0]).await;
     let (owner, id) = (alice(), machine.id());
-    let good = world.keys(&owner, &id, "alice", 1, 5);
-    world.order(&owner, &good);
-    world.comes_to(&mut machine, &good, DraftState::Done).await;
-    let before = record(&machine);
+    let good = world.draft_ssh_keys(&owner, &id, "alice", 1, 5);
+    world.submit_order(&owner, &good);
+    world.run_until_state(&mut machine, &good, DraftState::Done).await;
+    let before = stored_orders(&machine);
     let mallory = lucia_proto::test_support::key(77);
-    let by = |draft: &Draft, key: &NodeKey| signed(draft, vec![draft.read().unwrap().sign(owner.id.clone(), key)]);
+    let by = |draft: &Draft, key: &PrivateKey| signed(draft, vec![draft.parse().unwrap().sign(owner.id.clone(), key)]);
     let edited = |change: &dyn Fn(&mut SignedOrder)| {
-        let draft = world.keys(&owner, &id, "alice", 0, 6);
+        let draft = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
         let mut order = signed(&draft, vec![owner.sign(&draft)]);
         change(&mut order);
         order
     };
     let redrafted = |change: &dyn Fn(&mut OrderHead)| {
-        let draft = world.keys(&owner, &id, "alice", 0, 6);
-        let mut intent = OrderHead::parse(&draft.intent_json).unwrap();
-        change(&mut intent);
-        let body = draft.read().unwrap().body().clone();
-        Draft::new(intent, &body).unwrap()
+        let draft = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+        let mut head = OrderHead::parse(&draft.head_json).unwrap();
+        change(&mut head);
+        let body = draft.parse().unwrap().body().clone();
+        Draft::new(head, &body).unwrap()
     };
     let other = Machine::new(&world, 9).id();
     let wipe = Body::RemoveIdentity(RemoveIdentity { hostname: machine.hostname().parse().unwrap() });
-    let wipe = world.once(&owner, &id, &wipe, 9);
-    let next = world.keys(&owner, &id, "alice", 0, 6);
+    let wipe = world.draft_one_off(&owner, &id, &wipe, 9);
+    let next = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
     let cases: Vec<(&str, Option<OrderCode>, SignedOrder)> = vec![
         ("signed by its own key", Some(OrderCode::KeyUnknown), by(&next, &mallory)),
         ("a wipe signed by its own key", Some(OrderCode::KeyUnknown), by(&wipe, &mallory)),
         ("of an owner it made up", Some(OrderCode::OwnerUnknown), {
             let stranger = TestOwner::new("mallory", 47);
-            let draft = world.keys(&stranger, &id, "alice", 0, 6);
+            let draft = world.draft_ssh_keys(&stranger, &id, "alice", 0, 6);
             signed(&draft, vec![stranger.sign(&draft)])
         }),
         ("without a signature", Some(OrderCode::Malformed), signed(&next, Vec::new())),
         (
             "another body",
             Some(OrderCode::BodyMismatch),
-            edited(&|order| order.body = world.keys(&owner, &id, "alice", 1, 6).body),
+            edited(&|order| order.body = world.draft_ssh_keys(&owner, &id, "alice", 1, 6).body),
         ),
         (
             "another revision",
             Some(OrderCode::SignatureInvalid),
-            edited(&|order| order.intent_json = order.intent_json.replace(":6", ":7")),
+            edited(&|order| order.head_json = order.head_json.replace(":6", ":7")),
         ),
         ("the signature of another order", Some(OrderCode::SignatureInvalid), signed(&next, vec![owner.sign(&good)])),
         (
             "the signature under a key of another owner",
             Some(OrderCode::OwnerUnknown),
-            edited(&|order| order.signatures = vec![rename(&order.signatures)]),
+            edited(&|order| order.signatures = vec![attributed_to_bob(&order.signatures)]),
         ),
         (
             "for another node",
             Some(OrderCode::NotNamed),
-            sign(&owner, &redrafted(&|intent| intent.nodes = vec![other.clone()])),
+            sign(&owner, &redrafted(&|head| head.nodes = vec![other.clone()])),
         ),
         (
             "of another fleet",
             Some(OrderCode::OtherFleet),
-            sign(&owner, &redrafted(&|intent| intent.fleet = Digest::of(b"another"))),
+            sign(&owner, &redrafted(&|head| head.fleet = Digest::of(b"another"))),
         ),
-        (
-            "an older revision",
-            Some(OrderCode::OlderRevision),
-            sign(&owner, &redrafted(&|intent| set_revision(intent, 4))),
-        ),
+        ("an older revision", Some(OrderCode::OlderRevision), sign(&owner, &redrafted(&|head| set_revision(head, 4)))),
         (
             "another under the same revision",
             Some(OrderCode::RevisionConflict),
-            sign(&owner, &redrafted(&|intent| set_revision(intent, 5))),
+            sign(&owner, &redrafted(&|head| set_revision(head, 5))),
         ),
         ("the last one once more", None, sign(&owner, &good)),
     ];
     for (name, code, order) in cases {
-        world.play(Some(offering(name, vec![order])));
+        world.set_trick(Some(offer_orders_trick(name, vec![order])));
         machine.run(3 * MINUTE).await;
-        assert!(world.played() > 0, "{name}: never asked");
-        assert_eq!(record(&machine), before, "{name}");
+        assert!(world.calls_since_trick() > 0, "{name}: never asked");
+        assert_eq!(stored_orders(&machine), before, "{name}");
         // An order that is already in effect is reported as done again.
-        assert!(code.is_none() || refused_last(&machine) == code, "{name}: {:?}", refused_last(&machine));
-        assert!(machine.ends.is_empty(), "{name}: {:?}", machine.ends);
+        assert!(code.is_none() || last_refusal(&machine) == code, "{name}: {:?}", last_refusal(&machine));
+        assert!(machine.exits.is_empty(), "{name}: {:?}", machine.exits);
     }
     // The honest controller then continues normally.
-    world.play(None);
-    let honest = world.keys(&owner, &id, "alice", 0, 6);
-    world.order(&owner, &honest);
-    world.comes_to(&mut machine, &honest, DraftState::Done).await;
+    world.set_trick(None);
+    let honest = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+    world.submit_order(&owner, &honest);
+    world.run_until_state(&mut machine, &honest, DraftState::Done).await;
 }
 
 /// Makes the controller offer these orders with every heartbeat, instead of the real ones.
-fn offering(name: &str, orders: Vec<SignedOrder>) -> Trick {
+fn offer_orders_trick(name: &str, orders: Vec<SignedOrder>) -> Trick {
     let mut turn = 0;
     Trick::on(name.to_owned(), &[Endpoint::Heartbeat], move |moment| {
-        let intent = orders.get(turn % orders.len()).cloned().map(Box::new);
+        let offered = orders.get(turn % orders.len()).cloned().map(Box::new);
         turn += 1;
-        with_orders(moment.honest, &OrdersReply { intent, ..OrdersReply::default() })
+        with_orders(moment.honest, &OrdersReply { order: offered, ..OrdersReply::default() })
     })
 }
 
 fn signed(draft: &Draft, signatures: Vec<OrderSignature>) -> SignedOrder {
-    SignedOrder { intent_json: draft.intent_json.clone(), body: draft.body.clone(), signatures }
+    SignedOrder { head_json: draft.head_json.clone(), body: draft.body.clone(), signatures }
 }
 
 fn sign(owner: &TestOwner, draft: &Draft) -> SignedOrder {
     signed(draft, vec![owner.sign(draft)])
 }
 
-fn set_revision(intent: &mut OrderHead, to: u64) {
-    if let Terms::State { revision, .. } = &mut intent.terms {
+fn set_revision(head: &mut OrderHead, to: u64) {
+    if let Terms::State { revision, .. } = &mut head.terms {
         *revision = to;
     }
 }
 
 /// Returns the same signature, attributed to bob.
-fn rename(signatures: &[OrderSignature]) -> OrderSignature {
+fn attributed_to_bob(signatures: &[OrderSignature]) -> OrderSignature {
     let mut signature = signatures[0].clone();
     signature.owner = bob().id;
     signature
 }
 
 /// The code of the last order that was refused.
-fn refused_last(machine: &Machine) -> Option<OrderCode> {
+fn last_refusal(machine: &Machine) -> Option<OrderCode> {
     machine.status().owners.unwrap_or_default().orders.iter().rev().find_map(|seen| seen.refused)
 }

@@ -13,7 +13,7 @@ use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX, ORDER_LIF
 use lucia_proto::base::pem;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::Nonce;
-use lucia_proto::node::report::{DeviceCall, EnrollRequest, Purpose};
+use lucia_proto::node::report::{EnrollRequest, MachineCall, Purpose};
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, SignedOrder, Terms};
 use lucia_proto::pki::chain::Root;
@@ -25,7 +25,7 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Scratch, Site, run, run_wi
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use serde_json::Value;
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 /// Debian's own, which sees python3-cryptography.
 const PYTHON: &str = "/usr/bin/python3";
@@ -55,7 +55,7 @@ impl Drop for Fleet {
 
 impl Fleet {
     async fn up(bin: &Path, admission: &str) -> Self {
-        let site = Site::lay(bin, "outsider", 64, admission).unwrap();
+        let site = Site::create(bin, "outsider", 64, admission).unwrap();
         // luciactl needs a name that resolves.
         for file in ["controller.toml", "worker.toml"].map(|file| site.file(file)) {
             let name = format!("\"{CONTROLLER_NAME}\"");
@@ -65,14 +65,14 @@ impl Fleet {
         Self { _programs: site.up().await.unwrap(), site, home: Scratch::new("outsider-owner").unwrap() }
     }
 
-    fn owner(&self, args: &[&str]) -> Result<String, Failure> {
+    fn run_luciactl(&self, args: &[&str]) -> Result<String, Failure> {
         let config = self.home.path().join("luciactl.toml");
         let args = [&["--config", config.to_str().unwrap()], args].concat();
         let output = run_within(&self.site.bin.join("luciactl"), &args, Duration::from_secs(90))?;
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    fn worker(&self, args: &[&str]) -> Result<(), Failure> {
+    fn run_worker(&self, args: &[&str]) -> Result<(), Failure> {
         let config = self.site.file("worker.toml");
         self.site.run("lucia-enrollment-worker", &[args, &["--config", &config]].concat()).map(drop)
     }
@@ -82,11 +82,12 @@ impl Fleet {
         let (url, root) =
             (format!("https://localhost:{}", self.site.address.port()), self.site.file("worker/ca/root.pem"));
         let login = ["--json", "login", "--controller", &url, "--root", &root, "--name", "alice"];
-        let asked = self.owner(&[&login[..], &["--no-passphrase", "--no-wait"]].concat()).unwrap();
-        let asked: Value = serde_json::from_str(&asked).unwrap();
-        let (code, hex) = (asked["verificationCode"].as_str().unwrap(), asked["fingerprint"].as_str().unwrap());
-        wait("alice's application", || self.worker(&["owner", "approve", code, "--fingerprint", hex]).ok());
-        wait("the roster", || self.owner(&["owners"]).ok());
+        let application = self.run_luciactl(&[&login[..], &["--no-passphrase", "--no-wait"]].concat()).unwrap();
+        let application: Value = serde_json::from_str(&application).unwrap();
+        let (code, hex) =
+            (application["verificationCode"].as_str().unwrap(), application["fingerprint"].as_str().unwrap());
+        wait("alice's application", || self.run_worker(&["owner", "approve", code, "--fingerprint", hex]).ok());
+        wait("the roster", || self.run_luciactl(&["owners"]).ok());
         hex.parse().unwrap()
     }
 
@@ -117,17 +118,17 @@ impl Fleet {
         let head = OrderHead {
             kind: body.kind(),
             fleet: Root::from_pem(&self.site.root_pem().unwrap()).unwrap().sha256(),
-            owner: OwnerId::of(&owner),
+            owner: OwnerId::from_first_key(&owner),
             nodes: vec![node.node_id()],
             body_sha256: Digest::ZERO,
             issued_at: now,
             terms: Terms::Once { not_after: now.plus(ORDER_LIFETIME_MAX), nonce: Nonce::from_bytes(&[1; 32]) },
         };
         let draft = Draft::new(head, &body).unwrap();
-        let draft = draft.read().unwrap();
-        let mut signature = draft.sign(OwnerId::of(&owner), &key(9));
+        let draft = draft.parse().unwrap();
+        let mut signature = draft.sign(OwnerId::from_first_key(&owner), &key(9));
         signature.key = owner;
-        draft.signed(vec![signature])
+        draft.with_signatures(vec![signature])
     }
 }
 
@@ -138,10 +139,10 @@ fn wait<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 /// Waits for a line of the client that has all these members.
 #[track_caller]
-fn event(client: &mut Running, members: &[(&str, &str)]) -> Value {
+fn wait_for_event(client: &mut Running, members: &[(&str, &str)]) -> Value {
     wait(&format!("the client to print {members:?}"), || {
-        let (has_ended, said) = (client.has_ended(), client.said());
-        let mut lines = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let (has_ended, output) = (client.has_ended(), client.output());
+        let mut lines = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let found = lines.find(|line| members.iter().all(|(name, value)| line[*name] == *value));
         assert!(found.is_some() || !has_ended, "the client ended before it printed {members:?}");
         found
@@ -149,34 +150,34 @@ fn event(client: &mut Running, members: &[(&str, &str)]) -> Value {
 }
 
 /// The hash of the first certificate in a file's `certificatePem`.
-fn certificate(file: &Value) -> String {
+fn certificate_hash(file: &Value) -> String {
     let chain = file["certificatePem"].as_str().unwrap();
-    Digest::of(&pem::many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap()[0]).to_string()
+    Digest::of(&pem::decode_many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap()[0]).to_string()
 }
 
 // spec: DO-4
 #[tokio::test]
-async fn a_client_written_from_the_document_joins_renews_runs_an_order_and_leaves() {
-    let Some(bin) = programs() else { return skip("outsider", NO_PROGRAMS) };
+async fn independent_client_joins_renews_runs_an_order_and_leaves() {
+    let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };
     if run(Path::new(PYTHON), &["-c", "import cryptography"]).is_err() {
         return skip("outsider", "python3-cryptography is missing; `make setup` installs it");
     }
     let fleet = Fleet::up(&bin, "owner").await;
     let alice = fleet.first_owner();
-    fleet.owner(&["window", "open", "--minutes", "10"]).unwrap();
+    fleet.run_luciactl(&["window", "open", "--minutes", "10"]).unwrap();
 
     let mut client = fleet.client(1, &[]);
-    let discovered = event(&mut client, &[("event", "discovered")]);
+    let discovered = wait_for_event(&mut client, &[("event", "discovered")]);
     let hex = discovered["fingerprint"].as_str().unwrap();
     let node: Fingerprint = hex.parse().unwrap();
     let code = node.verification_code();
-    fleet.owner(&["approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"]).unwrap();
-    event(&mut client, &[("event", "heartbeat")]);
+    fleet.run_luciactl(&["approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"]).unwrap();
+    wait_for_event(&mut client, &[("event", "heartbeat")]);
     assert_eq!(fleet.machine()["phase"], "Managed");
     let file = |dir: &str| format!("{dir}/{}.json", node.node_id());
     let mut first = fleet.json(&file("worker/receipts"));
-    event(&mut client, &[("event", "certificate"), ("sha256", &certificate(&first))]);
-    client.end();
+    wait_for_event(&mut client, &[("event", "certificate"), ("sha256", &certificate_hash(&first))]);
+    client.terminate();
 
     // What two days would do: the worker sees five days left, and the controller has dropped the answered request.
     first["notAfter"] = lucia_daemon::clock::now().plus(Duration::from_secs(5 * 86_400)).to_string().into();
@@ -189,23 +190,27 @@ async fn a_client_written_from_the_document_joins_renews_runs_an_order_and_leave
     let mut client = fleet.client(2, &["--renew", "--offer", &offer]);
     let renewed = wait("a new certificate from the worker", || {
         assert!(!client.has_ended(), "the client ended before it renewed");
-        Some(fleet.json(&file("worker/receipts"))).filter(|receipt| certificate(receipt) != certificate(&first))
+        Some(fleet.json(&file("worker/receipts")))
+            .filter(|receipt| certificate_hash(receipt) != certificate_hash(&first))
     });
     assert_eq!(renewed["csrSha256"], first["csrSha256"], "the client must send the same CSR");
-    event(&mut client, &[("event", "heartbeat"), ("certificate", &certificate(&renewed))]);
-    assert_eq!(certificate(&fleet.json(&file("controller/nodes/identities"))), certificate(&renewed));
-    event(&mut client, &[("event", "order"), ("id", &forged.id().to_string()), ("refused", "signature_invalid")]);
+    wait_for_event(&mut client, &[("event", "heartbeat"), ("certificate", &certificate_hash(&renewed))]);
+    assert_eq!(certificate_hash(&fleet.json(&file("controller/nodes/identities"))), certificate_hash(&renewed));
+    wait_for_event(
+        &mut client,
+        &[("event", "order"), ("id", &forged.id().to_string()), ("refused", "signature_invalid")],
+    );
 
     // luciactl succeeds once the controller has stored a successful result, and prints the output from there.
     let script = fleet.site.file("script.sh");
     fs::write(&script, format!("echo signed >>{ran}\necho \"the answer is $((6 * 7))\"\n")).unwrap();
-    let printed = fleet.owner(&["exec", "--node", HOSTNAME, &script, "--yes"]).unwrap();
+    let printed = fleet.run_luciactl(&["exec", "--node", HOSTNAME, &script, "--yes"]).unwrap();
     assert!(printed.contains("the answer is 42"), "{printed}");
-    event(&mut client, &[("event", "result")]);
-    client.end();
+    wait_for_event(&mut client, &[("event", "result")]);
+    client.terminate();
     assert_eq!(fs::read_to_string(ran).unwrap(), "signed\n");
 
-    assert_eq!(fleet.client(3, &["--leave"]).ended().and_then(|status| status.code()), Some(0));
+    assert_eq!(fleet.client(3, &["--leave"]).wait_for_exit().and_then(|status| status.code()), Some(0));
     assert!(fleet.machine()["leftAt"].is_string(), "{}", fleet.machine());
 }
 
@@ -217,7 +222,7 @@ async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, 
     let report =
         EnrollRequest { node_id: node.id.clone(), purpose: Purpose::Enroll, task_id: task_id.clone(), csr_pem };
     node.forget_challenge();
-    let call = DeviceCall { proof: node.sign(&report, Endpoint::DeviceChallenge).await.unwrap() };
+    let call = MachineCall { proof: node.sign(&report, Endpoint::MachineChallenge).await.unwrap() };
     let request = Request::post(Endpoint::Enroll.path_for(&node.id)).header("Host", CONTROLLER_NAME);
     let request =
         request.header("Content-Type", "application/json").body(Full::from(serde_json::to_vec(&call).unwrap()));
@@ -228,8 +233,8 @@ async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, 
 
 // spec: DO-3
 #[tokio::test]
-async fn a_pending_answer_says_whether_it_waits_for_the_worker_or_for_a_person() {
-    let Some(bin) = programs() else { return skip("outsider", NO_PROGRAMS) };
+async fn pending_response_says_who_it_waits_for() {
+    let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };
     let fleet = Fleet::up(&bin, "operator").await;
     fleet.site.ctl(&["window", "open", "--minutes", "10"]).unwrap();
     let dialer = Dialer::new(fleet.site.address, CONTROLLER_NAME, &fleet.site.root_pem().unwrap()).unwrap();
@@ -246,7 +251,7 @@ async fn a_pending_answer_says_whether_it_waits_for_the_worker_or_for_a_person()
         let answer = enroll(&dialer, &mut node, &task_id).await;
         if !seen.contains(&answer) {
             if answer.1.as_deref() == Some("person") {
-                fleet.worker(&["admit", &code, "--fingerprint", &hex]).unwrap();
+                fleet.run_worker(&["admit", &code, "--fingerprint", &hex]).unwrap();
             }
             seen.push(answer);
         }

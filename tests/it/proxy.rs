@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_agent::host::status::Doing;
+use lucia_agent::host::status::AgentPhase;
 use lucia_proto::calls::Endpoint;
 
 use crate::world::{Machine, SEEDS, Tamper, World};
@@ -26,27 +26,27 @@ const STRANGERS: [Tamper; 9] = [
 /// afterwards.
 // spec: TS-12
 #[tokio::test(start_paused = true)]
-async fn b_4_a_node_behind_a_proxy_that_says_no_loses_nothing() {
+async fn b_4_node_behind_a_refusing_proxy_loses_nothing() {
     for (at, stranger) in STRANGERS.into_iter().enumerate() {
         let world = World::new(SEEDS[at % SEEDS.len()]);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
         machine.join().await;
         let before = machine.files();
-        world.script(move |_| Some(stranger));
+        world.set_fault_script(move |_| Some(stranger));
         let from = world.now();
         machine.run(2 * HOUR).await;
-        assert_eq!((machine.files() == before, machine.ends.len()), (true, 0), "{stranger:?}");
+        assert_eq!((machine.files() == before, machine.exits.len()), (true, 0), "{stranger:?}");
         let calls = world.seen().iter().filter(|seen| seen.at >= from).count();
         assert!(calls < 500, "{stranger:?}: {calls} calls in two hours");
         let refusal = machine.refusal("heartbeat").unwrap();
         // It is not mistaken for a refusal by the controller, and it suggests a fix.
         assert_eq!(refusal.reason, None, "{refusal:?}");
-        assert!(!refusal.cure.is_empty(), "{refusal:?}");
-        world.unscript();
+        assert!(!refusal.hint.is_empty(), "{refusal:?}");
+        world.clear_fault_script();
         machine
             .run_until(HOUR, |machine| {
-                machine.status().refusals.is_empty() && machine.status().doing == Doing::Heartbeating
+                machine.status().refusals.is_empty() && machine.status().doing == AgentPhase::Heartbeating
             })
             .await;
         assert_eq!(machine.files(), before);
@@ -56,12 +56,12 @@ async fn b_4_a_node_behind_a_proxy_that_says_no_loses_nothing() {
 /// At every call on the way to Managed, the first attempts reach a stranger.
 // spec: TS-13
 #[tokio::test(start_paused = true)]
-async fn b_4_a_proxy_that_says_no_at_every_call_only_delays() {
+async fn b_4_refusing_proxy_only_delays_joining() {
     for (at, stranger) in STRANGERS.into_iter().enumerate() {
         let world = World::new(SEEDS[at % SEEDS.len()]);
         world.admit_by_journal();
         let mut met: BTreeMap<Endpoint, usize> = BTreeMap::new();
-        world.script(move |coming| {
+        world.set_fault_script(move |coming| {
             let tries = met.entry(coming.call).or_default();
             *tries += 1;
             (*tries <= 2).then_some(stranger)
@@ -69,6 +69,6 @@ async fn b_4_a_proxy_that_says_no_at_every_call_only_delays() {
         let mut machine = Machine::new(&world, 1);
         let key = machine.fingerprint();
         machine.join().await;
-        assert_eq!((machine.fingerprint(), machine.ends.len()), (key, 0), "{stranger:?}");
+        assert_eq!((machine.fingerprint(), machine.exits.len()), (key, 0), "{stranger:?}");
     }
 }

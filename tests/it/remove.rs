@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use lucia_agent::host::status::Reason;
+use lucia_agent::host::status::RefusalReason;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::test_support::key;
 
-use crate::world::{Hand, Machine, SEEDS, World};
+use crate::world::{Machine, RawClient, SEEDS, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A removed node is refused like an unknown machine. It backs off, retries forever, and keeps its files.
 // spec: TS-7
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_is_refused_at_its_next_call_and_asks_once_an_hour_for_good() {
+async fn removed_node_is_refused_and_backs_off() {
     for seed in SEEDS {
         let world = World::new(seed);
         world.admit_by_journal();
@@ -31,10 +31,10 @@ async fn a_removed_node_is_refused_at_its_next_call_and_asks_once_an_hour_for_go
         let late = calls.filter(|seen| seen.at.since(removed) > 6 * HOUR && seen.call == Endpoint::Heartbeat).count();
         assert!((4..=24).contains(&late), "seed {seed}: {late} heartbeats in six hours");
         assert_eq!(machine.files(), before);
-        assert_eq!(machine.ends, Vec::<String>::new());
+        assert_eq!(machine.exits, Vec::<String>::new());
         let refusal = machine.refusal("heartbeat").unwrap();
         assert!(
-            refusal.what.contains("node_identity_invalid") && refusal.cure.contains("luciactl why NAME"),
+            refusal.what.contains("node_identity_invalid") && refusal.hint.contains("luciactl why NAME"),
             "{refusal:?}"
         );
         assert_eq!(world.phase(&id), None);
@@ -51,28 +51,29 @@ async fn a_new_node_under_the_old_name_inherits_nothing() {
     let mut old = Machine::new(&world, 1);
     old.join().await;
     let old_id = old.id();
-    let mut hand = Hand::in_machine(&world, &old);
+    let mut client = RawClient::in_machine(&world, &old);
     let heartbeat = world.last_report(Endpoint::Heartbeat, &old_id);
     world.remove(&old_id);
-    world.worker_turn(world.now());
+    world.run_worker_cycle(world.now());
 
-    let mut new = Machine::new(&world, 2).called(old.hostname());
+    let mut new = Machine::new(&world, 2).with_hostname(old.hostname());
     new.install().await;
     let new_id = new.id();
-    assert_eq!(world.phase(&new_id), Some(DevicePhase::AwaitingEnrollment));
+    assert_eq!(world.phase(&new_id), Some(MachinePhase::AwaitingEnrollment));
     new.run(HOUR / 2).await;
     assert_eq!(new.file("certificate.pem"), None);
     let refusal = new.refusal("enroll").expect("the worker's refusal");
-    assert_eq!(refusal.reason, Some(Reason::Worker), "{refusal:?}");
+    assert_eq!(refusal.reason, Some(RefusalReason::Worker), "{refusal:?}");
     assert!(refusal.what.contains(old_id.as_str()), "{refusal:?}");
 
     // The old node's key and certificate are rejected under either id.
-    let stranger = Hand::in_machine(&world, &old).with_key(key(99)).say(Endpoint::Heartbeat, &heartbeat).await;
-    assert_eq!(hand.say(Endpoint::Heartbeat, &heartbeat).await, stranger);
+    let stranger =
+        RawClient::in_machine(&world, &old).with_key(key(99)).send_report(Endpoint::Heartbeat, &heartbeat).await;
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &heartbeat).await, stranger);
     let heartbeat = heartbeat.replace(old_id.as_str(), new_id.as_str());
-    let mut hand = Hand::in_machine(&world, &old).calling(&new_id);
-    assert_eq!(hand.say(Endpoint::Heartbeat, &heartbeat).await.code(), stranger.code());
+    let mut client = RawClient::in_machine(&world, &old).with_node_id(&new_id);
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &heartbeat).await.code(), stranger.code());
     let node = world.controller().node(&new_id);
     assert!(node.is_err() || node.unwrap().samples.is_empty());
-    assert_eq!(world.phase(&new_id), Some(DevicePhase::AwaitingEnrollment));
+    assert_eq!(world.phase(&new_id), Some(MachinePhase::AwaitingEnrollment));
 }

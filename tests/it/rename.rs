@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use lucia_agent::host::status::NameState;
-use lucia_controller::parts::By as Caller;
+use lucia_controller::parts::Requester as Caller;
 use lucia_durable::crash_point::crash_at;
 use lucia_people::host_api::{NodeLine, RenameForm};
 use lucia_people::owner_api::DraftState;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock as _;
@@ -18,8 +18,8 @@ use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{Body, RenameNode};
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
-use lucia_worker::home::Home;
-use lucia_worker::ledger::{By, Entry, Ledger};
+use lucia_worker::ledger::{AuthorizedBy, Entry, Ledger};
+use lucia_worker::state_dir::StateDir;
 use lucia_worker::survey::{Outlook, survey};
 
 use crate::world::{Machine, SEEDS, World};
@@ -33,7 +33,7 @@ fn name(text: &str) -> Hostname {
 }
 
 /// Writes `/etc/hostname` on the machine.
-fn call(machine: &Machine, text: &str) {
+fn set_hostname(machine: &Machine, text: &str) {
     std::fs::write(machine.state_dir().join("../../../../etc/hostname"), format!("{text}\n")).unwrap();
 }
 
@@ -48,45 +48,45 @@ fn approve(world: &World, machine: &Machine, new: &str) -> Option<Code> {
 }
 
 /// Runs `lucia-enrollment-worker rename` if `pending` shows the rename. Returns whether it did.
-fn allow(world: &World, machine: &Machine) -> bool {
+fn allow_at_worker(world: &World, machine: &Machine) -> bool {
     let text = std::fs::read_to_string(world.path("worker.toml")).unwrap();
     let config = Settings::parse(&text).unwrap().resolve().unwrap();
-    let home = Home::open(&config).unwrap();
-    let held = Ledger::hold(&home.dir).unwrap();
+    let home = StateDir::open(&config).unwrap();
+    let lock = Ledger::try_lock(&home.dir).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
     let now = world.worker_clock().now();
     let found = survey(&config, &home, ledger.records(), now);
     let row = found.requests.iter().find(|row| row.node_id == machine.id() && row.outlook == Outlook::AwaitsRename);
     let Some(row) = row else { return false };
-    let mut transaction = ledger.begin(&home.dir, held).unwrap();
+    let mut transaction = ledger.begin(&home.dir, lock).unwrap();
     let node = transaction.records().node(&row.node_id).unwrap().names.clone();
     assert_eq!(row.renamed_from.as_ref(), Some(&node.hostname));
-    let entry = Entry::Renamed { node, new: row.hostname.clone(), by: By::Operator };
+    let entry = Entry::Renamed { node, new: row.hostname.clone(), by: AuthorizedBy::Operator };
     transaction.add(now, entry).and_then(|()| transaction.commit()).unwrap();
     true
 }
 
-fn line(world: &World, machine: &Machine) -> NodeLine {
+fn node_line(world: &World, machine: &Machine) -> NodeLine {
     world.controller().node(&machine.id()).unwrap().node
 }
 
 /// Whether the node has reported under this name and has no other.
-fn is_called(world: &World, machine: &Machine, new: &str) -> bool {
+fn has_name(world: &World, machine: &Machine, new: &str) -> bool {
     let journal = world.journal();
-    let row = journal.device(&machine.id()).unwrap();
+    let row = journal.machine(&machine.id()).unwrap();
     row.hostname == Some(name(new)) && row.former_hostname.is_none()
 }
 
-fn lines(world: &World, kind: &str) -> usize {
+fn count_ledger_lines(world: &World, kind: &str) -> usize {
     world.ledger().iter().filter(|line| line["kind"] == kind).count()
 }
 
 /// Returns the time since its last accepted heartbeat.
-fn silence(world: &World, machine: &Machine) -> Duration {
-    world.now().since(line(world, machine).last_seen_at.unwrap())
+fn time_since_heartbeat(world: &World, machine: &Machine) -> Duration {
+    world.now().since(node_line(world, machine).last_seen_at.unwrap())
 }
 
-async fn node(seed: u64, by_journal: bool) -> (World, Machine) {
+async fn world_with_node(seed: u64, by_journal: bool) -> (World, Machine) {
     let world = World::new(seed);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -100,26 +100,26 @@ async fn node(seed: u64, by_journal: bool) -> (World, Machine) {
 
 // spec: NN-20
 #[tokio::test(start_paused = true)]
-async fn a_renamed_machine_goes_on_under_its_name_until_the_new_one_is_approved() {
+async fn old_name_stays_until_the_new_one_is_approved() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed, true).await;
+        let (world, mut machine) = world_with_node(seed, true).await;
         let (id, key, first) = (machine.id(), machine.file("node.key"), machine.file("certificate.pem"));
-        call(&machine, "web");
+        set_hostname(&machine, "web");
         machine.run(10 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE, "seed {seed}");
-        assert_eq!(line(&world, &machine).new_hostname, Some(name("web")), "seed {seed}");
-        let said = machine.status().other_name.expect("it says so");
-        assert_eq!(said.standing, NameState::Reported);
-        assert!(said.sentence().contains("luciactl nodes rename n1 web"), "{}", said.sentence());
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}");
+        assert_eq!(node_line(&world, &machine).new_hostname, Some(name("web")), "seed {seed}");
+        let other_name = machine.status().other_name.expect("it says so");
+        assert_eq!(other_name.standing, NameState::Reported);
+        assert!(other_name.describe().contains("luciactl nodes rename n1 web"), "{}", other_name.describe());
         // A reboot changes nothing, since it already has a certificate.
         machine.reboot(0);
         machine.run(5 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE, "seed {seed}: {:?}", machine.ends);
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}: {:?}", machine.exits);
         assert_eq!(machine.file("certificate.pem"), first, "seed {seed}: nothing new until somebody says so");
         let before = world.controller().node(&id).unwrap();
 
         assert_eq!(approve(&world, &machine, "web"), None);
-        machine.run_until(HOUR, |machine| is_called(&world, machine, "web")).await;
+        machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
         machine.run(3 * MINUTE).await;
         let after = world.controller().node(&id).unwrap();
         assert_eq!((&after.node.hostname, &after.task_id), (&name("web"), &before.task_id), "seed {seed}");
@@ -129,11 +129,17 @@ async fn a_renamed_machine_goes_on_under_its_name_until_the_new_one_is_approved(
         assert_eq!(installed["hostname"], "web");
         let status = machine.status();
         assert_eq!((status.hostname, status.other_name), (Some(name("web")), None), "seed {seed}");
-        assert_eq!((lines(&world, "renamed"), lines(&world, "admitted")), (1, 1), "seed {seed}");
+        assert_eq!(
+            (count_ledger_lines(&world, "renamed"), count_ledger_lines(&world, "admitted")),
+            (1, 1),
+            "seed {seed}"
+        );
         let last = world.last_report(Endpoint::Heartbeat, &id);
         assert!(last.contains("\"hostname\":\"web\"") && !last.contains("newHostname"), "{last}");
         let events = world.journal().events;
-        assert!(events.iter().any(|event| event.kind == Act::Renamed && event.device_id.as_ref() == Some(&id)));
+        assert!(
+            events.iter().any(|event| event.kind == AuditAction::Renamed && event.machine_id.as_ref() == Some(&id))
+        );
 
         // The new name survives a reboot and a day.
         machine.reboot(0);
@@ -141,23 +147,23 @@ async fn a_renamed_machine_goes_on_under_its_name_until_the_new_one_is_approved(
         let second = machine.file("certificate.pem");
         machine.run_until(2 * HOUR, |machine| machine.file("certificate.pem") != second).await;
         machine.run(3 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE, "seed {seed}");
-        assert!(machine.ends.is_empty(), "seed {seed}: {:?}", machine.ends);
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}");
+        assert!(machine.exits.is_empty(), "seed {seed}: {:?}", machine.exits);
     }
 }
 
 // spec: NN-21
 #[tokio::test(start_paused = true)]
-async fn while_nobody_at_the_worker_says_yes_the_name_it_has_is_renewed() {
+async fn old_name_is_renewed_until_the_worker_approves() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed, false).await;
-        call(&machine, "web");
-        machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname.is_some()).await;
+        let (world, mut machine) = world_with_node(seed, false).await;
+        set_hostname(&machine, "web");
+        machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
         assert_eq!(approve(&world, &machine, "web"), None);
         machine.run(10 * MINUTE).await;
-        let said = machine.status().other_name.expect("it says so");
-        assert_eq!((said.standing, said.fleet.as_str()), (NameState::Approved, "n1"), "seed {seed}");
-        assert!(said.sentence().contains("lucia-enrollment-worker rename n1 web"), "{}", said.sentence());
+        let other_name = machine.status().other_name.expect("it says so");
+        assert_eq!((other_name.standing, other_name.fleet.as_str()), (NameState::Approved, "n1"), "seed {seed}");
+        assert!(other_name.describe().contains("lucia-enrollment-worker rename n1 web"), "{}", other_name.describe());
         let first = machine.file("certificate.pem");
         for _ in 0..3 {
             // It keeps renewing under its current name.
@@ -165,35 +171,43 @@ async fn while_nobody_at_the_worker_says_yes_the_name_it_has_is_renewed() {
             let before = machine.file("certificate.pem");
             machine.run_until(3 * HOUR, |machine| machine.file("certificate.pem") != before).await;
             machine.run(3 * MINUTE).await;
-            assert!(silence(&world, &machine) < 3 * MINUTE, "seed {seed}");
-            assert!(!is_called(&world, &machine, "web"), "seed {seed}");
+            assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}");
+            assert!(!has_name(&world, &machine, "web"), "seed {seed}");
         }
         assert_ne!(machine.file("certificate.pem"), first);
-        assert_eq!((lines(&world, "renamed"), lines(&world, "issued")), (0, 4), "seed {seed}");
-        machine.run_until(HOUR, |machine| allow(&world, machine)).await;
-        machine.run_until(HOUR, |machine| is_called(&world, machine, "web")).await;
-        assert_eq!((lines(&world, "renamed"), lines(&world, "issued")), (1, 5), "seed {seed}");
+        assert_eq!(
+            (count_ledger_lines(&world, "renamed"), count_ledger_lines(&world, "issued")),
+            (0, 4),
+            "seed {seed}"
+        );
+        machine.run_until(HOUR, |machine| allow_at_worker(&world, machine)).await;
+        machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
+        assert_eq!(
+            (count_ledger_lines(&world, "renamed"), count_ledger_lines(&world, "issued")),
+            (1, 5),
+            "seed {seed}"
+        );
 
         // And back, by the same steps.
-        call(&machine, "n1");
-        machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname == Some(name("n1"))).await;
+        set_hostname(&machine, "n1");
+        machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname == Some(name("n1"))).await;
         assert_eq!(approve(&world, &machine, "n1"), None);
-        machine.run_until(HOUR, |machine| allow(&world, machine)).await;
-        machine.run_until(HOUR, |machine| is_called(&world, machine, "n1")).await;
+        machine.run_until(HOUR, |machine| allow_at_worker(&world, machine)).await;
+        machine.run_until(HOUR, |machine| has_name(&world, machine, "n1")).await;
         machine.run(3 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE, "seed {seed}");
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}");
     }
 }
 
 /// The program that crashes during a rename.
 #[derive(Clone, Copy, Debug)]
-enum Dies {
+enum CrashingProgram {
     Agent,
     Controller,
     Worker,
 }
 
-impl Dies {
+impl CrashingProgram {
     fn dir(self, world: &World, machine: &Machine) -> std::path::PathBuf {
         match self {
             Self::Agent => machine.state_dir(),
@@ -204,14 +218,14 @@ impl Dies {
 }
 
 /// Crashes once at each durable step that this program reaches.
-async fn a_crash_at_any_step_ends_in_the_new_name(dies: Dies) {
+async fn assert_rename_survives_crashes(dies: CrashingProgram) {
     for nth in 0.. {
         assert!(nth < 200, "{dies:?}: there is no end of durable steps");
-        let (world, mut machine) = node(SEEDS[0], true).await;
-        world.calm();
-        call(&machine, "web");
-        machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname.is_some()).await;
-        world.settle();
+        let (world, mut machine) = world_with_node(SEEDS[0], true).await;
+        world.disable_network_faults();
+        set_hostname(&machine, "web");
+        machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
+        world.flush_controller();
         let (id, key) = (machine.id(), machine.file("node.key"));
         let plan = crash_at(&dies.dir(&world, &machine), nth);
         // The operator's command may be what crashes, and is repeated if there is no answer.
@@ -221,24 +235,24 @@ async fn a_crash_at_any_step_ends_in_the_new_name(dies: Dies) {
             &EventActor::Operator(1000),
         );
         let mut waited = Duration::ZERO;
-        while plan.crashed().is_none() && !is_called(&world, &machine, "web") && waited < HOUR {
+        while plan.crashed().is_none() && !has_name(&world, &machine, "web") && waited < HOUR {
             machine.run(Duration::from_secs(5)).await;
             waited += Duration::from_secs(5);
         }
         let crashed = plan.crashed();
         drop(plan);
         match dies {
-            Dies::Agent => machine.kill(),
-            Dies::Controller => world.restart_controller().await,
-            Dies::Worker => world.restart_worker(),
+            CrashingProgram::Agent => machine.kill(),
+            CrashingProgram::Controller => world.restart_controller().await,
+            CrashingProgram::Worker => world.restart_worker(),
         }
         let after = format!("{dies:?}, step {nth}, {crashed:?}");
         assert_eq!(approve(&world, &machine, "web"), None, "{after}");
-        machine.run_until(2 * HOUR, |machine| is_called(&world, machine, "web")).await;
+        machine.run_until(2 * HOUR, |machine| has_name(&world, machine, "web")).await;
         machine.run(3 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE, "{after}");
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "{after}");
         assert_eq!((machine.id(), machine.file("node.key")), (id, key), "{after}");
-        assert_eq!((lines(&world, "renamed"), lines(&world, "admitted")), (1, 1), "{after}");
+        assert_eq!((count_ledger_lines(&world, "renamed"), count_ledger_lines(&world, "admitted")), (1, 1), "{after}");
         if crashed.is_none() {
             assert!(nth > 4, "{dies:?}: {nth} steps only");
             break;
@@ -248,109 +262,121 @@ async fn a_crash_at_any_step_ends_in_the_new_name(dies: Dies) {
 
 // spec: NN-22
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_dies_at_any_step_ends_in_the_new_name_without_hands() {
-    a_crash_at_any_step_ends_in_the_new_name(Dies::Agent).await;
+async fn rename_survives_agent_crash_at_any_step() {
+    assert_rename_survives_crashes(CrashingProgram::Agent).await;
 }
 
 // spec: NN-22
 #[tokio::test(start_paused = true)]
-async fn a_controller_that_dies_at_any_step_ends_in_the_new_name_without_hands() {
-    a_crash_at_any_step_ends_in_the_new_name(Dies::Controller).await;
+async fn rename_survives_controller_crash_at_any_step() {
+    assert_rename_survives_crashes(CrashingProgram::Controller).await;
 }
 
 // spec: NN-22
 #[tokio::test(start_paused = true)]
-async fn a_worker_that_dies_at_any_step_ends_in_the_new_name_without_hands() {
-    a_crash_at_any_step_ends_in_the_new_name(Dies::Worker).await;
+async fn rename_survives_worker_crash_at_any_step() {
+    assert_rename_survives_crashes(CrashingProgram::Worker).await;
 }
 
 // spec: NN-23
 #[tokio::test(start_paused = true)]
-async fn a_name_that_cannot_be_had_is_told_and_changes_nothing() {
-    let (world, mut machine) = node(SEEDS[0], true).await;
-    world.calm();
+async fn unavailable_name_is_reported_and_changes_nothing() {
+    let (world, mut machine) = world_with_node(SEEDS[0], true).await;
+    world.disable_network_faults();
     let mut other = Machine::new(&world, 2);
     other.join().await;
     let first = machine.file("certificate.pem");
-    call(&machine, "n2");
-    machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname.is_some()).await;
+    set_hostname(&machine, "n2");
+    machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
     assert_eq!(approve(&world, &machine, "n2"), Some(Code::HostnameInUse));
     // An invalid node name never leaves the machine.
-    call(&machine, "Web.Example");
+    set_hostname(&machine, "Web.Example");
     machine.run(3 * MINUTE).await;
-    assert_eq!(line(&world, &machine).new_hostname, None);
-    let said = machine.status().other_name.expect("it says so");
-    assert_eq!(said.standing, NameState::Invalid);
-    assert!(said.sentence().contains("Web.Example") && said.sentence().contains("n1"), "{}", said.sentence());
+    assert_eq!(node_line(&world, &machine).new_hostname, None);
+    let other_name = machine.status().other_name.expect("it says so");
+    assert_eq!(other_name.standing, NameState::Invalid);
+    assert!(
+        other_name.describe().contains("Web.Example") && other_name.describe().contains("n1"),
+        "{}",
+        other_name.describe()
+    );
     // Approving a name that the worker reserves has no effect: the node is unchanged, and the operator withdraws the
     // approval.
-    call(&machine, "ldap-2");
-    machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname.is_some()).await;
+    set_hostname(&machine, "ldap-2");
+    machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
     assert_eq!(approve(&world, &machine, "ldap-2"), None);
     machine.run(30 * MINUTE).await;
-    assert!(silence(&world, &machine) < 3 * MINUTE);
+    assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE);
     assert!(machine.refusal("renew").expect("a refusal").what.contains("ldap-2"));
     assert_eq!(approve(&world, &machine, "n1"), None);
-    call(&machine, "n1");
+    set_hostname(&machine, "n1");
     machine.run(3 * MINUTE).await;
-    assert!(is_called(&world, &machine, "n1"));
+    assert!(has_name(&world, &machine, "n1"));
     assert_eq!((machine.status().other_name, machine.file("certificate.pem")), (None, first));
-    assert_eq!(lines(&world, "renamed"), 0);
+    assert_eq!(count_ledger_lines(&world, "renamed"), 0);
 }
 
 /// A node learns of changes only through heartbeats, and a lapsed node sends none.
 // spec: NN-24
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_renamed_while_it_was_off_comes_back_under_the_new_name() {
+async fn node_renamed_while_off_returns_under_new_name() {
     for acted in [false, true] {
-        let (world, mut machine) = node(SEEDS[1], false).await;
-        call(&machine, "web");
-        machine.run_until(10 * MINUTE, |machine| line(&world, machine).new_hostname.is_some()).await;
+        let (world, mut machine) = world_with_node(SEEDS[1], false).await;
+        set_hostname(&machine, "web");
+        machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
         assert_eq!(approve(&world, &machine, "web"), None);
         if acted {
             // The worker's ledger has the new name, so the old one no longer gets a certificate.
-            machine.run_until(HOUR, |machine| allow(&world, machine)).await;
+            machine.run_until(HOUR, |machine| allow_at_worker(&world, machine)).await;
         }
         machine.kill();
         world.sleep_through(10 * DAY).await;
         if !acted {
-            machine.run_until(3 * HOUR, |machine| silence(&world, machine) < MINUTE).await;
-            machine.run_until(HOUR, |machine| allow(&world, machine)).await;
+            machine.run_until(3 * HOUR, |machine| time_since_heartbeat(&world, machine) < MINUTE).await;
+            machine.run_until(HOUR, |machine| allow_at_worker(&world, machine)).await;
         }
-        machine.run_until(3 * HOUR, |machine| is_called(&world, machine, "web")).await;
+        machine.run_until(3 * HOUR, |machine| has_name(&world, machine, "web")).await;
         machine.run(3 * MINUTE).await;
-        assert!(silence(&world, &machine) < 3 * MINUTE);
+        assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE);
         assert_eq!(machine.status().refusals, Vec::new());
     }
 }
 
 // spec: NN-440
 #[tokio::test(start_paused = true)]
-async fn an_owners_order_renames_a_node_at_worker_controller_and_node() {
+async fn rename_order_updates_worker_controller_and_node() {
     let alice = TestOwner::new("alice", 41);
     for seed in SEEDS {
-        let (world, mut machine) = node(seed, false).await;
+        let (world, mut machine) = world_with_node(seed, false).await;
         let id = machine.id();
         world.approve_owner(&alice, Role::Owner);
         std::fs::write(machine.state_dir().join("../../../../etc/lucia/agent-policy.toml"), "rename = \"allow\"\n")
             .unwrap();
         let body = Body::Rename(RenameNode { hostname: name("n1"), new_hostname: name("web") });
         // The machine's own host name must match before anything is signed, and no other node may have the name.
-        let early = world.once(&alice, &id, &body, 1);
+        let early = world.draft_one_off(&alice, &id, &body, 1);
         let drafted = world.controller().orders.add_draft(early, &Caller::Operator(0));
         assert_eq!(drafted.unwrap_err().code, Code::InvalidOnboardingRequest, "seed {seed}");
 
-        call(&machine, "web");
+        set_hostname(&machine, "web");
         machine.run(5 * MINUTE).await;
-        let draft = world.once(&alice, &id, &body, 2);
-        world.order(&alice, &draft);
-        world.comes_to(&mut machine, &draft, DraftState::Done).await;
-        machine.run_until(HOUR, |machine| is_called(&world, machine, "web")).await;
-        assert_eq!((lines(&world, "renamed"), lines(&world, "ordered")), (1, 1), "seed {seed}");
+        let draft = world.draft_one_off(&alice, &id, &body, 2);
+        world.submit_order(&alice, &draft);
+        world.run_until_state(&mut machine, &draft, DraftState::Done).await;
+        machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
+        assert_eq!(
+            (count_ledger_lines(&world, "renamed"), count_ledger_lines(&world, "ordered")),
+            (1, 1),
+            "seed {seed}"
+        );
         let status = machine.status();
         assert_eq!((status.hostname, status.other_name), (Some(name("web")), None), "seed {seed}");
-        let row = world.line(&draft);
+        let row = world.order_line(&draft);
         assert!(row.outcomes.iter().all(|outcome| outcome.refused.is_none()), "seed {seed}: {:?}", row.outcomes);
-        assert!(silence(&world, &machine) < 3 * MINUTE && machine.ends.is_empty(), "seed {seed}: {:?}", machine.ends);
+        assert!(
+            time_since_heartbeat(&world, &machine) < 3 * MINUTE && machine.exits.is_empty(),
+            "seed {seed}: {:?}",
+            machine.exits
+        );
     }
 }

@@ -11,7 +11,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-async fn node(seed: u64) -> (World, Machine) {
+async fn world_with_node(seed: u64) -> (World, Machine) {
     let world = World::new(seed);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -19,7 +19,7 @@ async fn node(seed: u64) -> (World, Machine) {
     (world, machine)
 }
 
-fn leaves(world: &World) -> usize {
+fn issued_count(world: &World) -> usize {
     world.ledger().iter().filter(|line| line["kind"] == "issued").count()
 }
 
@@ -37,7 +37,7 @@ fn longest_silence(world: &World, from: UnixTime) -> Duration {
 // spec: TS-3
 #[tokio::test(start_paused = true)]
 async fn a_day_of_heartbeats_ends_with_a_renewal() {
-    let (world, mut machine) = node(SEEDS[1]).await;
+    let (world, mut machine) = world_with_node(SEEDS[1]).await;
     let joined = world.now();
     let (key, csr, first) = (machine.file("node.key"), machine.file("node.csr"), machine.file("certificate.pem"));
     machine.run(5 * HOUR).await;
@@ -47,22 +47,22 @@ async fn a_day_of_heartbeats_ends_with_a_renewal() {
     assert_eq!(machine.file("certificate.pem"), first, "not before six days are left");
     machine.run(HOUR).await;
     assert_ne!(machine.file("certificate.pem"), first);
-    assert_eq!((machine.file("node.key"), machine.file("node.csr"), leaves(&world)), (key, csr, 2));
-    assert_eq!(machine.ends, Vec::<String>::new());
+    assert_eq!((machine.file("node.key"), machine.file("node.csr"), issued_count(&world)), (key, csr, 2));
+    assert_eq!(machine.exits, Vec::<String>::new());
 }
 
 /// Observed for half an hour each day.
 // spec: TS-3
 #[tokio::test(start_paused = true)]
-async fn a_node_renews_about_once_a_day_with_one_key_and_one_request() {
+async fn node_renews_daily_with_the_same_key_and_csr() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed).await;
+        let (world, mut machine) = world_with_node(seed).await;
         let (key, csr) = (machine.file("node.key"), machine.file("node.csr"));
         let mut requests = std::collections::BTreeSet::new();
         for day in 1..=5 {
             world.sleep_through(DAY - HOUR / 2).await;
             machine.run(HOUR / 2 + 2 * MINUTE).await;
-            assert_eq!(leaves(&world), 1 + day, "seed {seed}, day {day}");
+            assert_eq!(issued_count(&world), 1 + day, "seed {seed}, day {day}");
             requests.insert(world.last_report(Endpoint::Renew, &machine.id()));
             world.forget_seen();
         }
@@ -76,7 +76,7 @@ async fn a_node_renews_about_once_a_day_with_one_key_and_one_request() {
 #[tokio::test(start_paused = true)]
 async fn a_node_lives_through_five_days_without_a_worker() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed).await;
+        let (world, mut machine) = world_with_node(seed).await;
         world.stop_worker();
         world.sleep_through(DAY).await;
         machine.run(3 * MINUTE).await;
@@ -86,39 +86,39 @@ async fn a_node_lives_through_five_days_without_a_worker() {
             machine.run(30 * MINUTE).await;
             assert!(longest_silence(&world, from) < 3 * MINUTE, "seed {seed}, day {day}");
             let refusal = machine.refusal("renew").expect("a refusal");
-            assert!(refusal.cure.contains("lucia-enrollment-worker") || refusal.what.contains("chaos"), "{refusal:?}");
+            assert!(refusal.hint.contains("lucia-enrollment-worker") || refusal.what.contains("chaos"), "{refusal:?}");
             if day > 1 {
-                let tries = world.times(Endpoint::Renew, from).len();
+                let tries = world.request_times(Endpoint::Renew, from).len();
                 assert!((1..=5).contains(&tries), "seed {seed}, day {day}: {tries} tries in half an hour");
             }
             world.sleep_through(DAY - 30 * MINUTE).await;
         }
-        assert_eq!(leaves(&world), 1);
+        assert_eq!(issued_count(&world), 1);
         let first = machine.file("certificate.pem");
         world.start_worker();
         // This takes at least two requests, up to 15 minutes apart, and the unreliable network may lose some.
         machine.run_until(2 * HOUR, |machine| machine.file("certificate.pem") != first).await;
-        assert_eq!(leaves(&world), 2);
-        assert_eq!(machine.ends, Vec::<String>::new());
+        assert_eq!(issued_count(&world), 2);
+        assert_eq!(machine.exits, Vec::<String>::new());
     }
 }
 
 /// A lost answer does not cost a second certificate: the same request gets the same one.
 // spec: TS-5
 #[tokio::test(start_paused = true)]
-async fn a_renewal_whose_answers_are_lost_ends_in_one_leaf() {
+async fn lost_renewal_responses_yield_one_certificate() {
     for seed in SEEDS {
-        let (world, mut machine) = node(seed).await;
+        let (world, mut machine) = world_with_node(seed).await;
         world.sleep_through(DAY).await;
         let mut left = 6;
-        world.script(move |coming| {
+        world.set_fault_script(move |coming| {
             let lost = coming.call == Endpoint::Renew && left > 0;
             left -= usize::from(lost);
             lost.then_some(Tamper::LoseAnswer)
         });
         let first = machine.file("certificate.pem");
         machine.run_until(2 * HOUR, |machine| machine.file("certificate.pem") != first).await;
-        assert_eq!(leaves(&world), 2);
+        assert_eq!(issued_count(&world), 2);
         let receipt = std::fs::read_to_string(world.path(&format!("worker/receipts/{}.json", machine.id()))).unwrap();
         let receipt: serde_json::Value = serde_json::from_str(&receipt).unwrap();
         assert_eq!(receipt["certificatePem"].as_str().unwrap(), machine.certificate_pem());

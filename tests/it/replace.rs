@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use lucia_agent::host::status::Doing;
-use lucia_proto::base::acts::Act;
+use lucia_agent::host::status::AgentPhase;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Hand, Machine, SEEDS, World};
+use crate::world::{Machine, RawClient, SEEDS, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn kinds(world: &World, id: &lucia_proto::base::ids::NodeId) -> Vec<Act> {
+fn event_kinds(world: &World, id: &lucia_proto::base::ids::NodeId) -> Vec<AuditAction> {
     let journal = world.journal();
-    journal.events.iter().filter(|event| event.device_id.as_ref() == Some(id)).map(|event| event.kind).collect()
+    journal.events.iter().filter(|event| event.machine_id.as_ref() == Some(id)).map(|event| event.kind).collect()
 }
 
 /// From the installer's second boot to Managed under the old name, in both admission modes. The approval removes the
 /// old identity, only a command on the worker transfers the name, and nothing else is inherited.
 // spec: TS-50
 #[tokio::test(start_paused = true)]
-async fn a_reinstalled_machine_comes_back_under_its_old_name_only_by_replaces() {
+async fn reinstalled_machine_regains_its_name_only_by_replacement() {
     for (seed, by_journal) in [(SEEDS[0], true), (SEEDS[1], false), (SEEDS[2], true)] {
         let world = World::new(seed);
         world.admit_by_journal();
@@ -30,7 +30,7 @@ async fn a_reinstalled_machine_comes_back_under_its_old_name_only_by_replaces() 
         old.join().await;
         old.run(5 * MINUTE).await;
         let (old_id, name) = (old.id(), old.hostname().to_owned());
-        let mut hand = Hand::in_machine(&world, &old);
+        let mut client = RawClient::in_machine(&world, &old);
         let heartbeat = world.last_report(Endpoint::Heartbeat, &old_id);
         assert!(!world.controller().node(&old_id).unwrap().samples.is_empty());
         old.kill();
@@ -40,26 +40,26 @@ async fn a_reinstalled_machine_comes_back_under_its_old_name_only_by_replaces() 
         }
 
         // The same hardware, wiped: a new key and the old name.
-        let mut new = Machine::new(&world, 2).called(&name).replacing(&old_id);
+        let mut new = Machine::new(&world, 2).with_hostname(&name).replacing(&old_id);
         new.install().await;
         let new_id = new.id();
-        assert_eq!((world.phase(&old_id), world.phase(&new_id)), (None, Some(DevicePhase::AwaitingEnrollment)));
-        assert!(kinds(&world, &old_id).ends_with(&[Act::Replaced, Act::Removed]), "seed {seed}");
+        assert_eq!((world.phase(&old_id), world.phase(&new_id)), (None, Some(MachinePhase::AwaitingEnrollment)));
+        assert!(event_kinds(&world, &old_id).ends_with(&[AuditAction::Replaced, AuditAction::Removed]), "seed {seed}");
         let identities = || std::fs::read_dir(world.path("controller/nodes/identities")).unwrap().count();
         assert_eq!(identities(), 0, "seed {seed}: no record of the old one");
-        let refused = hand.say(Endpoint::Heartbeat, &heartbeat).await.code();
+        let refused = client.send_report(Endpoint::Heartbeat, &heartbeat).await.code();
         assert_eq!(refused, Some(Code::NodeIdentityInvalid), "seed {seed}: the old key is out at once");
 
         // Neither the grant nor the controller can transfer the name, in any admission mode.
         new.run(HOUR / 2).await;
         assert_eq!(
             (new.file("certificate.pem"), new.status().doing),
-            (None, Doing::AwaitingCertificate),
+            (None, AgentPhase::AwaitingCertificate),
             "seed {seed}"
         );
         assert_eq!(world.ledger().iter().filter(|line| line["kind"] == "admitted").count(), 1, "seed {seed}");
         assert!(world.admit(&new.fingerprint()), "seed {seed}: it waits for the act");
-        let managed = |_: &Machine| world.phase(&new_id) == Some(DevicePhase::Managed);
+        let managed = |_: &Machine| world.phase(&new_id) == Some(MachinePhase::Managed);
         new.run_until(HOUR, managed).await;
         new.run(2 * MINUTE).await;
 
@@ -69,7 +69,7 @@ async fn a_reinstalled_machine_comes_back_under_its_old_name_only_by_replaces() 
             .journal()
             .events
             .iter()
-            .find(|event| event.kind == Act::Enrolled && event.device_id.as_ref() == Some(&new_id))
+            .find(|event| event.kind == AuditAction::Enrolled && event.machine_id.as_ref() == Some(&new_id))
             .unwrap()
             .at;
         assert!(view.samples.iter().all(|sample| sample.at >= joined), "seed {seed}: samples are its own");
@@ -78,9 +78,9 @@ async fn a_reinstalled_machine_comes_back_under_its_old_name_only_by_replaces() 
         assert_eq!(identities(), 1);
 
         // With the old disk put back, its key is barred permanently, and the agent reports that.
-        world.calm();
+        world.disable_network_faults();
         old.run(10 * MINUTE).await;
         assert!(old.refusal("heartbeat").unwrap().what.contains("node_identity_invalid"), "seed {seed}");
-        assert_eq!((world.phase(&old_id), world.phase(&new_id)), (None, Some(DevicePhase::Managed)));
+        assert_eq!((world.phase(&old_id), world.phase(&new_id)), (None, Some(MachinePhase::Managed)));
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::phase::DevicePhase;
-use lucia_proto::node::state::SnapshotState;
-use lucia_worker::authority::mark_of;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_worker::config::Settings;
-use lucia_worker::home::Home;
+use lucia_worker::controller_journal::mark_of;
 use lucia_worker::ledger::{Entry, Ledger};
+use lucia_worker::state_dir::StateDir;
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -28,19 +28,19 @@ fn copy(from: &Path, to: &Path) {
 fn accept_journal(world: &World) {
     let text = std::fs::read_to_string(world.path("worker.toml")).unwrap();
     let config = Settings::parse(&text).unwrap().resolve().unwrap();
-    let home = Home::open(&config).unwrap();
-    let held = Ledger::hold(&home.dir).unwrap();
+    let home = StateDir::open(&config).unwrap();
+    let lock = Ledger::try_lock(&home.dir).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, held).unwrap();
+    let mut transaction = ledger.begin(&home.dir, lock).unwrap();
     transaction.add(world.worker_clock().now(), Entry::JournalAccepted(mark_of(&world.journal()))).unwrap();
     transaction.commit().unwrap();
 }
 
 // spec: TS-260
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_does_not_come_back_with_an_older_directory_of_the_controller() {
+async fn removed_node_stays_revoked_after_controller_restore() {
     let world = World::new(SEEDS[0]);
-    world.calm();
+    world.disable_network_faults();
     world.admit_by_journal();
     let (mut gone, mut stays) = (Machine::new(&world, 1), Machine::new(&world, 2));
     gone.join().await;
@@ -50,21 +50,21 @@ async fn a_removed_node_does_not_come_back_with_an_older_directory_of_the_contro
     copy(&world.path("controller"), &world.path("backup"));
     world.start_controller();
     world.remove(&id);
-    world.worker_turn(world.worker_clock().now());
-    world.worker_turn(world.worker_clock().now());
+    world.run_worker_cycle(world.worker_clock().now());
+    world.run_worker_cycle(world.worker_clock().now());
     assert_eq!(world.phase(&id), None);
 
     world.kill_controller().await;
     std::fs::remove_dir_all(world.path("controller")).unwrap();
     copy(&world.path("backup"), &world.path("controller"));
     world.start_controller();
-    assert_eq!(world.phase(&id), Some(DevicePhase::Managed), "the journal has it again");
+    assert_eq!(world.phase(&id), Some(MachinePhase::Managed), "the journal has it again");
     let state = |node| world.controller().node(node).unwrap().node.state;
     for accepted in [false, true] {
         if accepted {
             accept_journal(&world);
         }
-        world.worker_turn(world.worker_clock().now());
+        world.run_worker_cycle(world.worker_clock().now());
         world.controller().tick();
         let from = world.now();
         gone.run(Duration::from_secs(2 * 3600)).await;
@@ -78,7 +78,7 @@ async fn a_removed_node_does_not_come_back_with_an_older_directory_of_the_contro
         // The first may use a challenge from before the restart.
         assert!(statuses.contains(&Some(403)) && !statuses.contains(&Some(200)), "{accepted}: {statuses:?}");
         assert!(of(other.clone()).contains(&Some(200)), "{accepted}");
-        assert_eq!((state(&id), state(&other)), (SnapshotState::Barred, SnapshotState::Online), "{accepted}");
+        assert_eq!((state(&id), state(&other)), (Liveness::Barred, Liveness::Online), "{accepted}");
     }
     world.remove(&id);
     assert_eq!(world.phase(&id), None);

@@ -18,7 +18,7 @@ fn code(answer: &SimResponse) -> Option<Code> {
 }
 
 /// Returns the directory of the built programs, if they exist.
-pub(crate) fn programs() -> Option<PathBuf> {
+pub(crate) fn built_programs_dir() -> Option<PathBuf> {
     // target/debug/deps/it-...: two up.
     let own = std::env::current_exe().unwrap();
     let dir = own.parent().unwrap().parent().unwrap().to_owned();
@@ -36,12 +36,12 @@ pub(crate) fn skip(name: &str, why: &str) {
 /// Takes three machines from discovery to heartbeats, and checks that replays are refused.
 // spec: TS-28
 #[tokio::test]
-async fn three_nodes_join_the_built_programs_and_no_heartbeat_counts_twice() {
-    let Some(bin) = programs() else {
+async fn simulated_nodes_join_and_replays_are_refused() {
+    let Some(bin) = built_programs_dir() else {
         skip("second", "no built programs beside this test; `make test` builds them first");
         return;
     };
-    let site = Site::lay(&bin, "second", 64, "journal").unwrap();
+    let site = Site::create(&bin, "second", 64, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "10"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
@@ -58,7 +58,7 @@ async fn three_nodes_join_the_built_programs_and_no_heartbeat_counts_twice() {
         let mut tries = 0;
         while !node.enroll(&task).await.unwrap() {
             tries += 1;
-            assert!(tries < 100, "no certificate\n{}\n{}", worker.said(), controller.said());
+            assert!(tries < 100, "no certificate\n{}\n{}", worker.output(), controller.output());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         for _ in 0..3 {

@@ -12,13 +12,13 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
 use serde_json::Value;
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 const PASSPHRASE: &str = "correct horse battery";
 const STARTED: &str = "Started a read-only session";
 
 /// A site, and alice's computer.
-struct Desk {
+struct Workstation {
     site: Site,
     /// Her environment.
     variables: Vec<(&'static str, String)>,
@@ -26,7 +26,7 @@ struct Desk {
 
 /// How a command on a terminal went.
 #[derive(Debug)]
-struct Typed {
+struct TerminalRun {
     succeeded: bool,
     prompts: usize,
     screen: String,
@@ -36,13 +36,13 @@ fn chmod(path: impl AsRef<Path>, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-impl Desk {
+impl Workstation {
     fn new(name: &str) -> Option<Self> {
-        let Some(bin) = programs() else {
+        let Some(bin) = built_programs_dir() else {
             skip(name, "no built programs beside this test; `make test` builds them first");
             return None;
         };
-        let site = Site::lay(&bin, name, 64, "owner").unwrap();
+        let site = Site::create(&bin, name, 64, "owner").unwrap();
         for file in ["controller.toml", "worker.toml"] {
             let (text, name) = (fs::read_to_string(site.file(file)).unwrap(), format!("\"{CONTROLLER_NAME}\""));
             fs::write(site.file(file), text.replacen(&name, &format!("{name}, \"localhost\""), 1)).unwrap();
@@ -65,21 +65,22 @@ impl Desk {
         command
     }
 
-    fn line(&self, words: &str) -> String {
+    fn command_line(&self, words: &str) -> String {
         format!("{} {words}", self.site.bin.join("luciactl").display())
     }
 
     /// A command under `--json` without a terminal: its answer, or the code of its error.
     fn json(&self, words: &str) -> Result<Value, String> {
         let mut command = self.command("setsid");
-        let output = command.args(["-w", "sh", "-c", &self.line(&format!("--json {words}"))]).output().unwrap();
+        let output = command.args(["-w", "sh", "-c", &self.command_line(&format!("--json {words}"))]).output().unwrap();
         if output.status.success() {
             return Ok(serde_json::from_slice(&output.stdout).unwrap_or_default());
         }
-        let said = String::from_utf8(output.stderr).unwrap();
-        let error: Value = serde_json::from_str(said.lines().last().unwrap()).unwrap_or_else(|_| panic!("{said}"));
+        let output_text = String::from_utf8(output.stderr).unwrap();
+        let error: Value =
+            serde_json::from_str(output_text.lines().last().unwrap()).unwrap_or_else(|_| panic!("{output_text}"));
         let error = &error["error"];
-        let needs_key = error["cure"].as_str().is_some_and(|cure| cure.contains("--passphrase-file"));
+        let needs_key = error["cure"].as_str().is_some_and(|hint| hint.contains("--passphrase-file"));
         Err(if needs_key { "needs the key" } else { error["code"].as_str().unwrap() }.to_owned())
     }
 
@@ -92,9 +93,9 @@ impl Desk {
     }
 
     /// A command on a terminal, where every prompt is answered with the passphrase.
-    fn typed(&self, words: &str) -> Typed {
+    fn run_on_terminal(&self, words: &str) -> TerminalRun {
         let mut script = self.command("script");
-        script.args(["-qec", &self.line(words), "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        script.args(["-qec", &self.command_line(words), "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = script.spawn().unwrap();
         let (mut input, mut output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
         let (mut screen, mut prompts, mut buffer) = (String::new(), 0, [0; 4096]);
@@ -105,13 +106,13 @@ impl Desk {
                 input.write_all(format!("{PASSPHRASE}\r").as_bytes()).unwrap();
             }
         }
-        Typed { succeeded: child.wait().unwrap().success(), prompts, screen }
+        TerminalRun { succeeded: child.wait().unwrap().success(), prompts, screen }
     }
 
     /// Asserts that a command succeeds after so many prompts, and whether it started a session.
     #[track_caller]
-    fn expect(&self, words: &str, prompts: usize, starts: bool) {
-        let typed = self.typed(words);
+    fn assert_prompts(&self, words: &str, prompts: usize, starts: bool) {
+        let typed = self.run_on_terminal(words);
         assert_eq!(
             (typed.succeeded, typed.prompts, typed.screen.contains(STARTED)),
             (true, prompts, starts),
@@ -133,7 +134,7 @@ impl Desk {
     }
 
     fn wait_for_roster(&self) {
-        let has_her = |said: Vec<u8>| String::from_utf8_lossy(&said).contains("alice").then_some(());
+        let has_her = |output_text: Vec<u8>| String::from_utf8_lossy(&output_text).contains("alice").then_some(());
         until(|| has_her(self.site.ctl(&["owners"]).ok()?.stdout)).expect("the roster");
     }
 
@@ -152,27 +153,27 @@ impl Desk {
 
 // spec: LC-750, LC-751, LC-752, LC-753
 #[tokio::test]
-async fn reading_asks_once_changes_always_and_logout_kills_a_copied_file() {
-    let Some(mut desk) = Desk::new("sessions") else { return };
+async fn session_covers_reads_not_changes_and_ends_at_logout() {
+    let Some(mut desk) = Workstation::new("sessions") else { return };
     let running = desk.site.up().await.unwrap();
     desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
 
     // Non-interactive use starts no session.
     desk.with_key("nodes").unwrap();
-    desk.expect("--json nodes", 1, false);
-    desk.expect(&format!("nodes --passphrase-file {}", desk.site.file("passphrase")), 0, false);
+    desk.assert_prompts("--json nodes", 1, false);
+    desk.assert_prompts(&format!("nodes --passphrase-file {}", desk.site.file("passphrase")), 0, false);
     assert_eq!((desk.sessions(), desk.session_file()), (0, None));
 
-    desk.expect("nodes", 1, true);
+    desk.assert_prompts("nodes", 1, true);
     let file = desk.session_file().unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&file), mode(file.parent().unwrap())), (0o600, 0o700));
     for words in ["nodes", "whoami", "orders", "audit", "session list"] {
-        desk.expect(words, 0, false);
+        desk.assert_prompts(words, 0, false);
     }
     assert_eq!(["nodes", "script list", "window close"].map(|words| desk.needs_key(words)), [false, true, true]);
-    desk.expect("window open --minutes 5", 1, false);
-    let scripts = desk.typed("script list");
+    desk.assert_prompts("window open --minutes 5", 1, false);
+    let scripts = desk.run_on_terminal("script list");
     assert!(scripts.succeeded && scripts.prompts == 1 && scripts.screen.contains("--with-logs"), "{scripts:?}");
 
     desk.with_key("session start --with-logs").unwrap();
@@ -190,7 +191,7 @@ async fn reading_asks_once_changes_always_and_logout_kills_a_copied_file() {
     chmod(desk.site.file("run"), 0o700);
 
     let copy = fs::read(&file).unwrap();
-    desk.expect("logout", 0, false);
+    desk.assert_prompts("logout", 0, false);
     assert_eq!((desk.sessions(), desk.session_file()), (0, None));
     fs::write(&file, copy).unwrap();
     chmod(&file, 0o600);
@@ -200,36 +201,36 @@ async fn reading_asks_once_changes_always_and_logout_kills_a_copied_file() {
     // Turned off, or without the directory, it asks every time.
     for variable in [("LUCIACTL_NO_SESSION", "1"), ("XDG_RUNTIME_DIR", "")] {
         desk.variables.push((variable.0, variable.1.to_owned()));
-        desk.expect("nodes", 1, false);
+        desk.assert_prompts("nodes", 1, false);
         desk.variables.pop();
     }
     assert_eq!(desk.sessions(), 0);
 
-    desk.expect(&desk.login_line(), 1, true);
+    desk.assert_prompts(&desk.login_line(), 1, true);
     drop(running);
     let running = desk.site.up().await.unwrap();
     desk.wait_for_roster();
-    desk.expect("nodes", 1, true);
-    desk.expect("nodes", 0, false);
+    desk.assert_prompts("nodes", 1, true);
+    desk.assert_prompts("nodes", 0, false);
     drop(running);
     assert_eq!((desk.json("logout").unwrap_err().as_str(), desk.session_file()), ("logout_incomplete", None));
 }
 
 // spec: LC-753, LC-760, LC-761
 #[tokio::test]
-async fn a_key_in_an_ssh_agent_signs_after_each_confirmation_and_not_when_forwarded() {
+async fn ssh_agent_key_signs_with_confirmation_unless_forwarded() {
     let program = Path::new("/usr/bin/ssh-agent");
     if !program.is_file() {
         return skip("ssh-agent", "openssh-client is not installed");
     }
-    let Some(mut desk) = Desk::new("ssh-agent") else { return };
+    let Some(mut desk) = Workstation::new("ssh-agent") else { return };
     let _running = desk.site.up().await.unwrap();
-    let [key, other, askpass, asked, deny, socket, sshd, forwarded] =
+    let [key, other, askpass, prompt_log, deny, socket, sshd, forwarded] =
         ["key", "other", "askpass", "asked", "deny", "agent", "sshd", "forwarded"].map(|name| desk.site.file(name));
     for (kind, file) in [("ecdsa", &key), ("ed25519", &other)] {
         run(Path::new("ssh-keygen"), &["-q", "-t", kind, "-N", "", "-f", file]).unwrap();
     }
-    fs::write(&askpass, format!("#!/bin/sh\necho >>{asked}\ntest ! -e {deny}\n")).unwrap();
+    fs::write(&askpass, format!("#!/bin/sh\necho >>{prompt_log}\ntest ! -e {deny}\n")).unwrap();
     chmod(&askpass, 0o700);
     let agent = |program: &str, socket: &str| {
         let words = [&format!("SSH_ASKPASS={askpass}"), "SSH_ASKPASS_REQUIRE=force", program, "-D", "-a", socket];
@@ -238,8 +239,8 @@ async fn a_key_in_an_ssh_agent_signs_after_each_confirmation_and_not_when_forwar
         until(|| run(Path::new("env"), &add).ok()).expect("the agent");
         running
     };
-    let confirmations = || fs::read(&asked).map_or(0, |lines| lines.len());
-    let login = |desk: &Desk, file: &str| desk.json(&format!("{} --ssh-agent {file}.pub", desk.login_line()));
+    let confirmations = || fs::read(&prompt_log).map_or(0, |lines| lines.len());
+    let login = |desk: &Workstation, file: &str| desk.json(&format!("{} --ssh-agent {file}.pub", desk.login_line()));
     assert_eq!(login(&desk, &other).unwrap_err(), "key_invalid");
     assert_eq!(login(&desk, &key).unwrap_err(), "ssh_agent_unreachable");
 
@@ -253,8 +254,8 @@ async fn a_key_in_an_ssh_agent_signs_after_each_confirmation_and_not_when_forwar
     desk.approve(&login(&desk, &key).unwrap());
     assert_eq!(confirmations(), 1);
 
-    desk.expect("nodes", 0, true);
-    desk.expect("owners", 0, false);
+    desk.assert_prompts("nodes", 0, true);
+    desk.assert_prompts("owners", 0, false);
     assert_eq!(confirmations(), 2, "one starts the session");
     fs::write(&deny, "").unwrap();
     assert_eq!(desk.json("window open --minutes 5").unwrap_err(), "ssh_agent_declined");

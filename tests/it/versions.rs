@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use lucia_agent::host::root::Root;
-use lucia_agent::host::state::{State, StateFile};
+use lucia_agent::host::state::{StateDir, StateFile};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
 use lucia_tests::jail::{self, Jail};
@@ -22,15 +22,15 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
 use serde_json::Value;
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 /// A key installed before the fleet's owners ordered one.
 const OLD_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD\n";
 const KEYS: &str = "etc/ssh/lucia-authorized-keys/alice";
 
 /// Polls for a value. An agent gets the worker time with its second heartbeat, 30 s after its first.
-fn until<T>(there: impl Fn() -> Option<T>) -> Option<T> {
-    (0..3).find_map(|_| lucia_tests::hostile_controller::until(&there))
+fn until<T>(condition: impl Fn() -> Option<T>) -> Option<T> {
+    (0..3).find_map(|_| lucia_tests::hostile_controller::until(&condition))
 }
 
 fn origin(site: &Site) -> String {
@@ -46,7 +46,7 @@ fn ssh_key(phase: u8) -> String {
 }
 
 /// A fleet with one owner and one node, whose programs change.
-struct Story {
+struct MixedFleet {
     site: Site,
     jail: Jail,
     owner: PathBuf,
@@ -54,12 +54,12 @@ struct Story {
 
 /// The programs of one phase, running.
 struct Phase<'a> {
-    story: &'a Story,
+    story: &'a MixedFleet,
     controller: Running,
     worker: Running,
 }
 
-impl Story {
+impl MixedFleet {
     fn path(&self, name: &str) -> PathBuf {
         self.site.dir.path().join(name)
     }
@@ -76,20 +76,21 @@ impl Story {
 impl Phase<'_> {
     /// Runs luciactl as the owner, on her own computer.
     fn owner(&self, args: &[&str]) -> String {
-        self.try_owner(args).unwrap_or_else(|said| panic!("luciactl {args:?}: {said}\n{}", self.controller.said()))
+        self.try_owner(args)
+            .unwrap_or_else(|output| panic!("luciactl {args:?}: {output}\n{}", self.controller.output()))
     }
 
     fn try_owner(&self, args: &[&str]) -> Result<String, String> {
         let config = self.story.owner.join("luciactl.toml");
         let args = [&["--config", config.to_str().unwrap()], args].concat();
-        let said = run(&self.story.site.bin.join("luciactl"), &args).map_err(|error| error.to_string())?;
-        Ok(String::from_utf8(said.stdout).unwrap())
+        let output = run(&self.story.site.bin.join("luciactl"), &args).map_err(|error| error.to_string())?;
+        Ok(String::from_utf8(output.stdout).unwrap())
     }
 
     fn worker(&self, args: &[&str]) -> String {
         let config = self.story.site.file("worker.toml");
-        let said = self.story.site.run("lucia-enrollment-worker", &[args, &["--config", &config]].concat());
-        String::from_utf8(said.unwrap().stdout).unwrap()
+        let output = self.story.site.run("lucia-enrollment-worker", &[args, &["--config", &config]].concat());
+        String::from_utf8(output.unwrap().stdout).unwrap()
     }
 
     fn json(&self, args: &[&str]) -> Value {
@@ -100,7 +101,7 @@ impl Phase<'_> {
     fn first_owner(&self) {
         let url = origin(&self.story.site);
         let root = self.story.site.file("worker/ca/root.pem");
-        let asked = self.json(&[
+        let application = self.json(&[
             "login",
             "--controller",
             &url,
@@ -111,7 +112,8 @@ impl Phase<'_> {
             "--no-passphrase",
             "--no-wait",
         ]);
-        let (code, hex) = (asked["verificationCode"].as_str().unwrap(), asked["fingerprint"].as_str().unwrap());
+        let (code, hex) =
+            (application["verificationCode"].as_str().unwrap(), application["fingerprint"].as_str().unwrap());
         until(|| self.worker(&["owner", "pending"]).contains(code).then_some(())).expect("her application");
         self.worker(&["owner", "approve", code, "--fingerprint", hex]);
         until(|| self.try_owner(&["owners"]).ok()).expect("the roster");
@@ -126,13 +128,13 @@ impl Phase<'_> {
 
     /// Waits for a condition on the agent's status.
     #[track_caller]
-    fn agent_says(&self, agent: &Running, what: &str, there: impl Fn(&Value) -> bool) {
+    fn wait_for_status(&self, agent: &Running, what: &str, condition: impl Fn(&Value) -> bool) {
         let status = || {
             let bytes = fs::read(self.story.jail.path("run/lucia/agent/status.json")).ok()?;
             serde_json::from_slice::<Value>(&bytes).ok()
         };
-        let found = until(|| status().filter(|status| there(status)));
-        assert!(found.is_some(), "{what}: {:?}\n{}\n{}", status(), agent.said(), self.controller.said());
+        let found = until(|| status().filter(|status| condition(status)));
+        assert!(found.is_some(), "{what}: {:?}\n{}\n{}", status(), agent.output(), self.controller.output());
     }
 
     /// An owner orders a key, and it is on the machine.
@@ -147,14 +149,14 @@ impl Phase<'_> {
             let orders = status["owners"]["orders"].as_array().cloned().unwrap_or_default();
             orders.last().is_some_and(|order| order["kind"] == "ssh-key" && order["refused"].is_null())
         };
-        self.agent_says(&agent, "the order", done);
+        self.wait_for_status(&agent, "the order", done);
         let drafts = || self.json(&["drafts"])["drafts"].as_array().cloned().unwrap_or_default();
         let is_done = |draft: &&Value| draft["kind"] == "ssh-key" && draft["state"] == "done";
         let wanted = usize::from(phase);
         until(|| (drafts().iter().filter(is_done).count() == wanted).then_some(()))
             .unwrap_or_else(|| panic!("{:?}", drafts()));
         // No order was offered in vain, and no call failed. This machine has no PID 1, which only directory and keys need.
-        self.agent_says(&agent, "no refusal", |status| {
+        self.wait_for_status(&agent, "no refusal", |status| {
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
             list(&status["owners"]["orders"])
                 .iter()
@@ -167,35 +169,36 @@ impl Phase<'_> {
         // No directory resolves accounts here, but an existing key file is replaced when the agent starts.
         self.story.jail.put(KEYS, OLD_KEY.as_bytes()).unwrap();
         let agent = self.agent();
-        let held = || fs::read_to_string(self.story.jail.path(KEYS)).unwrap_or_default();
-        let written = until(|| held().contains(&key).then_some(()));
-        let told = || fs::read_to_string(self.story.jail.path("run/lucia/agent/status.json")).unwrap_or_default();
+        let keys_file = || fs::read_to_string(self.story.jail.path(KEYS)).unwrap_or_default();
+        let written = until(|| keys_file().contains(&key).then_some(()));
+        let status_file =
+            || fs::read_to_string(self.story.jail.path("run/lucia/agent/status.json")).unwrap_or_default();
         assert!(
-            written.is_some() && !held().contains(OLD_KEY),
+            written.is_some() && !keys_file().contains(OLD_KEY),
             "{phase}: {}: {}: {}: {}",
-            held(),
-            told(),
-            agent.said(),
+            keys_file(),
+            status_file(),
+            agent.output(),
             fs::read_to_string(self.story.jail.path("var/lib/lucia/agent/orders.json")).unwrap_or_default()
         );
-        self.agent_says(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
+        self.wait_for_status(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
         // The views work, and the whole audit verifies on her computer.
         let nodes = self.json(&["nodes"]);
         assert_eq!(nodes["nodes"][0]["state"], "Online", "{nodes}");
         self.json(&["node", node]);
         self.owner(&["--json", "events"]);
         self.owner(&["audit", "verify"]);
-        assert!(self.worker.said().lines().all(|line| !line.contains("panicked")), "{}", self.worker.said());
+        assert!(self.worker.output().lines().all(|line| !line.contains("panicked")), "{}", self.worker.output());
     }
 }
 
 // spec: VE-409, VE-410
 #[tokio::test]
-async fn programs_of_two_versions_work_together_and_on_the_same_state() {
-    let Some(ours) = programs() else {
+async fn two_versions_interoperate_on_the_same_state() {
+    let Some(ours) = built_programs_dir() else {
         return skip("versions", "no built programs beside this test; `make test` builds them first");
     };
-    if let Some(why) = jail::missing() {
+    if let Some(why) = jail::unavailable_reason() {
         return skip("versions", why);
     }
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/before");
@@ -207,7 +210,7 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     if !before.join("lucia-controller").is_file() {
         return skip("versions", "the programs of the baseline are not built; `qualification/before.sh` does it");
     }
-    let site = Site::lay(&before, "versions", 64, "owner").unwrap();
+    let site = Site::create(&before, "versions", 64, "owner").unwrap();
     for (file, first) in
         [("controller.toml", format!("page-origin = {:?}\n", origin(&site))), ("worker.toml", String::new())]
     {
@@ -218,8 +221,8 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     let owner = site.dir.path().join("owner");
     fs::create_dir(&owner).unwrap();
     fs::set_permissions(&owner, fs::Permissions::from_mode(0o700)).unwrap();
-    let jail = Jail::lay(&site.dir.path().join("machine"), &before.join("lucia-node-agent")).unwrap();
-    let mut story = Story { site, jail, owner };
+    let jail = Jail::create(&site.dir.path().join("machine"), &before.join("lucia-node-agent")).unwrap();
+    let mut story = MixedFleet { site, jail, owner };
 
     let phase = story.phase(&before, &before).await;
     phase.first_owner();
@@ -241,7 +244,7 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     put("etc/lucia/root.pem", &phase.story.site.root_pem().unwrap());
     put("etc/hostname", &format!("{name}\n"));
     put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
-    let mut state = State::hold(&Root::at(phase.story.jail.root()), "story").unwrap();
+    let mut state = StateDir::lock(&Root::at(phase.story.jail.root()), "story").unwrap();
     key::store(&mut state, &machine.key).unwrap();
     let facts = InstalledFacts {
         schema_version: None,
@@ -255,11 +258,11 @@ async fn programs_of_two_versions_work_together_and_on_the_same_state() {
     facts.write(&state).unwrap();
     drop(state);
     let agent = phase.agent();
-    phase.agent_says(&agent, "the first heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
+    phase.wait_for_status(&agent, "the first heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
     drop(agent);
     // As far as the agent knows, the fleet's directory worked.
     let _ = fs::remove_file(phase.story.jail.path("var/lib/lucia/agent/answer.json"));
-    let state = State::hold(&Root::at(phase.story.jail.root()), "story").unwrap();
+    let state = StateDir::lock(&Root::at(phase.story.jail.root()), "story").unwrap();
     state.replace(StateFile::Directory, br#"{"sssd":"[sssd]\n","sshd":null}"#).unwrap();
     drop(state);
 

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 /// A cgroup with a limit on memory, removed when dropped.
 #[derive(Debug)]
-pub struct Limited {
+pub struct MemoryCgroup {
     dir: PathBuf,
 }
 
-impl Limited {
+impl MemoryCgroup {
     /// Creates a cgroup named `name`, limited to `bytes` of memory.
     ///
     /// # Errors
     /// Fails if this machine has no memory hierarchy, or does not allow limits in it. The error suits a skip note.
     pub fn new(name: &str, bytes: u64) -> io::Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
-        let (home, limit) = home(&own).ok_or_else(|| io::Error::other("no cgroup that limits memory"))?;
+        let (home, limit) = find_hierarchy(&own).ok_or_else(|| io::Error::other("no cgroup that limits memory"))?;
         let dir = home.join(format!("lucia-{name}-{}", std::process::id()));
         fs::create_dir(&dir)?;
         let made = Self { dir };
@@ -27,7 +27,7 @@ impl Limited {
 
     /// Returns the file to which a process writes its id to join.
     #[must_use]
-    pub fn door(&self) -> PathBuf {
+    pub fn procs_file(&self) -> PathBuf {
         self.dir.join("cgroup.procs")
     }
 
@@ -35,7 +35,7 @@ impl Limited {
     ///
     /// # Errors
     /// When it cannot be read.
-    pub fn kills(&self) -> io::Result<u64> {
+    pub fn oom_kills(&self) -> io::Result<u64> {
         let text = fs::read_to_string(self.dir.join("memory.oom_control"))
             .or_else(|_| fs::read_to_string(self.dir.join("memory.events")))?;
         let count = text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok());
@@ -43,7 +43,7 @@ impl Limited {
     }
 }
 
-impl Drop for Limited {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // This fails while something still runs in it; its name then identifies the owner.
         let _ = fs::remove_dir(&self.dir);
@@ -51,7 +51,7 @@ impl Drop for Limited {
 }
 
 /// Returns where this process may create a cgroup, and the name of the limit file.
-fn home(own: &str) -> Option<(PathBuf, &'static str)> {
+fn find_hierarchy(own: &str) -> Option<(PathBuf, &'static str)> {
     own.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':');
         let (_, controllers, path) = (parts.next()?, parts.next()?, parts.next()?.trim_start_matches('/'));

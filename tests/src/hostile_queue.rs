@@ -14,25 +14,25 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{Event, Journal};
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::orders::{OrderId, SignedOrder};
 use lucia_proto::test_support::{TestNode, TestOwner};
 use nix::sys::stat::Mode;
 
 /// The directory and its journal.
-pub struct Queue(fixture::Controller);
+pub struct Queue(fixture::FakeController);
 
 impl Queue {
     /// Creates the directory with an empty journal.
     #[must_use]
     pub fn new(dir: &Path, now: UnixTime) -> Self {
-        Self(fixture::Controller::new(dir, now))
+        Self(fixture::FakeController::new(dir, now))
     }
 
     /// Opens the directory and journal of a real, stolen controller.
@@ -41,12 +41,12 @@ impl Queue {
     /// When the journal cannot be read.
     pub fn stolen(dir: &Path, now: UnixTime) -> Result<Self, crate::sim::Failure> {
         let journal = Journal::from_bytes(&fs::read(dir.join("onboarding/state.json"))?)?;
-        Ok(Self(fixture::Controller { dir: dir.to_owned(), journal, now: now.into() }))
+        Ok(Self(fixture::FakeController { dir: dir.to_owned(), journal, now: now.into() }))
     }
 
     /// Puts a file into the owners' requests, as a controller does.
     pub fn put_owner(&self, of: &OwnerFile, bytes: &[u8]) {
-        self.0.put_owner(of, bytes);
+        self.0.put_owner_file(of, bytes);
     }
 
     /// Submits an application to become an owner.
@@ -57,7 +57,7 @@ impl Queue {
     /// Queues an order and returns its id.
     #[must_use]
     pub fn order(&self, signed: &SignedOrder) -> OrderId {
-        self.0.order(signed)
+        self.0.submit_order(signed)
     }
 
     /// Returns the worker's answer to an order, if any.
@@ -90,19 +90,19 @@ impl Queue {
     }
 
     /// Writes a node's request to a temporary file and renames it, as a controller does.
-    pub fn ask(&self, request: &EnrollmentRequest) {
+    pub fn put_request(&self, request: &EnrollmentRequest) {
         self.0.put_request(request);
     }
 
     /// Adds an event to the journal.
-    pub fn happen(&mut self) {
-        self.0.happen();
+    pub fn add_event(&mut self) {
+        self.0.advance_journal();
     }
 
     /// Changes the journal, adds an event for the change, and writes it.
     pub fn change(&mut self, change: impl FnOnce(&mut Journal)) {
         change(&mut self.0.journal);
-        self.0.happen();
+        self.0.advance_journal();
     }
 
     /// Returns the current true journal.
@@ -163,25 +163,25 @@ pub const FILES: &[(&str, Put)] = &[
     ("Q-1 link to itself", |at, _, _| symlink(at, at)),
     ("Q-1 link to a good request", |at, _, good| {
         let beside = at.with_extension("beside");
-        plain(&beside, good, 0o640)?;
+        write_with_mode(&beside, good, 0o640)?;
         symlink(&beside, at)
     }),
     ("Q-2 10 GB of nothing", |at, _, _| {
         fs::File::create(at)?.set_len(10 << 30)?;
         fs::set_permissions(at, fs::Permissions::from_mode(0o640))
     }),
-    ("Q-2 a byte too many", |at, _, good| plain(at, &[good, &vec![b' '; 33 * 1024]].concat(), 0o640)),
-    ("Q-5 no bytes", |at, _, _| plain(at, b"", 0o640)),
-    ("Q-5 half of it", |at, _, good| plain(at, good.get(..good.len() / 2).unwrap_or_default(), 0o640)),
-    ("Q-5 twice", |at, _, good| plain(at, &good.repeat(2), 0o640)),
-    ("writable by others", |at, _, good| plain(at, good, 0o666)),
+    ("Q-2 a byte too many", |at, _, good| write_with_mode(at, &[good, &vec![b' '; 33 * 1024]].concat(), 0o640)),
+    ("Q-5 no bytes", |at, _, _| write_with_mode(at, b"", 0o640)),
+    ("Q-5 half of it", |at, _, good| write_with_mode(at, good.get(..good.len() / 2).unwrap_or_default(), 0o640)),
+    ("Q-5 twice", |at, _, good| write_with_mode(at, &good.repeat(2), 0o640)),
+    ("writable by others", |at, _, good| write_with_mode(at, good, 0o666)),
     ("J-1 a member twice", |at, _, good| edited(at, good, "{", r#"{"schemaVersion":1,"#)),
-    ("J-2 a list", |at, _, good| plain(at, &[b"[", good, b"]"].concat(), 0o640)),
+    ("J-2 a list", |at, _, good| write_with_mode(at, &[b"[", good, b"]"].concat(), 0o640)),
     ("J-3 a member more", |at, _, good| edited(at, good, "{", r#"{"sign":"anything","#)),
     ("J-4 version 1.0", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":1.0"#)),
     ("J-4 version 2", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":2"#)),
-    ("J-5 deep", |at, _, _| plain(at, &[b"{\"x\":".as_slice(), &[b'['; 16 * 1024]].concat(), 0o640)),
-    ("J-6 BOM", |at, _, good| plain(at, &[b"\xef\xbb\xbf", good].concat(), 0o640)),
+    ("J-5 deep", |at, _, _| write_with_mode(at, &[b"{\"x\":".as_slice(), &[b'['; 16 * 1024]].concat(), 0o640)),
+    ("J-6 BOM", |at, _, good| write_with_mode(at, &[b"\xef\xbb\xbf", good].concat(), 0o640)),
     ("J-6 not UTF-8", |at, _, good| edited_bytes(at, good, b"hostname\":\"", b"hostname\":\"\xff")),
     ("J-7 a comment", |at, _, good| edited(at, good, "{", "{/**/")),
     ("a name of two", |at, _, good| edited(at, good, r#""hostname":""#, r#""hostname":"a.b"#)),
@@ -191,7 +191,7 @@ pub const FILES: &[(&str, Put)] = &[
     ("no CSR", |at, _, good| edited(at, good, "BEGIN CERTIFICATE REQUEST", "BEGIN CERTIFICATE")),
 ];
 
-fn plain(at: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+fn write_with_mode(at: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     fs::write(at, bytes)?;
     fs::set_permissions(at, fs::Permissions::from_mode(mode))
 }
@@ -203,7 +203,7 @@ fn edited(at: &Path, good: &[u8], from: &str, to: &str) -> io::Result<()> {
 fn edited_bytes(at: &Path, good: &[u8], from: &[u8], to: &[u8]) -> io::Result<()> {
     let start = good.windows(from.len()).position(|window| window == from).ok_or(io::ErrorKind::NotFound)?;
     let (head, rest) = good.split_at(start);
-    plain(at, &[head, to, rest.get(from.len()..).unwrap_or_default()].concat(), 0o640)
+    write_with_mode(at, &[head, to, rest.get(from.len()..).unwrap_or_default()].concat(), 0o640)
 }
 
 /// Falsifies a well-formed request, with another node to borrow values from.
@@ -232,32 +232,32 @@ type Change = fn(&mut Journal, &NodeId);
 /// What a journal may claim about a requesting node, each with the field that the answer must name.
 pub const ROWS: &[(&str, &str, Change)] = &[
     ("only approved", "phase", |journal, id| {
-        devices(journal, id, |device| device.phase = DevicePhase::Approved);
-        tasks(journal, id, |task| (task.phase, task.grant) = (TaskPhase::Approved, None));
+        change_machine(journal, id, |machine| machine.phase = MachinePhase::Approved);
+        change_tasks(journal, id, |task| (task.phase, task.grant) = (TaskPhase::Approved, None));
     }),
     ("still installing", "phase", |journal, id| {
-        devices(journal, id, |device| device.phase = DevicePhase::Installing);
-        tasks(journal, id, |task| task.phase = TaskPhase::Installing);
+        change_machine(journal, id, |machine| machine.phase = MachinePhase::Installing);
+        change_tasks(journal, id, |task| task.phase = TaskPhase::Installing);
     }),
     ("failed", "phase", |journal, id| {
-        devices(journal, id, |device| device.phase = DevicePhase::Failed);
-        tasks(journal, id, |task| task.phase = TaskPhase::Failed);
+        change_machine(journal, id, |machine| machine.phase = MachinePhase::Failed);
+        change_tasks(journal, id, |task| task.phase = TaskPhase::Failed);
     }),
     ("other hardware", "inventoryRevision", |journal, id| {
-        devices(journal, id, |device| device.inventory_revision += 1);
+        change_machine(journal, id, |machine| machine.inventory_revision += 1);
     }),
     ("nobody", "nodeId", |journal, id| {
-        journal.devices.retain(|device| device.device_id != *id);
-        journal.tasks.retain(|task| task.device_id != *id);
+        journal.machines.retain(|machine| machine.machine_id != *id);
+        journal.tasks.retain(|task| task.machine_id != *id);
     }),
 ];
 
-fn devices(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::DeviceRow)) {
-    journal.devices.iter_mut().filter(|device| device.device_id == *id).for_each(change);
+fn change_machine(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::MachineRow)) {
+    journal.machines.iter_mut().filter(|machine| machine.machine_id == *id).for_each(change);
 }
 
-fn tasks(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::TaskRow)) {
-    journal.tasks.iter_mut().filter(|task| task.device_id == *id).for_each(change);
+fn change_tasks(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::TaskRow)) {
+    journal.tasks.iter_mut().filter(|task| task.machine_id == *id).for_each(change);
 }
 
 /// Replaces the journal at a path, given the true journal and the bytes of an earlier one.
@@ -265,46 +265,48 @@ type Forge = fn(&Path, &Journal, &[u8]) -> io::Result<()>;
 
 /// Journals on which the worker must sign nothing, each with the worker's message.
 pub const JOURNALS: &[(&str, &str, Forge)] = &[
-    ("rolled back", "generation", |at, _, earlier| renamed(at, earlier)),
+    ("rolled back", "generation", |at, _, earlier| replace_by_rename(at, earlier)),
     ("rolled back by one", "generation", |at, now, _| {
         let mut journal = now.clone();
         journal.generation -= 1;
-        renamed(at, &bytes(&journal))
+        replace_by_rename(at, &bytes(&journal))
     }),
     ("other events", "generation", |at, now, _| {
-        let mut journal = Journal { devices: now.devices.clone(), tasks: now.tasks.clone(), ..Journal::empty() };
+        let mut journal = Journal { machines: now.machines.clone(), tasks: now.tasks.clone(), ..Journal::empty() };
         for _ in 0..now.last_event_id + 3 {
             let actor = now.events.first().map(|event| event.actor.clone()).ok_or(io::ErrorKind::NotFound)?;
             let at = UnixTime::from_secs(1_700_000_000);
-            let _ = journal.record(Event::new(at, Act::WindowExpired, actor));
+            let _ = journal.record(Event::new(at, AuditAction::WindowExpired, actor));
         }
         journal.generation = now.generation + 10;
-        renamed(at, &bytes(&journal))
+        replace_by_rename(at, &bytes(&journal))
     }),
     ("an event changed", "journal", |at, now, _| {
-        renamed(at, &replaced(&bytes(now), "AdmissionExpired", "AdmissionOpened"))
+        replace_by_rename(at, &replaced(&bytes(now), "AdmissionExpired", "AdmissionOpened"))
     }),
     ("another chain head", "journal", |at, now, _| {
         let mut journal = now.clone();
         journal.chain_head = lucia_proto::base::digest::Digest::of(b"mine");
-        renamed(at, &bytes(&journal))
+        replace_by_rename(at, &bytes(&journal))
     }),
     ("a device twice", "journal", |at, now, _| {
         let mut journal = now.clone();
-        journal.devices.extend(now.devices.clone());
-        renamed(at, &bytes(&journal))
+        journal.machines.extend(now.machines.clone());
+        replace_by_rename(at, &bytes(&journal))
     }),
-    ("version 5", "journal", |at, now, _| renamed(at, &replaced(&bytes(now), r#""version":4"#, r#""version":5"#))),
+    ("version 5", "journal", |at, now, _| {
+        replace_by_rename(at, &replaced(&bytes(now), r#""version":4"#, r#""version":5"#))
+    }),
     ("a generation beyond 2^53", "journal", |at, now, _| {
         let was = format!(r#""generation":{}"#, now.generation);
-        renamed(at, &replaced(&bytes(now), &was, r#""generation":9007199254740993"#))
+        replace_by_rename(at, &replaced(&bytes(now), &was, r#""generation":9007199254740993"#))
     }),
-    ("cut", "journal", |at, now, _| renamed(at, bytes(now).get(..200).unwrap_or_default())),
-    ("empty", "journal", |at, _, _| renamed(at, b"")),
+    ("cut", "journal", |at, now, _| replace_by_rename(at, bytes(now).get(..200).unwrap_or_default())),
+    ("empty", "journal", |at, _, _| replace_by_rename(at, b"")),
     ("gone", "journal", |at, _, _| fs::remove_file(at)),
     ("a link to itself as it was", "journal", |at, now, _| {
         let beside = at.with_extension("beside");
-        plain(&beside, &bytes(now), 0o640)?;
+        write_with_mode(&beside, &bytes(now), 0o640)?;
         fs::remove_file(at)?;
         symlink(&beside, at)
     }),
@@ -327,8 +329,8 @@ fn replaced(bytes: &[u8], from: &str, to: &str) -> Vec<u8> {
     String::from_utf8_lossy(bytes).replacen(from, to, 1).into_bytes()
 }
 
-fn renamed(at: &Path, bytes: &[u8]) -> io::Result<()> {
+fn replace_by_rename(at: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = at.with_extension("beside");
-    plain(&beside, bytes, 0o640)?;
+    write_with_mode(&beside, bytes, 0o640)?;
     fs::rename(beside, at)
 }

@@ -23,7 +23,7 @@ const OF_PID_1: &str = "/run/lucia/boot/agent/lucia-node-agent";
 /// The bind mounts: kernel files and the C library's directories.
 const BOUND: [&str; 4] = ["proc", "lib", "lib64", "dev/null"];
 
-/// The machine. Nothing can be started in it if something is [`missing`].
+/// The machine. Nothing can be started in it if something is [`unavailable_reason`].
 pub struct Jail {
     root: PathBuf,
     /// The agent's binary.
@@ -32,7 +32,7 @@ pub struct Jail {
 
 /// Returns the reason, if any, why an agent cannot be started in a chroot here.
 #[must_use]
-pub fn missing() -> Option<&'static str> {
+pub fn unavailable_reason() -> Option<&'static str> {
     if !Uid::effective().is_root() {
         return Some("it takes root to give an agent a root of its own");
     }
@@ -54,7 +54,7 @@ impl Jail {
     ///
     /// # Errors
     /// When a directory cannot be created.
-    pub fn lay(root: &Path, program: &Path) -> io::Result<Self> {
+    pub fn create(root: &Path, program: &Path) -> io::Result<Self> {
         let jail = Self { root: root.to_owned(), program: program.to_owned() };
         for dir in ["etc/lucia", "etc/ssh/lucia-authorized-keys", "etc/ssh/sshd_config.d", "etc/sssd", "run", "tmp"] {
             jail.dir(dir)?;

@@ -3,10 +3,10 @@
 
 pub mod cgroup;
 pub mod fuzz;
+pub mod generated_fleet;
 pub mod hostile_controller;
 pub mod hostile_queue;
 pub mod jail;
-pub mod laid;
 pub mod load;
 pub mod programs;
 pub mod sim;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::client::TlsStream;
 
-use crate::cgroup::Limited;
+use crate::cgroup::MemoryCgroup;
 use crate::programs::{Running, Site};
 use crate::sim::{Dialer, Failure};
 
@@ -47,8 +47,8 @@ pub fn unit_files() -> Result<u64, Failure> {
 ///
 /// # Errors
 /// When it cannot be started.
-pub fn start_limited(site: &Site, cgroup: &Limited) -> Result<Running, Failure> {
-    let (door, config) = (cgroup.door(), site.file("controller.toml"));
+pub fn start_limited(site: &Site, cgroup: &MemoryCgroup) -> Result<Running, Failure> {
+    let (door, config) = (cgroup.procs_file(), site.file("controller.toml"));
     let program = site.bin.join("lucia-controller");
     let (door, program) = (door.to_string_lossy(), program.to_string_lossy());
     let join = "echo $$ > \"$0\" && exec \"$@\"";
@@ -60,7 +60,7 @@ pub fn start_limited(site: &Site, cgroup: &Limited) -> Result<Running, Failure> 
 ///
 /// # Errors
 /// When the process is gone.
-pub fn peak(pid: i32) -> Result<u64, Failure> {
+pub fn peak_memory(pid: i32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
@@ -68,7 +68,7 @@ pub fn peak(pid: i32) -> Result<u64, Failure> {
 
 /// What a stranger sends on each connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Half {
+pub enum PartialRequest {
     /// A maximum-size discovery without its last byte.
     Discovery,
     /// A head of nearly the maximum size and a full small body, then part of one TLS record.
@@ -76,7 +76,7 @@ pub enum Half {
 }
 
 /// Fills every slot for strangers with an unfinished request until `end`, and reopens refused or closed connections.
-pub async fn strangers(target: &Dialer, half: Half, end: Instant) -> u32 {
+pub async fn flood_with_strangers(target: &Dialer, half: PartialRequest, end: Instant) -> u32 {
     let mut all = JoinSet::new();
     for host in 1..=ADDRESSES {
         let target = target.from_source(IpAddr::V4(Ipv4Addr::new(127, 3, 0, host)));
@@ -92,10 +92,10 @@ pub async fn strangers(target: &Dialer, half: Half, end: Instant) -> u32 {
 }
 
 /// Returns how many partial requests were sent.
-async fn stranger(target: Dialer, half: Half, end: Instant) -> u32 {
+async fn stranger(target: Dialer, half: PartialRequest, end: Instant) -> u32 {
     let mut sent = 0;
     while Instant::now() < end {
-        if let Ok(Ok(stream)) = timeout_at(end, target.secure()).await
+        if let Ok(Ok(stream)) = timeout_at(end, target.connect_tls()).await
             && let Ok(Ok(stream)) = timeout_at(end, send(stream, half)).await
         {
             sent += 1;
@@ -108,10 +108,10 @@ async fn stranger(target: Dialer, half: Half, end: Instant) -> u32 {
     sent
 }
 
-async fn send(mut stream: TlsStream<TcpStream>, half: Half) -> std::io::Result<TlsStream<TcpStream>> {
+async fn send(mut stream: TlsStream<TcpStream>, half: PartialRequest) -> std::io::Result<TlsStream<TcpStream>> {
     let (filler, length) = match half {
-        Half::Discovery => (0, DISCOVER_BODY_MAX),
-        Half::Buffers => (31 * 1024, 8 * 1024),
+        PartialRequest::Discovery => (0, DISCOVER_BODY_MAX),
+        PartialRequest::Buffers => (31 * 1024, 8 * 1024),
     };
     let head = format!(
         "POST /api/boot/discover HTTP/1.1\r\nHost: controller.test\r\nX-Filler: {}\r\nContent-Type: application/json\r\n\
@@ -124,7 +124,7 @@ async fn send(mut stream: TlsStream<TcpStream>, half: Half) -> std::io::Result<T
         stream.write_all(part).await?;
     }
     stream.flush().await?;
-    if half == Half::Buffers {
+    if half == PartialRequest::Buffers {
         // A 16 KiB record without its end, which the peer buffers until it is complete.
         let (tcp, _) = stream.get_mut();
         tcp.write_all(&[&[23, 3, 3, 0x40, 0x10][..], &[7; 16 * 1024]].concat()).await?;

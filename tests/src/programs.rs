@@ -27,7 +27,7 @@ fn command(program: &Path) -> Command {
 }
 
 /// How long a program may take to finish, or to exit after being asked to.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval.
 const STEP: Duration = Duration::from_millis(10);
 
@@ -36,31 +36,31 @@ const STEP: Duration = Duration::from_millis(10);
 /// # Errors
 /// When it cannot be started, times out or does not exit with 0. The error includes its output.
 pub fn run(program: &Path, args: &[&str]) -> Result<Output, Failure> {
-    run_within(program, args, PATIENCE)
+    run_within(program, args, TIMEOUT)
 }
 
-/// Runs `program` to completion, for `patience` at most.
+/// Runs `program` to completion, for `timeout` at most.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_within(program: &Path, args: &[&str], patience: Duration) -> Result<Output, Failure> {
+pub fn run_within(program: &Path, args: &[&str], timeout: Duration) -> Result<Output, Failure> {
     let mut command = command(program);
     let child = command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let output = output_of(child, patience)?;
+    let output = output_of(child, timeout)?;
     if output.status.success() {
         return Ok(output);
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{} {}: {}: {said}", program.display(), args.join(" "), output.status).into())
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{} {}: {}: {stderr}", program.display(), args.join(" "), output.status).into())
 }
 
 /// Waits for a program and collects its piped output. On timeout it is killed, which shows in its status.
-fn output_of(child: Child, patience: Duration) -> io::Result<Output> {
+fn output_of(child: Child, timeout: Duration) -> io::Result<Output> {
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or(i32::MAX));
     let (done, is_done) = mpsc::channel::<()>();
     let guard = thread::spawn(move || {
         // Nothing is ever sent: the sender is dropped once the program has been reaped.
-        if is_done.recv_timeout(patience) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if is_done.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
             let _ = kill(pid, Signal::SIGKILL);
         }
     });
@@ -104,20 +104,20 @@ impl Running {
 
     /// Returns its output so far.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
 impl Running {
     /// Asks it to exit and waits. After a minute, kills it and reports that.
-    pub fn end(&mut self) {
+    pub fn terminate(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             // It may have just exited by itself.
             let _ = kill(Pid::from_raw(self.pid()), Signal::SIGTERM);
         }
-        if self.ended().is_none() {
-            eprintln!("{}: no end within a minute of SIGTERM: {}", self.log.display(), self.said());
+        if self.wait_for_exit().is_none() {
+            eprintln!("{}: no end within a minute of SIGTERM: {}", self.log.display(), self.output());
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
@@ -129,8 +129,8 @@ impl Running {
     }
 
     /// Waits up to a minute for it to exit, and returns its status.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
-        for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+    pub fn wait_for_exit(&mut self) -> Option<ExitStatus> {
+        for _ in 0..TIMEOUT.as_millis() / STEP.as_millis() {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Some(status);
             }
@@ -143,7 +143,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 
@@ -189,7 +189,7 @@ impl Site {
     ///
     /// # Errors
     /// When a directory cannot be created or `init` fails.
-    pub fn lay(bin: &Path, name: &str, devices: usize, admission: &str) -> Result<Self, Failure> {
+    pub fn create(bin: &Path, name: &str, machines: usize, admission: &str) -> Result<Self, Failure> {
         let dir = Scratch::new(name)?;
         let at = |sub: &str| dir.path().join(sub);
         let (uid, gid) = (Uid::effective(), Gid::effective());
@@ -214,7 +214,7 @@ impl Site {
             format!(
                 "listen = \"{address}\"\nnames = [\"{CONTROLLER_NAME}\"]\nstate-dir = {:?}\nroot-file = {:?}\nsocket = {:?}\n\
                  group = \"{gid}\"\nworker-user = \"{uid}\"\nallowed-networks = [\"127.0.0.0/8\"]\n\
-                 [limits]\ndevices = {devices}\ntasks = {devices}\n[connections]\nmax = 8192\nper-source = 8192\n",
+                 [limits]\ndevices = {machines}\ntasks = {machines}\n[connections]\nmax = 8192\nper-source = 8192\n",
                 at("controller"),
                 at("worker/ca/root.pem"),
                 at("controller.sock"),
@@ -297,6 +297,7 @@ impl Site {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Err(format!("not up after 20 s: {last}\nworker: {}\ncontroller: {}", worker.said(), controller.said()).into())
+        Err(format!("not up after 20 s: {last}\nworker: {}\ncontroller: {}", worker.output(), controller.output())
+            .into())
     }
 }

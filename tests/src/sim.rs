@@ -18,21 +18,21 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent::features;
 use lucia_proto::node::answer::SignedAnswer;
-use lucia_proto::node::asks::AskAnswer;
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::node::first_contact::{Discovered, Installation};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::node::report::{
-    BodyCall, BodyProof, DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall,
-    PROOF_HEADER, Progress, Proof, Purpose, Question, Report,
+    BareReport, BodyCall, BodyProof, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall,
+    NodeCall, PROOF_HEADER, Progress, Proof, Purpose, Report,
 };
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
 use lucia_proto::node::results::{JobResult, ResultsBody};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::csr;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -58,9 +58,9 @@ pub struct Dialer {
 }
 
 /// The response timeout: longer than any of the controller's deadlines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn silent(target: &Dialer, what: &str) -> Failure {
+fn timeout_error(target: &Dialer, what: &str) -> Failure {
     format!("{} {what} within a minute", target.address).into()
 }
 
@@ -95,8 +95,9 @@ impl Dialer {
         if let Some(source) = self.source {
             socket.bind(SocketAddr::new(source, 0))?;
         }
-        let tcp =
-            timeout(PATIENCE, socket.connect(self.address)).await.map_err(|_| silent(self, "took no connection"))??;
+        let tcp = timeout(TIMEOUT, socket.connect(self.address))
+            .await
+            .map_err(|_| timeout_error(self, "took no connection"))??;
         tcp.set_nodelay(true)?;
         Ok(tcp)
     }
@@ -105,17 +106,17 @@ impl Dialer {
     ///
     /// # Errors
     /// When the connection fails.
-    pub async fn secure(&self) -> Result<TlsStream<TcpStream>, Failure> {
+    pub async fn connect_tls(&self) -> Result<TlsStream<TcpStream>, Failure> {
         let tls = self.tls.connect(self.name.clone(), self.dial().await?);
-        Ok(timeout(PATIENCE, tls).await.map_err(|_| silent(self, "ended no TLS handshake"))??)
+        Ok(timeout(TIMEOUT, tls).await.map_err(|_| timeout_error(self, "ended no TLS handshake"))??)
     }
 
-    /// Like [`Dialer::secure`], for a test that expects no answer.
+    /// Like [`Dialer::connect_tls`], for a test that expects no answer.
     ///
     /// # Errors
     /// When the connection is not established within `limit`.
-    pub async fn secure_within(&self, limit: Duration) -> Result<TlsStream<TcpStream>, Failure> {
-        timeout(limit, self.secure()).await?
+    pub async fn connect_tls_within(&self, limit: Duration) -> Result<TlsStream<TcpStream>, Failure> {
+        timeout(limit, self.connect_tls()).await?
     }
 
     /// Opens a new connection.
@@ -123,7 +124,7 @@ impl Dialer {
     /// # Errors
     /// When the connection fails.
     pub async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, Failure> {
-        let tls = self.secure().await?;
+        let tls = self.connect_tls().await?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(async move {
             // The error is returned by the request that hit it.
@@ -146,7 +147,7 @@ pub struct SimResponse {
 /// A machine with a key and a connection.
 pub struct SimNode {
     /// Its key.
-    pub key: NodeKey,
+    pub key: PrivateKey,
     /// Its id.
     pub id: NodeId,
     /// Its name.
@@ -170,10 +171,10 @@ pub struct SimNode {
 ///
 /// # Errors
 /// Never for these numbers.
-pub fn key_of(number: u32) -> Result<NodeKey, Failure> {
+pub fn key_of(number: u32) -> Result<PrivateKey, Failure> {
     let mut bytes = [1; 32];
     bytes[28..].copy_from_slice(&number.to_be_bytes());
-    Ok(NodeKey::from_random(&bytes.into()).ok_or("no key")?)
+    Ok(PrivateKey::from_random(&bytes.into()).ok_or("no key")?)
 }
 
 /// The name of the `number`th machine.
@@ -232,7 +233,7 @@ impl SimNode {
 
     /// Whether its connection is closed.
     #[must_use]
-    pub fn is_cut(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         self.sender.is_closed()
     }
 
@@ -262,8 +263,8 @@ impl SimNode {
     /// # Errors
     /// When it is refused.
     pub async fn install(&mut self) -> Result<TaskId, Failure> {
-        let report = Question { node_id: self.id.clone(), purpose: Purpose::Installation };
-        let proof = self.sign(&report, Endpoint::DeviceChallenge).await?;
+        let report = BareReport { node_id: self.id.clone(), purpose: Purpose::Installation };
+        let proof = self.sign(&report, Endpoint::MachineChallenge).await?;
         let header = HeaderProof { certificate_pem: None, proof }.to_header();
         let answer = self.send::<()>(Endpoint::Installation, None, Some(header)).await?;
         let approved: Installation = expect(&answer, StatusCode::OK)?;
@@ -274,11 +275,11 @@ impl SimNode {
             inventory_revision: approved.inventory_revision,
             disk_id: approved.disk_id,
         };
-        self.device_call(Endpoint::Grant, &grant).await?;
-        for phase in [DevicePhase::Installing, DevicePhase::AwaitingEnrollment] {
+        self.machine_call(Endpoint::Grant, &grant).await?;
+        for phase in [MachinePhase::Installing, MachinePhase::AwaitingEnrollment] {
             let node_id = self.id.clone();
             let report = Progress { node_id, purpose: Purpose::Progress, phase, message: "simulated".to_owned() };
-            self.device_call(Endpoint::Progress, &report).await?;
+            self.machine_call(Endpoint::Progress, &report).await?;
         }
         Ok(approved.task_id)
     }
@@ -301,7 +302,7 @@ impl SimNode {
             task_id: task_id.clone(),
             csr_pem: csr::build(&self.id, &self.hostname, &self.key),
         };
-        let answer = self.device_call(Endpoint::Enroll, &report).await?;
+        let answer = self.machine_call(Endpoint::Enroll, &report).await?;
         if answer.status == StatusCode::ACCEPTED {
             return Ok(false);
         }
@@ -346,11 +347,11 @@ impl SimNode {
     ///
     /// # Errors
     /// When it is refused.
-    pub async fn answer(&mut self, answer: AskAnswer) -> Result<(), Failure> {
+    pub async fn answer(&mut self, answer: QueryAnswer) -> Result<(), Failure> {
         self.results(None, Some(answer)).await
     }
 
-    async fn results(&mut self, result: Option<JobResult>, answer: Option<AskAnswer>) -> Result<(), Failure> {
+    async fn results(&mut self, result: Option<JobResult>, answer: Option<QueryAnswer>) -> Result<(), Failure> {
         let (running, results, answers) =
             (Default::default(), result.into_iter().collect(), answer.into_iter().collect());
         let body = serde_json::to_string(&ResultsBody { start_id: self.start_id.clone(), running, results, answers })?;
@@ -450,9 +451,9 @@ impl SimNode {
         expect(&answer, StatusCode::OK)
     }
 
-    async fn device_call<T: Report>(&mut self, endpoint: Endpoint, report: &T) -> Result<SimResponse, Failure> {
-        let proof = self.sign(report, Endpoint::DeviceChallenge).await?;
-        let answer = self.send(endpoint, Some(&DeviceCall { proof }), None).await?;
+    async fn machine_call<T: Report>(&mut self, endpoint: Endpoint, report: &T) -> Result<SimResponse, Failure> {
+        let proof = self.sign(report, Endpoint::MachineChallenge).await?;
+        let answer = self.send(endpoint, Some(&MachineCall { proof }), None).await?;
         if answer.status.is_success() { Ok(answer) } else { Err(refusal(&answer)) }
     }
 
@@ -482,7 +483,8 @@ impl SimNode {
             self.sender.ready().await?;
             self.sender.send_request(request).await
         };
-        let response = timeout(PATIENCE, answered).await.map_err(|_| silent(&self.target, "gave no answer"))??;
+        let response =
+            timeout(TIMEOUT, answered).await.map_err(|_| timeout_error(&self.target, "gave no answer"))??;
         let next = response
             .headers()
             .get(NEXT_CHALLENGE_HEADER)
@@ -490,9 +492,9 @@ impl SimNode {
             .and_then(|value| NextChallenge::from_header(value).ok())
             .map(NextChallenge::challenge);
         let status = response.status();
-        let body = timeout(PATIENCE, response.into_body().collect())
+        let body = timeout(TIMEOUT, response.into_body().collect())
             .await
-            .map_err(|_| silent(&self.target, "ended no answer"))??;
+            .map_err(|_| timeout_error(&self.target, "ended no answer"))??;
         let body = body.to_bytes();
         self.next.clone_from(&next);
         Ok(SimResponse { status, next, body })

@@ -26,15 +26,15 @@ type Path = Vec<String>;
 #[derive(Default)]
 struct Module {
     names: BTreeSet<Path>,
-    passes_on: BTreeMap<String, Path>,
+    reexports: BTreeMap<String, Path>,
 }
 
-struct Reader<'m> {
+struct ImportVisitor<'m> {
     at: &'m Path,
     module: Module,
 }
 
-impl Reader<'_> {
+impl ImportVisitor<'_> {
     /// Resolves a path from the crate's root. A path into another crate matches nothing below this module, so it
     /// resolves to this file.
     fn absolute(&self, parts: &[String]) -> Path {
@@ -55,11 +55,13 @@ impl Reader<'_> {
         }
     }
 
-    fn tree(&mut self, before: &[String], tree: &syn::UseTree, is_public: bool) {
+    fn collect_use_tree(&mut self, before: &[String], tree: &syn::UseTree, is_public: bool) {
         let with = |ident: &syn::Ident| [before, &[ident.to_string()]].concat();
         let (parts, name) = match tree {
-            syn::UseTree::Path(path) => return self.tree(&with(&path.ident), &path.tree, is_public),
-            syn::UseTree::Group(group) => return group.items.iter().for_each(|one| self.tree(before, one, is_public)),
+            syn::UseTree::Path(path) => return self.collect_use_tree(&with(&path.ident), &path.tree, is_public),
+            syn::UseTree::Group(group) => {
+                return group.items.iter().for_each(|one| self.collect_use_tree(before, one, is_public));
+            }
             syn::UseTree::Name(name) if name.ident == "self" => (before.to_vec(), before.last().cloned()),
             syn::UseTree::Name(name) => (with(&name.ident), Some(name.ident.to_string())),
             syn::UseTree::Rename(rename) => (with(&rename.ident), Some(rename.rename.to_string())),
@@ -67,7 +69,7 @@ impl Reader<'_> {
         };
         let path = self.absolute(&parts);
         match name {
-            Some(name) if is_public => _ = self.module.passes_on.insert(name, path),
+            Some(name) if is_public => _ = self.module.reexports.insert(name, path),
             // Glob re-exports are not followed; we have none.
             None if is_public => {}
             _ => _ = self.module.names.insert(path),
@@ -75,7 +77,7 @@ impl Reader<'_> {
     }
 }
 
-fn is_of_tests(attributes: &[syn::Attribute]) -> bool {
+fn is_test_only(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|one| {
         let of_tests =
             one.path().is_ident("test") || one.path().segments.last().is_some_and(|last| last.ident == "test");
@@ -87,17 +89,17 @@ fn is_of_tests(attributes: &[syn::Attribute]) -> bool {
     })
 }
 
-impl<'ast> Visit<'ast> for Reader<'_> {
+impl<'ast> Visit<'ast> for ImportVisitor<'_> {
     fn visit_item_mod(&mut self, item: &'ast syn::ItemMod) {
-        if !is_of_tests(&item.attrs) {
+        if !is_test_only(&item.attrs) {
             visit::visit_item_mod(self, item);
         }
     }
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
-        if !is_of_tests(&item.attrs) {
+        if !is_test_only(&item.attrs) {
             let is_public = !matches!(item.vis, syn::Visibility::Inherited);
-            self.tree(&[], &item.tree, is_public);
+            self.collect_use_tree(&[], &item.tree, is_public);
         }
     }
 
@@ -113,7 +115,7 @@ impl<'ast> Visit<'ast> for Reader<'_> {
 }
 
 /// Returns the files that each file of a crate depends on. `sources` maps names below the source folder to their text.
-fn arrows(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<String>> {
+fn dependency_graph(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<String>> {
     let mut modules: BTreeMap<Path, (String, Module)> = BTreeMap::new();
     for (file, text) in sources {
         let at: Path = file.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
@@ -122,7 +124,7 @@ fn arrows(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<Strin
             _ => at,
         };
         let parsed = syn::parse_file(text).unwrap_or_else(|error| panic!("{file}: {error}"));
-        let mut reader = Reader { at: &at, module: Module::default() };
+        let mut reader = ImportVisitor { at: &at, module: Module::default() };
         reader.visit_file(&parsed);
         let module = reader.module;
         // Both main.rs and lib.rs are crate roots, but other files refer to the library.
@@ -134,7 +136,7 @@ fn arrows(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<Strin
         let mut path = path.clone();
         for _ in 0..8 {
             let (at, module) = (0..=path.len()).rev().find_map(|len| modules.get(&path[..len]).map(|it| (len, it)))?;
-            let next = path.get(at).and_then(|name| module.1.passes_on.get(name));
+            let next = path.get(at).and_then(|name| module.1.reexports.get(name));
             match next {
                 Some(next) if *next != path => path = [next.as_slice(), &path[at + 1..]].concat(),
                 _ => return Some(module.0.clone()),
@@ -150,7 +152,7 @@ fn arrows(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<Strin
 }
 
 /// Returns each group of mutually dependent files once.
-fn circles(arrows: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
+fn find_cycles(arrows: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
     let reached = |from: &String| {
         let (mut seen, mut todo) = (BTreeSet::new(), vec![from]);
         while let Some(file) = todo.pop() {
@@ -174,18 +176,18 @@ fn sources(folder: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn no_two_files_need_each_other() {
+fn no_files_depend_on_each_other() {
     for folder in CRATES {
-        let found = circles(&arrows(&sources(folder)));
+        let found = find_cycles(&dependency_graph(&sources(folder)));
         assert!(found.is_empty(), "{folder}: files in circles: {found:#?}");
     }
 }
 
 #[test]
-fn a_circle_made_on_purpose_is_seen() {
+fn deliberate_cycle_is_detected() {
     let made = |one: &str, other: &str| {
         let texts = [("lib.rs", "mod a; mod b; pub use b::B;"), ("a.rs", one), ("b.rs", other)];
-        circles(&arrows(&texts.map(|(file, text)| (file.to_owned(), text.to_owned())).into()))
+        find_cycles(&dependency_graph(&texts.map(|(file, text)| (file.to_owned(), text.to_owned())).into()))
     };
     let circle = [["a.rs", "b.rs"]];
     assert_eq!(made("use crate::b::B;", "fn b() { super::a::a() }"), circle);

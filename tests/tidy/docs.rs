@@ -35,12 +35,19 @@ fn links(doc: &str) -> Vec<String> {
 
 /// The anchor that GitHub and GitLab give a heading.
 fn anchor(heading: &str) -> String {
-    let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
-    heading.trim_start_matches('#').trim().to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")
+    let is_allowed = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+    heading
+        .trim_start_matches('#')
+        .trim()
+        .to_lowercase()
+        .chars()
+        .filter(is_allowed)
+        .collect::<String>()
+        .replace(' ', "-")
 }
 
 #[test]
-fn every_root_document_is_there() {
+fn every_root_document_exists() {
     for name in DOCS.iter().chain(&["LICENSE-MIT", "LICENSE-APACHE"]) {
         assert!(tree::root().join(name).is_file(), "{name} is missing");
     }
@@ -63,7 +70,7 @@ fn every_path_the_documents_name_exists() {
 
 // spec: IM-20
 #[test]
-fn every_link_of_the_documents_leads_to_a_file_and_its_heading() {
+fn document_links_resolve_to_files_and_headings() {
     let (mut seen, mut broken) = (0, Vec::new());
     for doc in documents() {
         for link in links(&doc).into_iter().filter(|link| !link.starts_with("https://")) {
@@ -82,7 +89,7 @@ fn every_link_of_the_documents_leads_to_a_file_and_its_heading() {
 
 // spec: IM-21
 #[test]
-fn the_index_lists_every_guide_and_pictures_are_used_and_small() {
+fn guides_are_indexed_and_pictures_are_used_and_small() {
     let (index, all) = (links("docs/README.md"), documents().iter().flat_map(|doc| links(doc)).collect::<Vec<_>>());
     let mut bytes = 0;
     for path in tree::files() {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lucia_agent::client::{CallError, cure};
+use lucia_agent::client::{CallError, hint};
 use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::limits;
-use lucia_proto::base::text::span;
+use lucia_proto::base::text::format_duration;
 use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::orders::OrderCode;
 use serde_json::Value;
@@ -37,9 +37,10 @@ fn envelope(name: &str) -> String {
     format!("{}\n{}", vector(name), fenced("json", &String::from_utf8_lossy(&payload)))
 }
 
-fn calls() -> String {
+fn calls_table() -> String {
     let row = |call: &Endpoint| {
-        let name = format!("{call:?}").chars().fold(String::new(), |mut name, letter| {
+        // The protocol says "device" where the code says "machine".
+        let name = format!("{call:?}").replace("Machine", "Device").chars().fold(String::new(), |mut name, letter| {
             name.extend((letter.is_uppercase() && !name.is_empty()).then_some('-'));
             name.push(letter.to_ascii_lowercase());
             name
@@ -47,7 +48,7 @@ fn calls() -> String {
         let who = match call.caller() {
             Caller::Anyone => "anyone",
             Caller::WindowOpen => "anyone, while the window is open",
-            Caller::Device => "a discovered key, with a proof",
+            Caller::Machine => "a discovered key, with a proof",
             Caller::Node => "a node, with a proof and its certificate",
         };
         [name, format!("`{} {}`", call.method(), call.path()), who.to_owned(), call.body_max().to_string()]
@@ -56,12 +57,12 @@ fn calls() -> String {
 }
 
 /// Returns the fix for a code that only people's calls return. The agent has the fixes for the others.
-const fn people_cure(code: Code) -> Option<&'static str> {
+const fn people_hint(code: Code) -> Option<&'static str> {
     Some(match code {
         Code::InvalidOnboardingRequest => "correct the value that the message names",
         Code::ActorRequired => "run `luciactl login`, and have your key approved on the worker's host",
         Code::RoleRequired => "use an owner's key instead of a viewer's key or a token",
-        Code::DeviceNotFound | Code::NotPending | Code::NotRejected | Code::DiscoveryExpired => {
+        Code::MachineNotFound | Code::NotPending | Code::NotRejected | Code::DiscoveryExpired => {
             "check the machine's state with `luciactl machines`"
         }
         Code::UnknownNode | Code::NotFrozen => "check the node's name and state with `luciactl nodes`",
@@ -73,7 +74,7 @@ const fn people_cure(code: Code) -> Option<&'static str> {
             "list them again; it may have expired or been removed"
         }
         Code::ResultNotFound => "check the order's progress with `luciactl orders result CODE`",
-        Code::IntentRefused => "look up the code from the message in the next table",
+        Code::OrderRefused => "look up the code from the message in the next table",
         Code::OwnersSign => "run the command as an owner, after `luciactl login`",
         Code::NoRoster => "add the first owner: run `luciactl login`, and approve the key on the worker's host",
         Code::AskFailed => "read the node's reason in the message",
@@ -87,7 +88,7 @@ const fn people_cure(code: Code) -> Option<&'static str> {
     })
 }
 
-fn codes() -> String {
+fn codes_table() -> String {
     let row = |code: &Code| {
         let action = match code.agent_action() {
             AgentAction::SignAgain => "sign again",
@@ -96,28 +97,28 @@ fn codes() -> String {
             AgentAction::Hourly => "retry rarely",
             AgentAction::Report => "fix the client",
         };
-        [format!("`{}`", code.as_str()), code.status().to_string(), code.words().to_owned(), action.to_owned()]
+        [format!("`{}`", code.as_str()), code.status().to_string(), code.describe().to_owned(), action.to_owned()]
     };
     table(
         ["code", "status", "meaning", "action"],
-        Code::ALL.iter().filter(|code| people_cure(**code).is_none()).map(row),
+        Code::ALL.iter().filter(|code| people_hint(**code).is_none()).map(row),
     )
 }
 
-fn cures() -> String {
+fn hints_table() -> String {
     let row = |code: &Code| {
         let refused = CallError::Refused { code: *code, message: String::new(), retry_after: None };
-        let cure = people_cure(*code).unwrap_or_else(|| cure::of(&refused));
-        [format!("`{}`", code.as_str()), code.words().to_owned(), cure.to_owned()]
+        let hint = people_hint(*code).unwrap_or_else(|| hint::for_error(&refused));
+        [format!("`{}`", code.as_str()), code.describe().to_owned(), hint.to_owned()]
     };
     let mut rows: Vec<_> = Code::ALL.iter().map(row).collect();
     rows.sort();
     table(["code", "meaning", "what to do"], rows)
 }
 
-fn order_cures() -> String {
+fn order_hints_table() -> String {
     let mut rows: Vec<_> =
-        OrderCode::ALL.iter().map(|code| [format!("`{}`", code.as_str()), code.cure().to_owned()]).collect();
+        OrderCode::ALL.iter().map(|code| [format!("`{}`", code.as_str()), code.hint().to_owned()]).collect();
     rows.sort();
     table(["code", "what to do"], rows)
 }
@@ -155,7 +156,7 @@ fn limit_table() -> String {
         ("outcomes in a heartbeat", limits::OUTCOMES_MAX),
         ("results in a call", limits::RESULTS_PER_CALL_MAX),
         ("running jobs in a call", limits::JOBS_RUNNING_MAX),
-        ("asks or answers in a call", limits::ASKS_MAX),
+        ("asks or answers in a call", limits::QUERIES_MAX),
         ("machines from one address that wait for approval", limits::DISCOVERED_PER_SOURCE_MAX),
     ];
     let times: [(&str, Duration); 15] = [
@@ -166,36 +167,36 @@ fn limit_table() -> String {
         ("from grant to first heartbeat", limits::PROGRESS_LIFETIME),
         ("between heartbeats", limits::HEARTBEAT_INTERVAL),
         ("a node is online after a heartbeat for", limits::HEARTBEAT_FRESH),
-        ("a `requests` call is held for", limits::REQUESTS_HELD),
+        ("a `requests` call is held for", limits::REQUESTS_LONG_POLL),
         ("lifetime of a certificate", limits::LEAF_LIFETIME),
         ("renew with less left than", limits::RENEW_UNDER),
         ("ask for the worker time every", limits::FRESHNESS_INTERVAL),
-        ("repeat one nonce for", limits::FRESHNESS_QUESTION),
+        ("repeat one nonce for", limits::FRESHNESS_QUERY_LIFETIME),
         ("lifetime of a worker time", limits::FRESHNESS_MAX),
         ("lifetime of a one-time order", limits::ORDER_LIFETIME_MAX),
         ("an order may be ahead of the worker time by", limits::ORDER_AHEAD),
     ];
     let rate = ["proofs per second from one node".to_owned(), limits::PROOFS_PER_SECOND.to_string()];
     let sizes = sizes.map(|(what, most)| [what.to_owned(), most.to_string()]);
-    let times = times.map(|(what, time)| [what.to_owned(), span(time)]);
+    let times = times.map(|(what, time)| [what.to_owned(), format_duration(time)]);
     format!("{}\n{}", table(["what", "at most"], sizes.into_iter().chain([rate])), table(["what", "time"], times))
 }
 
-fn block(name: &str) -> String {
+fn render_block(name: &str) -> String {
     match name.split_once(' ').unwrap_or((name, "")) {
         ("vector", file) => vector(file),
         ("envelope", file) => envelope(file),
         ("exit-codes", source) => exit_codes(source),
-        ("calls", "") => calls(),
-        ("codes", "") => codes(),
+        ("calls", "") => calls_table(),
+        ("codes", "") => codes_table(),
         ("limits", "") => limit_table(),
-        ("cures", "") => cures(),
-        ("order-cures", "") => order_cures(),
+        ("cures", "") => hints_table(),
+        ("order-cures", "") => order_hints_table(),
         _ => panic!("no block is called `{name}`"),
     }
 }
 
-fn is_current(document: &str) {
+fn assert_up_to_date(document: &str) {
     let text = tree::read(document);
     let mut parts = text.split("<!-- generated: ");
     let mut wanted = parts.next().unwrap_or_default().to_owned();
@@ -203,7 +204,7 @@ fn is_current(document: &str) {
     for part in parts {
         let (name, rest) = part.split_once(" -->\n").expect("the end of the marker");
         let (_, after) = rest.split_once("<!-- end -->").expect("an end marker");
-        wanted.extend(["<!-- generated: ", name, " -->\n", &block(name), "\n<!-- end -->", after]);
+        wanted.extend(["<!-- generated: ", name, " -->\n", &render_block(name), "\n<!-- end -->", after]);
     }
     if wanted != text {
         let update = std::env::var_os("UPDATE_EXPECT").is_some();
@@ -215,11 +216,11 @@ fn is_current(document: &str) {
 // spec: DO-1
 #[test]
 fn the_protocol_has_the_current_calls_codes_limits_and_vectors() {
-    is_current("docs/protocol.md");
+    assert_up_to_date("docs/protocol.md");
 }
 
 // spec: DO-5
 #[test]
-fn troubleshooting_has_every_code_with_its_cure() {
-    is_current("docs/troubleshooting.md");
+fn troubleshooting_lists_every_code_with_its_hint() {
+    assert_up_to_date("docs/troubleshooting.md");
 }

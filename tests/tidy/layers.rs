@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 /// Crate → the crates of ours it may import outside its tests.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("lucia-proto", &[]),
     ("lucia-people", &["lucia-proto"]),
     ("lucia-daemon", &["lucia-proto"]),
@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The only dependencies allowed in the bottom layer: no I/O, clock or runtime.
-const GROUND: &[&str] = &[
+const PROTO_DEPENDENCIES: &[&str] = &[
     "base64",
     "hpke",
     "icu_properties",
@@ -60,14 +60,14 @@ const ORDER: &[(&str, &[&str])] = &[
         &[
             "host",
             "apt",
-            "units",
-            "engine",
+            "systemd",
+            "docker",
             "directory",
             "keys",
             "client",
             "identity",
             "owners",
-            "asks",
+            "queries",
             "inventory",
             "install",
             "managed",
@@ -85,18 +85,15 @@ const ORDER: &[(&str, &[&str])] = &[
             "ledger",
             "ca",
             "directory",
-            "home",
-            "roster",
+            "state_dir",
             "queue",
-            "owner_queue",
-            "applications",
-            "remarks",
-            "authority",
+            "log_throttle",
+            "controller_journal",
             "decide",
             "orders",
             "owners",
             "answers",
-            "turn",
+            "cycle",
             "survey",
             "init",
             "status",
@@ -122,8 +119,8 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Returns the dependencies in `found` that are not allowed.
-fn forbidden(found: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
+fn forbidden_imports(found: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_IMPORTS.iter().copied().collect();
     let arrows = found.iter().flat_map(|(from, to)| to.iter().map(move |to| (from.as_str(), to.as_str())));
     arrows
         .filter(|(from, to)| to.starts_with("lucia") && !allowed.get(from).is_some_and(|may| may.contains(to)))
@@ -132,25 +129,25 @@ fn forbidden(found: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 }
 
 #[test]
-fn imports_follow_the_arrows() {
+fn crates_import_only_allowed_crates() {
     let found = dependencies();
-    let expected: BTreeSet<&str> = ARROWS.iter().map(|(name, _)| *name).collect();
+    let expected: BTreeSet<&str> = ALLOWED_IMPORTS.iter().map(|(name, _)| *name).collect();
     assert_eq!(found.keys().map(String::as_str).collect::<BTreeSet<_>>(), expected, "a crate is not in the picture");
-    assert_eq!(forbidden(&found), [""; 0]);
+    assert_eq!(forbidden_imports(&found), [""; 0]);
 }
 
 #[test]
-fn a_forbidden_arrow_would_be_seen() {
+fn forbidden_import_is_detected() {
     let mut found = dependencies();
     found.entry("lucia-agent".to_owned()).or_default().insert("lucia-controller".to_owned());
     found.entry("lucia-new".to_owned()).or_default().insert("lucia-proto".to_owned());
-    assert_eq!(forbidden(&found), ["lucia-agent -> lucia-controller", "lucia-new -> lucia-proto"]);
+    assert_eq!(forbidden_imports(&found), ["lucia-agent -> lucia-controller", "lucia-new -> lucia-proto"]);
 }
 
 #[test]
-fn the_ground_rests_on_a_closed_list() {
+fn proto_uses_only_listed_dependencies() {
     let found = &dependencies()["lucia-proto"];
-    let strange: Vec<_> = found.iter().filter(|dep| !GROUND.contains(&dep.as_str())).collect();
+    let strange: Vec<_> = found.iter().filter(|dep| !PROTO_DEPENDENCIES.contains(&dep.as_str())).collect();
     assert!(strange.is_empty(), "proto does no I/O and has no runtime; it may not depend on {strange:?}");
 }
 
@@ -168,7 +165,7 @@ fn schemas_are_for_tests_only() {
 }
 
 /// The modules above `module` of `order` that `text` names.
-fn upward<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o str> {
+fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o str> {
     let above = order.iter().skip_while(|name| **name != module).skip(1);
     above.copied().filter(|later| text.contains(&format!("crate::{later}::"))).collect()
 }
@@ -176,7 +173,7 @@ fn upward<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o str> {
 // spec: AG-322
 #[test]
 fn programs_connect_by_one_piece_of_code() {
-    const REACH: &str = "proto/daemon/src/reach.rs";
+    const REACH: &str = "proto/daemon/src/dial.rs";
     let connects =
         |text: &str| ["TcpStream::connect", "lookup_host", "to_socket_addrs"].map(|word| text.contains(word));
     assert_eq!(connects(&crate::tree::read(REACH)), [true, true, false], "what is looked for is what connects");
@@ -189,7 +186,7 @@ fn programs_connect_by_one_piece_of_code() {
         assert_eq!(
             connects(&crate::tree::read(&path)),
             [false; 3],
-            "{path} connects by itself; lucia_daemon::reach does"
+            "{path} connects by itself; lucia_daemon::dial does"
         );
     }
 }
@@ -204,15 +201,15 @@ fn modules_name_only_modules_to_their_left() {
                 continue;
             }
             let module = rest.trim_end_matches(".rs").split('/').next().expect("a first part");
-            let named = upward(order, module, &crate::tree::read(&path));
+            let named = upward_imports(order, module, &crate::tree::read(&path));
             assert!(named.is_empty(), "{path} names {named:?}, which stand above it");
         }
     }
 }
 
 #[test]
-fn a_module_that_names_one_above_it_would_be_seen() {
+fn upward_module_import_is_detected() {
     let order = ["low", "middle", "high"];
-    assert_eq!(upward(&order, "middle", "use crate::low::A; use crate::high::B;"), ["high"]);
-    assert_eq!(upward(&order, "main", "use crate::high::B;"), [""; 0]);
+    assert_eq!(upward_imports(&order, "middle", "use crate::low::A; use crate::high::B;"), ["high"]);
+    assert_eq!(upward_imports(&order, "main", "use crate::high::B;"), [""; 0]);
 }

@@ -2,7 +2,7 @@
 
 use crate::tree;
 
-const MOST: usize = 800;
+const LINES_MAX: usize = 800;
 
 #[test]
 fn no_source_is_longer_than_800_lines() {
@@ -10,14 +10,14 @@ fn no_source_is_longer_than_800_lines() {
         .into_iter()
         .filter_map(|path| {
             let lines = tree::read(&path).lines().count();
-            (lines > MOST).then(|| format!("{path}: {lines} lines, split it by the question it answers"))
+            (lines > LINES_MAX).then(|| format!("{path}: {lines} lines, split it by the question it answers"))
         })
         .collect();
     assert!(long.is_empty(), "{}", long.join("\n"));
 }
 
 #[test]
-fn every_source_says_what_it_is() {
+fn every_source_has_a_module_comment() {
     let silent: Vec<String> = tree::rust_files()
         .into_iter()
         .filter(|path| !path.contains("/tests.rs") && !tree::read(path).starts_with("//!"))

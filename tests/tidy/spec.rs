@@ -52,7 +52,7 @@ pub(crate) fn tests() -> Vec<Test> {
 }
 
 /// Returns the tests that cover each promise.
-fn carried() -> BTreeMap<String, Vec<String>> {
+fn tests_by_promise() -> BTreeMap<String, Vec<String>> {
     let mut out: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for test in tests() {
         for id in test.ids {
@@ -70,19 +70,19 @@ fn is_promise(id: &str) -> bool {
 }
 
 #[test]
-fn every_promise_has_a_test_and_every_test_a_promise() {
-    let (promises, carried) = (promises(), carried());
+fn promises_and_tests_cover_each_other() {
+    let (promises, covered) = (promises(), tests_by_promise());
     assert!(promises.len() > 50, "{} promises only", promises.len());
     let mut wrong = Vec::new();
     for (id, pending) in &promises {
-        match (pending, carried.get(id)) {
+        match (pending, covered.get(id)) {
             (false, None) => wrong.push(format!("{id}: no test carries it; write one or mark it [pending]")),
             (true, Some(at)) => wrong.push(format!("{id}: marked [pending], yet {at:?} carries it")),
             (false, Some(_)) | (true, None) => {}
         }
     }
     let known: BTreeSet<_> = promises.keys().collect();
-    for (id, at) in &carried {
+    for (id, at) in &covered {
         if !known.contains(id) {
             wrong.push(format!("{id}: carried by {at:?}, but SPECIFICATION.md does not promise it"));
         }

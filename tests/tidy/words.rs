@@ -58,13 +58,13 @@ const TYPE_NAMES: &[&str] =
     &["Answer", "Asked", "Held", "Kept", "Looked", "Notify", "Row", "Standing", "Target", "Told"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reader {
+enum Audience {
     User,
     Maintainer,
 }
 
 /// A piece of prose, the line it starts on (from 0), and who reads it.
-type Passage<'a> = (usize, Reader, &'a str);
+type Passage<'a> = (usize, Audience, &'a str);
 
 /// The length of the string literal at the start of `rest`, with its quotes.
 fn quoted_len(rest: &str, quote: char) -> usize {
@@ -85,12 +85,12 @@ fn literals_and_comments(source: &str, is_rust: bool) -> Vec<Passage<'_>> {
     while let Some(first) = rest.chars().next() {
         let until = |end: &str, from: usize| rest[from..].find(end).map_or(rest.len(), |at| from + at + end.len());
         let (len, reader, margin) = match first {
-            '/' if rest.starts_with("//") => (until("\n", 2), Some(Reader::Maintainer), 0),
-            '/' if rest.starts_with("/*") => (until("*/", 2), Some(Reader::Maintainer), 0),
-            'r' if is_rust && rest.starts_with("r#\"") => (until("\"#", 3), Some(Reader::User), 2),
+            '/' if rest.starts_with("//") => (until("\n", 2), Some(Audience::Maintainer), 0),
+            '/' if rest.starts_with("/*") => (until("*/", 2), Some(Audience::Maintainer), 0),
+            'r' if is_rust && rest.starts_with("r#\"") => (until("\"#", 3), Some(Audience::User), 2),
             '\'' if is_rust && rest.starts_with("'\\") => (until("'", 3), None, 0),
             '\'' if is_rust => (if rest.starts_with("'\"'") { 3 } else { 1 }, None, 0),
-            '"' | '\'' | '`' => (quoted_len(rest, first), Some(Reader::User), 1),
+            '"' | '\'' | '`' => (quoted_len(rest, first), Some(Audience::User), 1),
             _ => (first.len_utf8(), None, 0),
         };
         let text = rest.get(margin..len.saturating_sub(margin)).unwrap_or_default();
@@ -120,9 +120,9 @@ fn rust_passages<'a>(path: &str, source: &'a str) -> Vec<Passage<'a>> {
         |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].contains("mod ") && pair[1].ends_with('{');
     let tests_from = if is_test { 0 } else { lines.windows(2).position(is_test_module).unwrap_or(lines.len()) };
     let classify = |(line, reader, text)| match reader {
-        Reader::User if line >= tests_from => None,
-        Reader::Maintainer if line < tests_from && is_clap_help(&lines, line) => Some((line, Reader::User, text)),
-        Reader::User | Reader::Maintainer => Some((line, reader, text)),
+        Audience::User if line >= tests_from => None,
+        Audience::Maintainer if line < tests_from && is_clap_help(&lines, line) => Some((line, Audience::User, text)),
+        Audience::User | Audience::Maintainer => Some((line, reader, text)),
     };
     literals_and_comments(source, true).into_iter().filter_map(classify).collect()
 }
@@ -142,8 +142,8 @@ fn passages<'a>(path: &str, source: &'a str) -> Vec<Passage<'a>> {
         _ => Some("#"),
     };
     let reader = |text: &str| match comment {
-        Some(mark) if text.trim_start().starts_with(mark) => Reader::Maintainer,
-        _ => Reader::User,
+        Some(mark) if text.trim_start().starts_with(mark) => Audience::Maintainer,
+        _ => Audience::User,
     };
     source.lines().enumerate().map(|(line, text)| (line, reader(text), text)).collect()
 }
@@ -179,9 +179,9 @@ fn findings(path: &str, source: &str, with_comments: bool) -> Vec<String> {
     let mut found = Vec::new();
     for (line, reader, text) in passages(path, source) {
         let jargon = match reader {
-            Reader::User => JARGON,
-            Reader::Maintainer if with_comments => &[],
-            Reader::Maintainer => continue,
+            Audience::User => JARGON,
+            Audience::Maintainer if with_comments => &[],
+            Audience::Maintainer => continue,
         };
         let words =
             ALLOWED.iter().fold(normalized(text), |words, allowed| words.replace(&format!(" {allowed} "), " . "));
@@ -216,7 +216,7 @@ fn what_people_read_has_no_tell_tale_words() {
 
 // spec: WD-1
 #[test]
-fn prose_is_found_in_every_kind_of_file_and_wire_names_are_not() {
+fn prose_is_checked_everywhere_but_wire_names_are_not() {
     let help = "/// Signs anew.\n#[derive(Parser)]\nstruct Cli {\n    /// For whoever asks.\n    a: u8,\n}\n";
     for (path, source, shown, with_comments) in [
         ("a.rs", "f('\"', \"sign it \\\n    anew\"); // whoever", 1, 2),
@@ -260,13 +260,13 @@ fn no_type_has_an_ambiguous_name() {
 
 // spec: WD-3
 #[test]
-fn a_command_that_a_message_recommends_starts_with_its_program() {
+fn recommended_commands_start_with_the_program_name() {
     let verbs = "accept-journal admit approve confirm-removals doctor init join onboarding owner pending policy \
                  prepare-directory rekey release-lapse rename resume roster setup sign-directory status why";
     let mut found = Vec::new();
     for path in tree::rust_files() {
         let source = tree::read(&path);
-        for (line, _, text) in rust_passages(&path, &source).into_iter().filter(|passage| passage.1 == Reader::User) {
+        for (line, _, text) in rust_passages(&path, &source).into_iter().filter(|passage| passage.1 == Audience::User) {
             let words: Vec<_> = text.split_whitespace().filter(|word| *word != "\\").collect();
             let is_bare = |pair: &[&str]| {
                 let verb = pair[1].strip_prefix('`').and_then(|rest| rest.split('`').next());

@@ -16,14 +16,14 @@ mod fixture;
 
 use std::time::Duration;
 
-use fixture::{Controller, Scratch};
+use fixture::{FakeController, Scratch};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::csr;
 use lucia_proto::test_support::{TestNode, key};
-use lucia_worker::ca::{Embedded, issue, make_issuing, make_root};
+use lucia_worker::ca::{EmbeddedCa, issue, make_issuing, make_root};
 use lucia_worker::config::Settings;
+use lucia_worker::cycle::Worker;
 use lucia_worker::init::init;
-use lucia_worker::turn::Worker;
 use nix::time::{ClockId, clock_gettime};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
@@ -34,7 +34,7 @@ fn clock(id: ClockId) -> f64 {
 }
 
 /// CPU seconds of one run of `act`, the mean of [`ROUNDS`].
-fn cpu(mut act: impl FnMut()) -> f64 {
+fn mean_cpu_seconds(mut act: impl FnMut()) -> f64 {
     let start = clock(ClockId::CLOCK_PROCESS_CPUTIME_ID);
     for _ in 0..ROUNDS {
         act();
@@ -42,14 +42,14 @@ fn cpu(mut act: impl FnMut()) -> f64 {
     (clock(ClockId::CLOCK_PROCESS_CPUTIME_ID) - start) / f64::from(ROUNDS)
 }
 
-fn line(name: &str, value: f64, unit: &str, goal: &str, is_ok: bool) {
+fn print_figure(name: &str, value: f64, unit: &str, goal: &str, is_ok: bool) {
     println!("{name:<44} {value:>8.2} {unit:<4} goal {goal:<12} {}", if is_ok { "ok" } else { "MISS" });
 }
 
-fn csr_to_leaf() {
+fn bench_issuance() {
     let root = make_root(NOW).unwrap();
     let issuing = make_issuing(&root, NOW).unwrap();
-    let ca = Embedded::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap();
+    let ca = EmbeddedCa::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap();
     let root = lucia_proto::pki::chain::Root::from_pem(&root.pem).unwrap();
     let node = TestNode::new(1);
     let text = node.csr();
@@ -59,12 +59,12 @@ fn csr_to_leaf() {
     let mut samples = Vec::new();
     let mut dropped = 0;
     for _ in 0..30 {
-        let before = cpu(&mut verify);
-        let cost = cpu(|| {
+        let before = mean_cpu_seconds(&mut verify);
+        let cost = mean_cpu_seconds(|| {
             let csr = csr::check(&text, &node.node_id, &node.hostname, &node.fingerprint).unwrap();
             issue(&ca, &root, &csr, &node.rules(), NOW).unwrap();
         });
-        let after = cpu(&mut verify);
+        let after = mean_cpu_seconds(&mut verify);
         if (before - after).abs() > 0.12 * before.min(after) {
             dropped += 1;
         } else {
@@ -73,16 +73,22 @@ fn csr_to_leaf() {
     }
     samples.sort_by(f64::total_cmp);
     let median = samples.get(samples.len() / 2).copied().expect("every sample was dropped; run it again");
-    line(&format!("worker: CSR to signed certificate ({dropped} dropped)"), median, "V", "<= 2.2", median <= 2.2);
+    print_figure(
+        &format!("worker: CSR to signed certificate ({dropped} dropped)"),
+        median,
+        "V",
+        "<= 2.2",
+        median <= 2.2,
+    );
 }
 
-fn through_the_queue() {
+fn bench_queue() {
     let scratch = Scratch::new();
-    let mut controller = Controller::new(&scratch.path().join("controller"), NOW);
+    let mut controller = FakeController::new(&scratch.path().join("controller"), NOW);
     let nodes: Vec<TestNode> = (1..=120).map(TestNode::new).collect();
     for node in &nodes {
-        let (device, task) = fixture::rows(node, NOW);
-        controller.journal.devices.push(device);
+        let (machine, task) = fixture::journal_rows(node, NOW);
+        controller.journal.machines.push(machine);
         controller.journal.tasks.push(task);
     }
     controller.write_journal();
@@ -105,7 +111,7 @@ fn through_the_queue() {
         let start = clock(ClockId::CLOCK_MONOTONIC);
         let mut issued = 0;
         while {
-            let summary = worker.turn(now).unwrap();
+            let summary = worker.run_cycle(now).unwrap();
             issued += summary.issued;
             summary.more
         } {}
@@ -113,11 +119,17 @@ fn through_the_queue() {
         rates.push(f64::from(u32::try_from(issued).unwrap()) / (clock(ClockId::CLOCK_MONOTONIC) - start));
     }
     rates.sort_by(f64::total_cmp);
-    line("worker: requests through the queue", rates[rates.len() / 2], "/s", ">= 170", rates[rates.len() / 2] >= 170.0);
+    print_figure(
+        "worker: requests through the queue",
+        rates[rates.len() / 2],
+        "/s",
+        ">= 170",
+        rates[rates.len() / 2] >= 170.0,
+    );
     println!("  rounds: {}", rates.iter().map(|rate| format!("{rate:.0}")).collect::<Vec<_>>().join(" "));
 }
 
 fn main() {
-    csr_to_leaf();
-    through_the_queue();
+    bench_issuance();
+    bench_queue();
 }

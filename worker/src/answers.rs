@@ -12,14 +12,14 @@ use lucia_proto::orders::roster::SignedRoster;
 
 use crate::ca::Issued;
 use crate::directory::readers::Reader;
-use crate::home::{Identity, Receipt};
+use crate::state_dir::{Identity, Receipt};
 
 /// Returns a certificate's receipt. Reuses the previous one if nothing changed, so that the same request gets the same
 /// bytes.
 ///
 /// # Errors
 /// The answer cannot be signed.
-pub fn receipt(
+pub fn build_receipt(
     (identity, roster): (&Identity, Option<&SignedRoster>),
     former: Option<Receipt>,
     request: &EnrollmentRequest,
@@ -28,13 +28,15 @@ pub fn receipt(
     reader: Option<Reader>,
     now: UnixTime,
 ) -> Result<Receipt, AnswerError> {
-    let still_says = |said: AnswerPayload| {
-        said.task_id == request.task_id && said.bundle == *identity.bundle.signed() && said.roster.as_ref() == roster
+    let is_unchanged = |payload: AnswerPayload| {
+        payload.task_id == request.task_id
+            && payload.bundle == *identity.bundle.signed()
+            && payload.roster.as_ref() == roster
     };
     if let Some(former) = former
         && former.certificate_pem == leaf.pem
-        && former.said().is_some_and(still_says)
-        && reader_of(&former) == reader
+        && former.payload().is_some_and(is_unchanged)
+        && directory_reader_in(&former) == reader
     {
         return Ok(former);
     }
@@ -63,13 +65,13 @@ pub fn receipt(
 
 /// Returns the reader in the node's last answer, if there was a directory.
 #[must_use]
-pub fn reader_of(receipt: &Receipt) -> Option<Reader> {
-    Some(Reader { record: receipt.reader.clone()?, access: receipt.said()?.directory? })
+pub fn directory_reader_in(receipt: &Receipt) -> Option<Reader> {
+    Some(Reader { record: receipt.reader.clone()?, access: receipt.payload()?.directory? })
 }
 
 /// Builds a request's answer file, with either the answer or the reason for refusal.
 #[must_use]
-pub fn file(
+pub fn enrollment_file(
     request: &EnrollmentRequest,
     request_hash: Digest,
     outcome: Result<SignedAnswer, &str>,
@@ -81,7 +83,7 @@ pub fn file(
         task_id: request.task_id.clone(),
         request_hash,
         success: outcome.is_ok(),
-        message: message(outcome.as_ref().err().copied().unwrap_or_default()),
+        message: truncate_message(outcome.as_ref().err().copied().unwrap_or_default()),
         checked_at: now,
         answer: outcome.ok(),
     }
@@ -90,7 +92,7 @@ pub fn file(
 /// Builds the answer file for the endpoint's request.
 #[must_use]
 pub fn endpoint_file(request_hash: Digest, outcome: Result<Issued, &str>, now: UnixTime) -> EndpointAnswer {
-    let message = message(outcome.as_ref().err().copied().unwrap_or_default());
+    let message = truncate_message(outcome.as_ref().err().copied().unwrap_or_default());
     let certificate_pem = outcome.ok().and_then(|leaf| leaf.pem.try_into().ok());
     let success = certificate_pem.is_some();
     EndpointAnswer { schema_version: Version, request_hash, success, message, checked_at: now, certificate_pem }
@@ -120,6 +122,6 @@ pub fn freshness_file(
 
 /// Truncates a message to fit in a file.
 #[must_use]
-pub fn message(text: &str) -> Text<0, MESSAGE_MAX> {
-    Text::fitted(text).unwrap_or_else(|| unreachable!("a text of no characters fits"))
+pub fn truncate_message(text: &str) -> Text<0, MESSAGE_MAX> {
+    Text::truncated(text).unwrap_or_else(|| unreachable!("a text of no characters fits"))
 }

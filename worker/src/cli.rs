@@ -21,8 +21,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use lucia_daemon::exit;
 
-use self::console::{VerbResult, say};
-use self::user::enter;
+use self::console::{VerbResult, print};
+use self::user::load_and_drop_root;
 use crate::config::DEFAULT_PATH;
 
 const EXAMPLES: &str = "\
@@ -106,26 +106,28 @@ enum Command {
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
-        Err(error) => return exit::unparsed(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
-    match act(cli.command, &cli.config).map(|text| say(&text)) {
+    match dispatch(cli.command, &cli.config).map(|text| print(&text)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => exit::report("lucia-enrollment-worker", &exit),
     }
 }
 
 /// Nouns that take the path instead of the settings have verbs that must act before dropping root.
-fn act(command: Command, settings: &Path) -> VerbResult {
+fn dispatch(command: Command, settings: &Path) -> VerbResult {
     match command {
-        Command::Setup(args) => setup::act(&args, settings),
-        Command::Fleet(verb) => fleet::act(verb, settings),
-        Command::Service(verb) => service::act(verb, settings),
-        Command::Directory(verb) => directory::act(verb, settings),
-        Command::Node(verb) => node::act(verb, &enter(settings)?),
-        Command::Owner(verb) => owner::act(verb, &enter(settings)?),
-        Command::Roster(verb) => roster::act(verb, &enter(settings)?),
-        Command::Audit(verb) => audit::act(verb, &enter(settings)?),
-        Command::Man { into } => Ok(lucia_manual::run(Cli::command(), into.as_deref()).map(|()| String::new())?),
+        Command::Setup(args) => setup::run(&args, settings),
+        Command::Fleet(verb) => fleet::run(verb, settings),
+        Command::Service(verb) => service::dispatch(verb, settings),
+        Command::Directory(verb) => directory::run(verb, settings),
+        Command::Node(verb) => node::run(verb, &load_and_drop_root(settings)?),
+        Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings)?),
+        Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings)?),
+        Command::Audit(verb) => audit::run(verb, &load_and_drop_root(settings)?),
+        Command::Man { into } => {
+            Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref()).map(|()| String::new())?)
+        }
     }
 }
 
@@ -136,13 +138,13 @@ mod tests {
     /// Checks the verbatim text at the end of the program's and every verb's help.
     // spec: AO-103
     #[test]
-    fn no_line_to_be_pasted_is_wrapped_at_80_columns() {
+    fn help_examples_fit_in_80_columns() {
         fn long(command: &clap::Command) -> Vec<String> {
             let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let here = after.lines().filter(|line| line.chars().count() > 80).map(str::to_owned);
             here.chain(command.get_subcommands().flat_map(long)).collect()
         }
         assert_eq!(long(&Cli::command()), Vec::<String>::new());
-        assert!(directory::REQUEST.contains("-nodes \\\n    -keyout") && EXAMPLES.contains("Exit codes:\n"));
+        assert!(directory::CSR_HELP.contains("-nodes \\\n    -keyout") && EXAMPLES.contains("Exit codes:\n"));
     }
 }

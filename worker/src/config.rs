@@ -16,7 +16,7 @@ use nix::unistd::{Group, User};
 use serde::Deserialize;
 use thiserror::Error;
 
-pub use crate::names::{BadNames, Reserved};
+pub use crate::names::{BadNames, ReservedNames};
 pub use ca::{BadCa, CaKind, CaSettings, StepCaConfig};
 pub use directory::{BadDirectory, DirectoryConfig, DirectoryKind, DirectorySettings, ServerConfig};
 
@@ -82,7 +82,8 @@ pub struct Settings {
     /// What admits a new node. Defaults to an owner once the roster has one, and the operator until then.
     pub admission: Option<Admission>,
     /// Local rules for owners' orders, in addition to the roster's.
-    pub intent_policy: OrderPolicy,
+    #[serde(rename = "intent-policy")]
+    pub order_policy: OrderPolicy,
     /// Names no node may have, besides the built-in ones.
     pub reserved_names: Vec<String>,
     /// Patterns of names no new node may have, besides the built-in ones.
@@ -112,7 +113,7 @@ impl Default for Settings {
             group: NameOrId::Name("lucia-enrollment".to_owned()),
             endpoint_names: Vec::new(),
             admission: None,
-            intent_policy: OrderPolicy::allow_all(),
+            order_policy: OrderPolicy::allow_all(),
             reserved_names: Vec::new(),
             denied_names: Vec::new(),
             replace_defaults: false,
@@ -166,7 +167,7 @@ pub enum ConfigError {
 
 /// Hourly limits, regardless of who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct HourlyLimits {
     /// Nodes that the journal alone may admit per hour.
     pub new_nodes: usize,
     /// Certificates signed per hour.
@@ -189,11 +190,11 @@ pub struct Config {
     /// The configured admission mode, if any; see [`Config::admission`].
     pub admission: Option<Admission>,
     /// Local rules for owners' orders, in addition to the roster's.
-    pub intent_policy: OrderPolicy,
+    pub order_policy: OrderPolicy,
     /// Names no node may have.
-    pub reserved: Reserved,
+    pub reserved: ReservedNames,
     /// Hourly limits, regardless of who asks.
-    pub limits: Limits,
+    pub limits: HourlyLimits,
     /// How long after its certificate expires a node may still renew unattended.
     pub max_lapse: Duration,
     /// The log format.
@@ -242,19 +243,20 @@ impl Settings {
         let host = directory.as_ref().and_then(|directory| EndpointName::parse(directory.uri.host()).ok());
         // A node must never be mistaken by name for a server that the worker or nodes connect to.
         let signed = endpoint_names.iter().chain(directory_server.as_ref().map(|server| &server.names));
-        let asked = host.iter().chain(step_ca.as_ref().map(|ca| &ca.host));
-        let servers = signed.flat_map(EndpointNames::iter).chain(asked);
+        let contacted = host.iter().chain(step_ca.as_ref().map(|ca| &ca.host));
+        let servers = signed.flat_map(EndpointNames::iter).chain(contacted);
         let (reserved, denied) = (&self.reserved_names, &self.denied_names);
         Ok(Config {
-            controller_uid: self.controller_user.user("controller-user")?,
-            group: self.group.group("group")?,
-            reserved: Reserved::new(reserved, servers, denied, self.replace_defaults).map_err(ConfigError::Names)?,
-            limits: Limits { new_nodes: self.new_nodes_per_hour, certificates: self.certificates_per_hour },
+            controller_uid: self.controller_user.resolve_uid("controller-user")?,
+            group: self.group.resolve_gid("group")?,
+            reserved: ReservedNames::new(reserved, servers, denied, self.replace_defaults)
+                .map_err(ConfigError::Names)?,
+            limits: HourlyLimits { new_nodes: self.new_nodes_per_hour, certificates: self.certificates_per_hour },
             max_lapse: Duration::from_secs(u64::from(self.max_lapse) * 24 * 3600),
             directory_server,
             endpoint_names,
             admission: self.admission,
-            intent_policy: self.intent_policy,
+            order_policy: self.order_policy,
             state_dir: self.state_dir,
             controller_state: self.controller_state,
             log: self.log,
@@ -307,14 +309,14 @@ impl NameOrId {
         }
     }
 
-    fn user(&self, key: &'static str) -> Result<u32, ConfigError> {
+    fn resolve_uid(&self, key: &'static str) -> Result<u32, ConfigError> {
         self.id().or_else(|name| match User::from_name(name) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
             _ => Err(ConfigError::Unknown { key, name: name.to_owned(), what: "user" }),
         })
     }
 
-    fn group(&self, key: &'static str) -> Result<u32, ConfigError> {
+    fn resolve_gid(&self, key: &'static str) -> Result<u32, ConfigError> {
         self.id().or_else(|name| match Group::from_name(name) {
             Ok(Some(group)) => Ok(group.gid.as_raw()),
             _ => Err(ConfigError::Unknown { key, name: name.to_owned(), what: "group" }),
@@ -363,7 +365,7 @@ mod tests {
             ("controller-user = 0\ngroup = 0\ncertificates-per-hour = 20000", "certificates-per-hour"),
         ] {
             let error = Settings::parse(text).and_then(Settings::resolve).expect_err(text);
-            let shown = crate::chain(&error);
+            let shown = crate::error_chain(&error);
             assert!(shown.contains(want), "{text}: {shown}");
         }
     }
@@ -378,12 +380,12 @@ mod tests {
         let config = Settings::parse(text).unwrap().resolve().unwrap();
         let own = ["nas", "printer", "lucia-main", "accounts", "people", "signer"];
         for name in ["controller", "ca", "ldap", "worker"].iter().chain(&own) {
-            assert!(config.reserved.holds(&name.parse().unwrap()), "{name}");
+            assert!(config.reserved.contains(&name.parse().unwrap()), "{name}");
         }
-        assert!(!config.reserved.holds(&"n1".parse().unwrap()));
+        assert!(!config.reserved.contains(&"n1".parse().unwrap()));
         // Unused servers do not count: with `kind = "none"` and `"embedded"`, the other values are ignored.
         let off = text.replace("\"ldap\"", "\"none\"").replace("\"step-ca\"", "\"embedded\"");
         let config = Settings::parse(&off).unwrap().resolve().unwrap();
-        assert!(["people", "signer"].iter().all(|name| !config.reserved.holds(&name.parse().unwrap())));
+        assert!(["people", "signer"].iter().all(|name| !config.reserved.contains(&name.parse().unwrap())));
     }
 }

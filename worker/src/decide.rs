@@ -11,21 +11,21 @@ use lucia_proto::base::limits::{LIST_ENTRIES_MAX, RENEW_UNDER, REQUEST_LIFETIME_
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
-use lucia_proto::node::enrollment::{Disagreement, EnrollmentRequest, agrees};
+use lucia_proto::node::enrollment::{EnrollmentRequest, JournalMismatch, check_against_journal};
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
 use thiserror::Error;
 
 use crate::ca::Issued;
 use crate::config::{Admission, Config};
-use crate::home::Receipt;
-use crate::ledger::{By, NodeNames, NodeRecord, Records};
+use crate::ledger::{AuthorizedBy, NodeNames, NodeRecord, Records};
+use crate::state_dir::Receipt;
 
 /// The inputs to a decision, besides the request.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts<'a> {
+pub struct IssueContext<'a> {
     /// The node that the file is named after.
-    pub file_of: &'a NodeId,
+    pub file_node_id: &'a NodeId,
     /// The controller's journal, checked.
     pub journal: &'a Journal,
     /// The worker's ledger.
@@ -35,7 +35,7 @@ pub struct Facts<'a> {
     /// The administrator's settings.
     pub config: &'a Config,
     /// The issuing CA's expiry, which no certificate outlives; `None` if the CA is not loaded.
-    pub issuer_ends: Option<UnixTime>,
+    pub issuer_not_after: Option<UnixTime>,
 }
 
 /// The decision on a request.
@@ -47,7 +47,7 @@ pub enum Decision {
         /// Its request, checked.
         csr: CheckedCsr,
         /// What admits the node, if it is not yet in the ledger.
-        admit: Option<By>,
+        admit: Option<AuthorizedBy>,
         /// Its live certificate, if at least 6 days remain.
         live: Option<Issued>,
         /// What authorizes this name, if the ledger has another.
@@ -69,7 +69,7 @@ pub enum Decision {
         from: Hostname,
     },
     /// Valid, but unanswered until the hourly limit allows it.
-    AwaitRoom(Limit),
+    RateLimited(LimitReached),
     /// Refused; the answer gives the reason.
     Refuse(Refusal),
 }
@@ -79,7 +79,7 @@ impl Decision {
     pub(crate) const fn awaits_person(&self) -> bool {
         match self {
             Self::AwaitAdmission | Self::AwaitOwner | Self::AwaitReplacement { .. } | Self::AwaitRename { .. } => true,
-            Self::Issue { .. } | Self::AwaitRoom(_) | Self::Refuse(_) => false,
+            Self::Issue { .. } | Self::RateLimited(_) | Self::Refuse(_) => false,
         }
     }
 }
@@ -90,7 +90,7 @@ pub struct Renaming {
     /// The node, under its old name.
     pub node: NodeNames,
     /// Who authorizes it.
-    pub by: By,
+    pub by: AuthorizedBy,
 }
 
 /// A limit of the settings that was reached.
@@ -98,7 +98,7 @@ pub struct Renaming {
 #[error(
     "reached the limit {key} = {max} in worker.toml; wait until {until}, or raise the limit and restart the worker"
 )]
-pub struct Limit {
+pub struct LimitReached {
     /// The setting.
     pub key: &'static str,
     /// Its value.
@@ -124,7 +124,7 @@ pub enum Refusal {
     Csr(#[source] CsrError),
     /// The journal disagrees.
     #[error("the request does not match the journal")]
-    Journal(#[source] Disagreement),
+    Journal(#[source] JournalMismatch),
     /// A name no node may have.
     #[error("hostname: {name} is reserved by the worker's settings; approve the machine under another name")]
     Reserved { name: Hostname },
@@ -176,7 +176,7 @@ pub enum Refusal {
         "hostname: node {owner} was named {name} and has a certificate for that name until {until}; choose another \
          name, or wait until then"
     )]
-    NameHeld { name: Hostname, owner: NodeId, until: UnixTime },
+    NameStillCertified { name: Hostname, owner: NodeId, until: UnixTime },
     /// The node has a live certificate for another CSR.
     #[error(
         "csrPem: this node's certificate was issued for a different CSR; send the original CSR, or wait until the \
@@ -187,11 +187,11 @@ pub enum Refusal {
 
 /// Decides one request.
 #[must_use]
-pub fn decide(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Decision {
-    judge(request, facts, now).unwrap_or_else(Decision::Refuse)
+pub fn decide(request: &EnrollmentRequest, context: &IssueContext<'_>, now: UnixTime) -> Decision {
+    try_decide(request, context, now).unwrap_or_else(Decision::Refuse)
 }
 
-fn judge(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Result<Decision, Refusal> {
+fn try_decide(request: &EnrollmentRequest, context: &IssueContext<'_>, now: UnixTime) -> Result<Decision, Refusal> {
     if request.expires_at <= now {
         return Err(Refusal::Expired);
     }
@@ -199,25 +199,25 @@ fn judge(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Resul
         return Err(Refusal::TooFarAhead);
     }
     let fingerprint = &request.public_key_fingerprint;
-    if request.node_id != *facts.file_of || fingerprint.node_id() != request.node_id {
+    if request.node_id != *context.file_node_id || fingerprint.node_id() != request.node_id {
         return Err(Refusal::Ids);
     }
     let csr =
         csr::check(request.csr_pem.as_str(), &request.node_id, &request.hostname, fingerprint).map_err(Refusal::Csr)?;
-    agrees(request, facts.journal, now).map_err(Refusal::Journal)?;
-    if facts.config.reserved.holds(&request.hostname) {
+    check_against_journal(request, context.journal, now).map_err(Refusal::Journal)?;
+    if context.config.reserved.contains(&request.hostname) {
         return Err(Refusal::Reserved { name: request.hostname.clone() });
     }
-    let (admit, rename) = match verdict(request, facts, now)? {
+    let (admit, rename) = match check_ledger(request, context, now)? {
         LedgerVerdict::Known => (None, None),
         LedgerVerdict::New(by) => (Some(by), None),
         LedgerVerdict::Renamed(renaming) => (None, Some(renaming)),
         LedgerVerdict::Waits(decision) => return Ok(decision),
     };
-    let live = live(request, facts, &csr, now)?;
-    let (leaves, max) = (&facts.records.rates().leaves, facts.config.limits.certificates);
+    let live = reusable_certificate(request, context, &csr, now)?;
+    let (leaves, max) = (&context.records.rates().leaves, context.config.limits.certificates);
     if live.is_none() && leaves.count(now) >= max {
-        return Ok(await_room("certificates-per-hour", max, leaves.frees_at(now), now));
+        return Ok(rate_limited("certificates-per-hour", max, leaves.frees_at(now), now));
     }
     Ok(Decision::Issue { csr, admit, live, rename })
 }
@@ -228,27 +228,31 @@ enum LedgerVerdict {
     /// The node is known and in good standing.
     Known,
     /// Both key and name are new, and this admits the node.
-    New(By),
+    New(AuthorizedBy),
     /// The node is known under another name, and this authorizes the new one.
     Renamed(Renaming),
     /// Something has to happen first.
     Waits(Decision),
 }
 
-fn await_room(key: &'static str, max: usize, until: Option<UnixTime>, now: UnixTime) -> Decision {
-    Decision::AwaitRoom(Limit { key, max, until: until.unwrap_or(now) })
+fn rate_limited(key: &'static str, max: usize, until: Option<UnixTime>, now: UnixTime) -> Decision {
+    Decision::RateLimited(LimitReached { key, max, until: until.unwrap_or(now) })
 }
 
-fn verdict(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Result<LedgerVerdict, Refusal> {
-    let (records, config) = (facts.records, facts.config);
-    if records.is_barred(&request.public_key_fingerprint) {
+fn check_ledger(
+    request: &EnrollmentRequest,
+    context: &IssueContext<'_>,
+    now: UnixTime,
+) -> Result<LedgerVerdict, Refusal> {
+    let (records, config) = (context.records, context.config);
+    if records.is_revoked(&request.public_key_fingerprint) {
         return Err(Refusal::Removed);
     }
     if let Some(record) = records.node(&request.node_id) {
-        known(request, record, config, now)?;
+        check_known_node(request, record, config, now)?;
         return match record.names.hostname == request.hostname {
             true => Ok(LedgerVerdict::Known),
-            false => renamed(request, record, facts, now),
+            false => decide_rename(request, record, context, now),
         };
     }
     if records.is_full() {
@@ -259,58 +263,60 @@ fn verdict(request: &EnrollmentRequest, facts: &Facts<'_>, now: UnixTime) -> Res
     }
     if let Some(owner) = records.owner_of(&request.hostname) {
         let (name, owner) = (request.hostname.clone(), owner.names.node_id.clone());
-        let announced = facts.journal.task(&request.task_id).and_then(|task| task.replaces.as_ref());
+        let announced = context.journal.task(&request.task_id).and_then(|task| task.replaces.as_ref());
         return match announced == Some(&owner) {
             true => Ok(LedgerVerdict::Waits(Decision::AwaitReplacement { owner })),
             false => Err(Refusal::NameTaken { name, owner }),
         };
     }
-    held(records, &request.node_id, &request.hostname, now)?;
+    check_former_name(records, &request.node_id, &request.hostname, now)?;
     Ok(match config.admission(records.has_owner()) {
         Admission::Operator => LedgerVerdict::Waits(Decision::AwaitAdmission),
         Admission::Owner => LedgerVerdict::Waits(Decision::AwaitOwner),
-        Admission::Journal => no_room(facts, now).map_or(LedgerVerdict::New(By::Journal), LedgerVerdict::Waits),
+        Admission::Journal => {
+            check_admission_limit(context, now).map_or(LedgerVerdict::New(AuthorizedBy::Journal), LedgerVerdict::Waits)
+        }
     })
 }
 
 /// Returns a decision to wait if the journal alone has reached its hourly limit of admissions and renames.
-fn no_room(facts: &Facts<'_>, now: UnixTime) -> Option<Decision> {
-    let (admissions, max) = (&facts.records.rates().admissions, facts.config.limits.new_nodes);
+fn check_admission_limit(context: &IssueContext<'_>, now: UnixTime) -> Option<Decision> {
+    let (admissions, max) = (&context.records.rates().admissions, context.config.limits.new_nodes);
     let is_full = admissions.count(now) >= max;
-    is_full.then(|| await_room("new-nodes-per-hour", max, admissions.frees_at(now), now))
+    is_full.then(|| rate_limited("new-nodes-per-hour", max, admissions.frees_at(now), now))
 }
 
 /// Checks whether another node still has a certificate for this name from before a rename.
-fn held(records: &Records, node_id: &NodeId, name: &Hostname, now: UnixTime) -> Result<(), Refusal> {
+fn check_former_name(records: &Records, node_id: &NodeId, name: &Hostname, now: UnixTime) -> Result<(), Refusal> {
     match records.former_owner_of(name, now) {
         Some((owner, until)) if owner != node_id => {
-            Err(Refusal::NameHeld { name: name.clone(), owner: owner.clone(), until })
+            Err(Refusal::NameStillCertified { name: name.clone(), owner: owner.clone(), until })
         }
         _ => Ok(()),
     }
 }
 
 /// Decides on a known node that requests a different name than the ledger's.
-fn renamed(
+fn decide_rename(
     request: &EnrollmentRequest,
     record: &NodeRecord,
-    facts: &Facts<'_>,
+    context: &IssueContext<'_>,
     now: UnixTime,
 ) -> Result<LedgerVerdict, Refusal> {
-    let approved = facts.journal.device(&request.node_id).and_then(|device| device.hostname.as_ref());
+    let approved = context.journal.machine(&request.node_id).and_then(|machine| machine.hostname.as_ref());
     if approved != Some(&request.hostname) {
         // Its former name: the journal still has it, but the ledger has moved on.
         return Err(Refusal::OtherName { name: record.names.hostname.clone() });
     }
-    free(facts.config, facts.records, &request.node_id, &request.hostname, None, now)?;
-    Ok(match facts.config.admission(facts.records.has_owner()) {
+    check_name_available(context.config, context.records, &request.node_id, &request.hostname, None, now)?;
+    Ok(match context.config.admission(context.records.has_owner()) {
         // The journal alone cannot rename here; a person must confirm.
         Admission::Operator | Admission::Owner => {
             LedgerVerdict::Waits(Decision::AwaitRename { from: record.names.hostname.clone() })
         }
-        Admission::Journal => match no_room(facts, now) {
+        Admission::Journal => match check_admission_limit(context, now) {
             Some(waits) => LedgerVerdict::Waits(waits),
-            None => LedgerVerdict::Renamed(Renaming { node: record.names.clone(), by: By::Journal }),
+            None => LedgerVerdict::Renamed(Renaming { node: record.names.clone(), by: AuthorizedBy::Journal }),
         },
     })
 }
@@ -319,8 +325,8 @@ fn renamed(
 /// being replaced.
 ///
 /// # Errors
-/// [`Refusal::Reserved`], [`Refusal::NameTaken`], [`Refusal::NameNotTheirs`], [`Refusal::NameHeld`].
-pub fn free(
+/// [`Refusal::Reserved`], [`Refusal::NameTaken`], [`Refusal::NameNotTheirs`], [`Refusal::NameStillCertified`].
+pub fn check_name_available(
     config: &Config,
     records: &Records,
     node_id: &NodeId,
@@ -328,7 +334,7 @@ pub fn free(
     replaces: Option<&NodeId>,
     now: UnixTime,
 ) -> Result<(), Refusal> {
-    if config.reserved.holds(name) || config.reserved.denies(name) {
+    if config.reserved.contains(name) || config.reserved.denies(name) {
         return Err(Refusal::Reserved { name: name.clone() });
     }
     match (records.owner_of(name).map(|owner| owner.names.node_id.clone()), replaces) {
@@ -339,11 +345,16 @@ pub fn free(
             return Err(Refusal::NameNotTheirs { name: name.clone(), node: replaced.clone() });
         }
     }
-    held(records, node_id, name, now)
+    check_former_name(records, node_id, name, now)
 }
 
 /// Checks that a known node may have a certificate, under any name.
-fn known(request: &EnrollmentRequest, record: &NodeRecord, config: &Config, now: UnixTime) -> Result<(), Refusal> {
+fn check_known_node(
+    request: &EnrollmentRequest,
+    record: &NodeRecord,
+    config: &Config,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     if record.names.fingerprint != request.public_key_fingerprint {
         return Err(Refusal::OtherKey);
     }
@@ -359,39 +370,39 @@ fn known(request: &EnrollmentRequest, record: &NodeRecord, config: &Config, now:
 }
 
 /// Returns the certificate to reuse, if any.
-fn live(
+fn reusable_certificate(
     request: &EnrollmentRequest,
-    facts: &Facts<'_>,
+    context: &IssueContext<'_>,
     csr: &CheckedCsr,
     now: UnixTime,
 ) -> Result<Option<Issued>, Refusal> {
     // In an issuing CA's last days, a new certificate would expire no later than the current one.
-    let last = |receipt: &Receipt| receipt.not_after >= now && facts.issuer_ends == Some(receipt.not_after);
-    let Some(receipt) = facts.receipt.filter(|receipt| receipt.not_after.since(now) >= RENEW_UNDER || last(receipt))
+    let last = |receipt: &Receipt| receipt.not_after >= now && context.issuer_not_after == Some(receipt.not_after);
+    let Some(receipt) = context.receipt.filter(|receipt| receipt.not_after.since(now) >= RENEW_UNDER || last(receipt))
     else {
         return Ok(None);
     };
     if receipt.csr_sha256 != csr.sha256() {
         // A certificate for the other name of a rename is no obstacle.
-        return match receipt.said().is_some_and(|said| said.hostname == request.hostname) {
+        return match receipt.payload().is_some_and(|payload| payload.hostname == request.hostname) {
             true => Err(Refusal::OtherCsr),
             false => Ok(None),
         };
     }
     // The file is our own, but every certificate is checked against this node's rules before it leaves.
-    let leaf = Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&rules(request)));
+    let leaf = Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&leaf_rules(request)));
     Ok(leaf.ok().map(|leaf| Issued::new(&leaf, receipt.certificate_pem.clone())))
 }
 
 /// Returns the rules for a request's certificate.
 #[must_use]
-pub fn rules(request: &EnrollmentRequest) -> LeafRules<'_> {
+pub fn leaf_rules(request: &EnrollmentRequest) -> LeafRules<'_> {
     LeafRules { node_id: &request.node_id, hostname: &request.hostname, fingerprint: &request.public_key_fingerprint }
 }
 
 /// The node of a request, as the ledger names it.
 #[must_use]
-pub fn names(request: &EnrollmentRequest) -> NodeNames {
+pub fn node_names(request: &EnrollmentRequest) -> NodeNames {
     NodeNames {
         node_id: request.node_id.clone(),
         fingerprint: request.public_key_fingerprint,

@@ -41,7 +41,7 @@ pub fn id_file(node_id: &NodeId) -> FileName {
 ///
 /// # Errors
 /// [`FileError`].
-pub(crate) fn text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, FileError> {
+pub(crate) fn read_text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, FileError> {
     let name = file(name);
     let path = dir.path_of(&name);
     let read = dir.read(&name, SMALL_FILE_MAX, FileRules::private()).map_err(FileError::Read)?;

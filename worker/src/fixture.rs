@@ -5,23 +5,23 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
-use lucia_proto::files::journal::{DeviceRow, Event, GrantRow, Journal, TaskRow};
+use lucia_proto::files::journal::{Event, GrantRow, Journal, MachineRow, TaskRow};
 use lucia_proto::files::owner_queue::{ApplicationFile, AuditHeadFile, FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::orders::application::Application;
 use lucia_proto::orders::freshness::FreshnessRequest;
 use lucia_proto::orders::{Admit, Body, Draft, OrderHead, OrderId, SignedOrder, Terms};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner};
 
 pub(crate) struct Scratch(PathBuf);
@@ -43,7 +43,7 @@ impl Drop for Scratch {
     }
 }
 
-pub(crate) struct Controller {
+pub(crate) struct FakeController {
     pub(crate) dir: PathBuf,
     pub(crate) journal: Journal,
     pub(crate) now: Cell<UnixTime>,
@@ -53,7 +53,7 @@ pub(crate) const fn secs(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-impl Controller {
+impl FakeController {
     /// Creates the directories and an empty journal.
     pub(crate) fn new(dir: &Path, now: UnixTime) -> Self {
         for sub in [
@@ -87,8 +87,8 @@ impl Controller {
 
     /// Adds a node that awaits enrollment to the journal and writes it.
     pub(crate) fn approve(&mut self, node: &TestNode) {
-        let (device, task) = rows(node, self.now.get());
-        self.journal.devices.push(device);
+        let (machine, task) = journal_rows(node, self.now.get());
+        self.journal.machines.push(machine);
         self.journal.tasks.push(task);
         self.write_journal();
     }
@@ -98,29 +98,29 @@ impl Controller {
     }
 
     /// Advances the journal by one generation and one event.
-    pub(crate) fn happen(&mut self) {
-        self.say(Act::WindowExpired, None);
+    pub(crate) fn advance_journal(&mut self) {
+        self.record_event(AuditAction::WindowExpired, None);
     }
 
     /// Advances the journal with an event of this kind about this node.
-    pub(crate) fn say(&mut self, kind: Act, node: Option<&NodeId>) {
-        let (at, actor, device_id) = (self.now.get(), "operator:1000".parse().unwrap(), node.cloned());
-        self.journal.record(Event { device_id, ..Event::new(at, kind, actor) }).unwrap();
+    pub(crate) fn record_event(&mut self, kind: AuditAction, node: Option<&NodeId>) {
+        let (at, actor, machine_id) = (self.now.get(), "operator:1000".parse().unwrap(), node.cloned());
+        self.journal.record(Event { machine_id, ..Event::new(at, kind, actor) }).unwrap();
         self.journal.generation += 1;
         self.write_journal();
     }
 
     /// Drops a node's rows from the journal, without an event and without writing it.
     pub(crate) fn forget(&mut self, id: &NodeId) {
-        self.journal.devices.retain(|device| device.device_id != *id);
-        self.journal.tasks.retain(|task| task.device_id != *id);
+        self.journal.machines.retain(|machine| machine.machine_id != *id);
+        self.journal.tasks.retain(|task| task.machine_id != *id);
     }
 
     /// Removes a node as the controller does: the file first, then the journal.
     pub(crate) fn remove(&mut self, id: &NodeId) {
         self.put(&format!("nodes/removals/{id}.json"), format!(r#"{{"schemaVersion":1,"nodeId":"{id}"}}"#).as_bytes());
         self.forget(id);
-        self.say(Act::Removed, Some(id));
+        self.record_event(AuditAction::Removed, Some(id));
     }
 
     /// Writes a 0640 file atomically, as the controller does.
@@ -133,7 +133,7 @@ impl Controller {
     }
 
     /// Queues a request for a node's certificate and returns it.
-    pub(crate) fn ask(&self, node: &TestNode) -> EnrollmentRequest {
+    pub(crate) fn request_certificate(&self, node: &TestNode) -> EnrollmentRequest {
         let request = request(node, self.now.get().plus(secs(600)));
         self.put_request(&request);
         request
@@ -172,13 +172,13 @@ fn inventory() -> HardwareInventory {
 }
 
 /// The rows of an approved node whose system is installed.
-pub(crate) fn rows(node: &TestNode, now: UnixTime) -> (DeviceRow, TaskRow) {
+pub(crate) fn journal_rows(node: &TestNode, now: UnixTime) -> (MachineRow, TaskRow) {
     let request_bytes = *node.task_id.as_str().as_bytes().first_chunk::<16>().unwrap();
-    let device = DeviceRow {
-        device_id: node.node_id.clone(),
+    let machine = MachineRow {
+        machine_id: node.node_id.clone(),
         fingerprint: node.fingerprint,
         public_key_pem: PemText::try_from(node.key.public().to_pem()).unwrap(),
-        phase: DevicePhase::AwaitingEnrollment,
+        phase: MachinePhase::AwaitingEnrollment,
         hostname: Some(node.hostname.clone()),
         former_hostname: None,
         inventory_hash: inventory().inventory_hash(),
@@ -192,16 +192,16 @@ pub(crate) fn rows(node: &TestNode, now: UnixTime) -> (DeviceRow, TaskRow) {
         message: None,
         task_id: Some(node.task_id.clone()),
         frozen: None,
-        kept: None,
+        clone_decision: None,
         left_at: None,
     };
     let task = TaskRow {
         task_id: node.task_id.clone(),
-        device_id: node.node_id.clone(),
+        machine_id: node.node_id.clone(),
         hostname: node.hostname.clone(),
         disk_id: Some("virtio-1".parse().unwrap()),
         fingerprint: node.fingerprint,
-        inventory_hash: device.inventory_hash,
+        inventory_hash: machine.inventory_hash,
         inventory_revision: 1,
         phase: TaskPhase::AwaitingEnrollment,
         approved_at: now,
@@ -213,11 +213,11 @@ pub(crate) fn rows(node: &TestNode, now: UnixTime) -> (DeviceRow, TaskRow) {
         }),
         replaces: None,
     };
-    (device, task)
+    (machine, task)
 }
 
-impl Controller {
-    pub(crate) fn put_owner(&self, of: &OwnerFile, bytes: &[u8]) {
+impl FakeController {
+    pub(crate) fn put_owner_file(&self, of: &OwnerFile, bytes: &[u8]) {
         self.put(&format!("nodes/owner-requests/{}", of.name()), bytes);
     }
 
@@ -228,38 +228,38 @@ impl Controller {
     }
 
     /// Returns what an applicant signs.
-    pub(crate) fn application(&self, name: &str, key: &NodeKey) -> Application {
+    pub(crate) fn application(&self, name: &str, key: &PrivateKey) -> Application {
         Application::sign(name.parse().unwrap(), self.fleet(), self.now.get(), key)
     }
 
     /// Queues an application to become an owner.
     pub(crate) fn apply(&self, who: &TestOwner) {
         let application = self.application(who.name, &who.key);
-        let asked =
+        let request =
             ApplicationFile { schema_version: Version, application, expires_at: self.now.get().plus(secs(3600)) };
-        self.put_owner(&OwnerFile::Application(who.id.clone()), &asked.to_bytes().unwrap());
+        self.put_owner_file(&OwnerFile::Application(who.id.clone()), &request.to_bytes().unwrap());
     }
 
-    pub(crate) fn order(&self, signed: &SignedOrder) -> OrderId {
-        self.put_owner(&OwnerFile::OrderHead(signed.id()), &signed.to_bytes().unwrap());
+    pub(crate) fn submit_order(&self, signed: &SignedOrder) -> OrderId {
+        self.put_owner_file(&OwnerFile::Order(signed.id()), &signed.to_bytes().unwrap());
         signed.id()
     }
 
     /// Publishes the head of the controller's audit log.
-    pub(crate) fn audit_head(&self, entries: u64, last: &str) {
+    pub(crate) fn publish_audit_head(&self, entries: u64, last: &str) {
         let chain = AuditChain { entries, head: Digest::of(last.as_bytes()) };
         let file = AuditHeadFile { schema_version: Version, chain };
-        self.put_owner(&OwnerFile::AuditHead, &file.to_bytes().unwrap());
+        self.put_owner_file(&OwnerFile::AuditHead, &file.to_bytes().unwrap());
     }
 
-    pub(crate) fn question(&self, node_id: &NodeId, random: u8) -> FreshnessRequest {
-        let asked = FreshnessRequest {
+    pub(crate) fn request_freshness(&self, node_id: &NodeId, random: u8) -> FreshnessRequest {
+        let request = FreshnessRequest {
             schema_version: Version,
             node_id: node_id.clone(),
             nonce: Nonce::from_bytes(&[random; 32]),
         };
-        self.put_owner(&OwnerFile::Freshness(node_id.clone()), &asked.to_bytes().unwrap());
-        asked
+        self.put_owner_file(&OwnerFile::Freshness(node_id.clone()), &request.to_bytes().unwrap());
+        request
     }
 
     fn owner_answer(&self, of: &OwnerFile) -> Option<Vec<u8>> {
@@ -267,7 +267,7 @@ impl Controller {
     }
 
     pub(crate) fn outcome(&self, id: OrderId) -> Option<OrderAnswerFile> {
-        let bytes = self.owner_answer(&OwnerFile::OrderHead(id))?;
+        let bytes = self.owner_answer(&OwnerFile::Order(id))?;
         Some(OrderAnswerFile::from_bytes(&bytes).unwrap())
     }
 
@@ -279,7 +279,7 @@ impl Controller {
 
 /// Drafts an order by `who` about one node, valid for an hour.
 pub(crate) fn draft(who: &TestOwner, fleet: Digest, now: UnixTime, node: &NodeId, body: &Body, nonce: u8) -> Draft {
-    let intent = OrderHead {
+    let head = OrderHead {
         kind: body.kind(),
         fleet,
         owner: who.id.clone(),
@@ -288,12 +288,12 @@ pub(crate) fn draft(who: &TestOwner, fleet: Digest, now: UnixTime, node: &NodeId
         issued_at: now,
         terms: Terms::Once { not_after: now.plus(secs(3600)), nonce: Nonce::from_bytes(&[nonce; 32]) },
     };
-    Draft::new(intent, body).unwrap()
+    Draft::new(head, body).unwrap()
 }
 
 pub(crate) fn signed(draft: &Draft, by: &[&TestOwner]) -> SignedOrder {
     let signatures = by.iter().map(|who| who.sign(draft)).collect();
-    SignedOrder { intent_json: draft.intent_json.clone(), body: draft.body.clone(), signatures }
+    SignedOrder { head_json: draft.head_json.clone(), body: draft.body.clone(), signatures }
 }
 
 /// Returns the body that admits a node under its current name.

@@ -10,23 +10,23 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::bundle::{Bundle, BundleError, SignedBundle};
 use lucia_proto::pki::certificate::CertificateError;
 use lucia_proto::pki::chain::Root;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::ca::{Ca as _, CaError, Embedded, Issuing, KEY_FILE, make_issuing, make_root, new_key};
+use crate::ca::{Ca as _, CaError, EmbeddedCa, IssuingCert, KEY_FILE, make_issuing, make_root, new_key};
 use crate::config::Config;
+use crate::cycle::{MARKER, lease_name, take_lease};
 use crate::files::file;
-use crate::home::Home;
 use crate::ledger::{ANCHOR, Ledger, LedgerError};
-use crate::turn::{MARKER, lease_name, take_lease};
+use crate::state_dir::StateDir;
 
 /// Mode of everything secret.
-const SECRET: u32 = 0o600;
+const SECRET_MODE: u32 = 0o600;
 
 /// What `init` created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct CreatedFleet {
     /// SHA-256 of the root's DER: the fleet.
     pub fleet: Digest,
     /// The root's certificate, to be copied.
@@ -39,7 +39,7 @@ pub struct Made {
 
 /// step-ca's root, root key and issuing CA, as PEM.
 #[derive(Debug)]
-pub struct Given {
+pub struct ExternalCa {
     /// The root.
     pub root: String,
     /// Its key, PKCS #8.
@@ -48,37 +48,37 @@ pub struct Given {
     pub issuing: String,
 }
 
-struct Fleet {
+struct FleetKeys {
     root: Root,
-    root_key: NodeKey,
-    issuing: Issuing,
+    root_key: PrivateKey,
+    issuing: IssuingCert,
     /// The keys of the root and the issuing CA, if generated here.
-    kept: Option<(Zeroizing<String>, Zeroizing<String>)>,
+    generated_keys: Option<(Zeroizing<String>, Zeroizing<String>)>,
 }
 
-impl Fleet {
-    fn made(now: UnixTime) -> Result<Self, InitError> {
+impl FleetKeys {
+    fn generate(now: UnixTime) -> Result<Self, InitError> {
         let root = make_root(now)?;
         let issuing = make_issuing(&root, now)?;
         let issuing_key = key_pem(&issuing.key)?;
         // Check that key and certificate match before writing them.
-        let embedded = Embedded::open(&issuing.pem, &issuing_key)?;
-        let kept = Some((key_pem(&root.key)?, issuing_key));
+        let embedded = EmbeddedCa::open(&issuing.pem, &issuing_key)?;
+        let generated_keys = Some((key_pem(&root.key)?, issuing_key));
         let checked = Root::from_pem(&root.pem)?;
-        Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing().clone(), kept })
+        Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing().clone(), generated_keys })
     }
 
-    fn given(given: &Given, now: UnixTime) -> Result<Self, InitError> {
+    fn import(given: &ExternalCa, now: UnixTime) -> Result<Self, InitError> {
         let root = Root::from_pem(&given.root)?;
-        let root_key = NodeKey::from_pem(&given.root_key).map_err(|_| InitError::RootKey)?;
+        let root_key = PrivateKey::from_pem(&given.root_key).map_err(|_| InitError::RootKey)?;
         if root_key.public() != root.public_key() {
             return Err(InitError::OtherRootKey);
         }
-        let issuing = Issuing::read(&given.issuing)?;
+        let issuing = IssuingCert::read(&given.issuing)?;
         if now > issuing.not_after {
             return Err(InitError::Ca(CaError::Ended { not_after: issuing.not_after }));
         }
-        Ok(Self { root, root_key, issuing, kept: None })
+        Ok(Self { root, root_key, issuing, generated_keys: None })
     }
 }
 
@@ -94,7 +94,7 @@ pub enum InitError {
          was interrupted (there is no ledger.jsonl), nothing was issued: move the directory's contents away, then run \
          `lucia-enrollment-worker init` again"
     )]
-    AlreadyThere { path: PathBuf },
+    AlreadyExists { path: PathBuf },
     /// There was a fleet, and its files are gone.
     #[error(
         "{path} held a fleet whose files are missing; restore them from a backup. To create a new fleet here \
@@ -115,10 +115,10 @@ pub enum InitError {
         "with [ca] kind = \"step-ca\", the fleet uses step-ca's root: pass it with --root, its key with --root-key \
          and step-ca's intermediate with --issuing"
     )]
-    NothingGiven,
+    ExternalCaMissing,
     /// The embedded CA is configured, but another CA's files were given.
     #[error("--root, --root-key and --issuing require [ca] kind = \"step-ca\"; nothing was created")]
-    NothingWanted,
+    ExternalCaUnexpected,
     /// The root's key cannot be read.
     #[error(
         "--root-key is not an unencrypted PKCS #8 P-256 key; create a temporary copy with `openssl pkcs8 -topk8 \
@@ -146,7 +146,7 @@ pub enum InitError {
 ///
 /// # Errors
 /// [`InitError`].
-pub fn init(config: &Config, now: UnixTime) -> Result<Made, InitError> {
+pub fn init(config: &Config, now: UnixTime) -> Result<CreatedFleet, InitError> {
     init_with(config, None, now)
 }
 
@@ -154,26 +154,26 @@ pub fn init(config: &Config, now: UnixTime) -> Result<Made, InitError> {
 ///
 /// # Errors
 /// As [`init`].
-pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Result<Made, InitError> {
+pub fn init_with(config: &Config, given: Option<&ExternalCa>, now: UnixTime) -> Result<CreatedFleet, InitError> {
     match (&config.step_ca, given) {
-        (Some(_), None) => return Err(InitError::NothingGiven),
-        (None, Some(_)) => return Err(InitError::NothingWanted),
+        (Some(_), None) => return Err(InitError::ExternalCaMissing),
+        (None, Some(_)) => return Err(InitError::ExternalCaUnexpected),
         (Some(_), Some(_)) | (None, None) => {}
     }
     let dir = PrivateDir::create(&config.state_dir, DirRules::private())?;
     for name in ["ledger.jsonl", ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
         if dir.exists(&file(name))? {
-            return Err(InitError::AlreadyThere { path: dir.path_of(&file(name)) });
+            return Err(InitError::AlreadyExists { path: dir.path_of(&file(name)) });
         }
     }
-    if Lease::look(&dir, &lease_name(), MARKER)? == Marker::Present {
+    if Lease::read_marker(&dir, &lease_name(), MARKER)? == Marker::Present {
         return Err(InitError::Lost { path: config.state_dir.clone() });
     }
     let fleet = match given {
-        None => Fleet::made(now)?,
-        Some(given) => Fleet::given(given, now)?,
+        None => FleetKeys::generate(now)?,
+        Some(given) => FleetKeys::import(given, now)?,
     };
-    let Fleet { root, root_key, issuing, .. } = &fleet;
+    let FleetKeys { root, root_key, issuing, .. } = &fleet;
     let worker_key = new_key()?;
     let bundle = Bundle {
         version: 1,
@@ -191,13 +191,13 @@ pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Resul
 
     // Create nothing until all validation has passed.
     let sub = |name| dir.create_subdir(&file(name), DirRules::private()).map_err(InitError::Dir);
-    let home = Home { ca: sub("ca")?, receipts: sub("receipts")?, dir };
+    let home = StateDir { ca: sub("ca")?, receipts: sub("receipts")?, dir };
     let mut lease = take_lease(&home)?;
     let lay = |place: &PrivateDir, name, text: &str| {
-        place.create_new(&file(name), text.as_bytes(), SECRET).map_err(InitError::Write)
+        place.create_new(&file(name), text.as_bytes(), SECRET_MODE).map_err(InitError::Write)
     };
     lay(&home.dir, "worker.key", &key_pem(&worker_key)?)?;
-    if let Some((root_key, issuing_key)) = &fleet.kept {
+    if let Some((root_key, issuing_key)) = &fleet.generated_keys {
         lay(&home.ca, "root.key", root_key)?;
         lay(&home.ca, "issuing.key", issuing_key)?;
     }
@@ -206,21 +206,21 @@ pub fn init_with(config: &Config, given: Option<&Given>, now: UnixTime) -> Resul
     lay(&home.dir, "bundle.json", &bundle_json)?;
     Ledger::create(&home.dir, root.sha256(), now)?;
     lease.confirm(&home.dir)?;
-    Ok(Made {
+    Ok(CreatedFleet {
         fleet: root.sha256(),
         root_pem: home.ca.path_of(&file("root.pem")),
-        root_key: fleet.kept.is_some().then(|| home.ca.path_of(&file("root.key"))),
-        provisioner_key: fleet.kept.is_none().then(|| home.ca.path_of(&file(KEY_FILE))),
+        root_key: fleet.generated_keys.is_some().then(|| home.ca.path_of(&file("root.key"))),
+        provisioner_key: fleet.generated_keys.is_none().then(|| home.ca.path_of(&file(KEY_FILE))),
     })
 }
 
-fn key_pem(key: &NodeKey) -> Result<Zeroizing<String>, InitError> {
+fn key_pem(key: &PrivateKey) -> Result<Zeroizing<String>, InitError> {
     key.to_pem().map_err(|_| InitError::Ca(CaError::Key))
 }
 
 /// Returns the next steps for the operator.
 #[must_use]
-pub fn next_steps(made: &Made, config: &Path) -> String {
+pub fn next_steps(made: &CreatedFleet, config: &Path) -> String {
     let mut steps = vec![
         "Copy the root certificate to /etc/lucia/root.pem on the controller's host and in the installer.\n   Do not \
          send it through the controller. Compare the fingerprint there:\n   openssl x509 -in /etc/lucia/root.pem \

@@ -9,7 +9,7 @@
 //! group: a crash may leave only the first few, so every prefix must be a valid state.
 
 mod anchor;
-mod audited;
+mod audit_anchors;
 mod entry;
 mod error;
 mod people;
@@ -24,10 +24,10 @@ use lucia_proto::base::time::UnixTime;
 use tracing::warn;
 
 pub(crate) use anchor::ANCHOR;
-pub use audited::{Anchored, Anchors};
-pub use entry::{By, By as AdmittedBy, Entry, Mark, NodeNames, OrderEffect, OrderedBy};
+pub use audit_anchors::{AuditAnchor, AuditAnchors};
+pub use entry::{AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JournalMark, NodeNames, OrderEffect, OrderedBy};
 pub use error::LedgerError;
-pub use recent::Recent;
+pub use recent::HourlyWindow;
 pub use records::{NodeRecord, Rates, Records};
 
 use anchor::Anchor;
@@ -66,7 +66,7 @@ pub struct Transaction<'a> {
     dir: &'a PrivateDir,
     file: AppendFile,
     lines: Vec<u8>,
-    _held: LedgerLock,
+    _lock: LedgerLock,
 }
 
 impl Ledger {
@@ -87,7 +87,7 @@ impl Ledger {
         must_exist(dir)?;
         // Read the anchor first, so that it never counts lines that we have not seen.
         let mut ledger = Self { anchor: Anchor::read(dir)?, ..Self::empty() };
-        ledger.read(&open(dir)?, dir)?;
+        ledger.read_new_lines(&open(dir)?, dir)?;
         if ledger.records.lines() == 0 {
             return Err(LedgerError::Empty { path: dir.path_of(&crate::files::file(NAME)) });
         }
@@ -110,7 +110,7 @@ impl Ledger {
     ///
     /// # Errors
     /// [`LedgerError::Busy`], [`LedgerError::Lost`], [`LedgerError::File`].
-    pub fn hold(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
+    pub fn try_lock(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
         must_exist(dir)?;
         lock(dir)
     }
@@ -119,16 +119,16 @@ impl Ledger {
     ///
     /// # Errors
     /// As [`Ledger::load`].
-    pub fn begin<'a>(&'a mut self, dir: &'a PrivateDir, held: LedgerLock) -> Result<Transaction<'a>, LedgerError> {
+    pub fn begin<'a>(&'a mut self, dir: &'a PrivateDir, guard: LedgerLock) -> Result<Transaction<'a>, LedgerError> {
         // Reopen under the lock, since only then is the length stable.
         let file = open(dir)?;
         if self.stale {
             *self = Self::empty();
         }
         self.anchor = Anchor::read(dir)?;
-        self.read(&file, dir)?;
+        self.read_new_lines(&file, dir)?;
         let (bytes, at) = (file.torn_tail(), self.records.last_at().unwrap_or(UnixTime::EPOCH));
-        let mut transaction = Transaction { ledger: self, dir, file, lines: Vec::new(), _held: held };
+        let mut transaction = Transaction { ledger: self, dir, file, lines: Vec::new(), _lock: guard };
         if bytes == 0 {
             return Ok(transaction);
         }
@@ -144,7 +144,7 @@ impl Ledger {
         Self { records: Records::default(), offset: 0, head: Digest::ZERO, anchor: Anchor::NONE, stale: false }
     }
 
-    fn read(&mut self, file: &AppendFile, dir: &PrivateDir) -> Result<(), LedgerError> {
+    fn read_new_lines(&mut self, file: &AppendFile, dir: &PrivateDir) -> Result<(), LedgerError> {
         let path = || dir.path_of(&crate::files::file(NAME));
         if file.len() < self.offset {
             return Err(LedgerError::Shrunk { path: path() });
@@ -155,7 +155,7 @@ impl Ledger {
                 let number = self.records.lines() + 1;
                 let line =
                     Line::read(text, LINE_MAX).map_err(|source| LedgerError::Line { path: path(), number, source })?;
-                line.follows(number, self.head)
+                line.into_entry(number, self.head)
                     .and_then(|(at, entry)| self.records.apply(at, &entry))
                     .map_err(|what| LedgerError::Chain { path: path(), number, what })?;
                 self.head = Digest::of(text);

@@ -12,18 +12,18 @@
 //! | [`ledger`] | what did this worker ever admit, issue and remove? |
 //! | [`ca`] | who signs a certificate, and is it correct? |
 //! | [`directory`] | which accounts may a node read, and with what password? |
-//! | [`home`] | what is in the worker's own directory: keys, bundle, receipts? |
-//! | [`roster`] | who may order? |
+//! | [`state_dir`] | what is in the worker's own directory: keys, bundle, receipts? |
+//! | [`owners::roster`] | who may order? |
 //! | [`queue`] | what did the controller ask? |
-//! | [`owner_queue`] | what did owners ask, through it? |
-//! | [`applications`] | who asks to become an owner? |
-//! | [`remarks`] | was that logged already, and is the log's rate limit reached? |
-//! | [`authority`] | what does the controller's journal say? |
+//! | [`owners::queue`] | what did owners ask, through it? |
+//! | [`owners::applications`] | who asks to become an owner? |
+//! | [`log_throttle`] | was that logged already, and is the log's rate limit reached? |
+//! | [`controller_journal`] | what does the controller's journal say? |
 //! | [`decide`] | sign, reuse, wait or refuse? A pure function |
 //! | [`orders`] | carry an owner's order out, or refuse it? The same |
 //! | [`owners`] | how are owners added and removed? |
 //! | [`answers`] | which bytes go out? |
-//! | [`turn`] | one pass over all of it, durable step by durable step |
+//! | [`cycle`] | one pass over all of it, durable step by durable step |
 //! | [`survey`] | the same decisions, read-only: `pending`, `admit` |
 //! | [`init`] | how is a fleet created? |
 //! | [`retire`] | how does the worker get another key? |
@@ -32,35 +32,32 @@
 //! | [`cli`] | which command was given? |
 
 pub mod answers;
-pub mod applications;
 pub mod audit;
-pub mod authority;
 pub mod ca;
 pub mod cli;
 pub mod config;
+pub mod controller_journal;
+pub mod cycle;
 pub mod decide;
 pub mod directory;
 pub mod files;
 #[cfg(test)]
 mod fixture;
-pub mod home;
 pub mod init;
 pub mod ledger;
+pub mod log_throttle;
 pub mod names;
 pub mod orders;
-pub mod owner_queue;
 pub mod owners;
 pub mod queue;
-pub mod remarks;
 mod remote;
 pub mod retire;
-pub mod roster;
+pub mod state_dir;
 pub mod status;
 pub mod survey;
-pub mod turn;
 pub mod watch;
 
-pub use lucia_proto::base::text::chain;
+pub use lucia_proto::base::text::error_chain;
 
 /// Returns a stopwatch that measures the time since this call.
 fn stopwatch() -> directory::budget::Stopwatch {

@@ -33,7 +33,7 @@ pub enum BadNames {
 
 /// Names the worker refuses for nodes even when the journal agrees.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reserved {
+pub struct ReservedNames {
     names: BTreeSet<String>,
     patterns: Vec<Pattern>,
 }
@@ -42,7 +42,7 @@ pub struct Reserved {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Pattern(Vec<u8>);
 
-impl Reserved {
+impl ReservedNames {
     /// The built-in names, the site's, and the first label of each name of the fleet's own servers; the built-in patterns, unless
     /// the site replaces them, and the site's.
     ///
@@ -68,7 +68,7 @@ impl Reserved {
 
     /// Whether no node may have this name.
     #[must_use]
-    pub fn holds(&self, name: &Hostname) -> bool {
+    pub fn contains(&self, name: &Hostname) -> bool {
         self.names.contains(name.as_str())
     }
 
@@ -154,14 +154,14 @@ mod tests {
 
     // spec: WK-13
     #[test]
-    fn a_pattern_that_is_invalid_is_refused_and_defaults_go_only_when_told() {
+    fn invalid_patterns_are_refused_and_defaults_are_replaceable() {
         for bad in ["", "*", "?*", "a.b", "a b", "[a-z]", "ä", "a\n", &"a".repeat(64)] {
-            let refused = Reserved::new(&[], None, &[bad.to_owned()], false).unwrap_err();
+            let refused = ReservedNames::new(&[], None, &[bad.to_owned()], false).unwrap_err();
             assert_eq!(refused, BadNames::Pattern { pattern: bad.to_owned() });
         }
         let denied = |name: &str, own: &[&str], replace| {
             let own: Vec<String> = own.iter().map(|text| (*text).to_owned()).collect();
-            let reserved = Reserved::new(&[], None, &own, replace).unwrap();
+            let reserved = ReservedNames::new(&[], None, &own, replace).unwrap();
             reserved.denies(&name.parse().unwrap())
         };
         assert!(denied("ldap-2", &[], false) && denied("ldap-2", &["db-*"], false) && denied("db-2", &["DB-*"], false));

@@ -1,5 +1,9 @@
 //! Roster changes (people, keys and rules for orders), shared by the commands and the crash tests.
 
+pub mod applications;
+pub mod queue;
+pub mod roster;
+
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderPolicy;
@@ -8,10 +12,10 @@ use lucia_proto::orders::roster::{Roster, RosterMark, VerifiedRoster};
 use lucia_proto::pki::key::Fingerprint;
 use thiserror::Error;
 
-use crate::home::{Home, Identity};
 use crate::ledger::{Entry, Records, Transaction};
-use crate::orders::kept::{KeptError, OrderStore};
-use crate::roster::{self, RosterFileError};
+use crate::orders::store::{OrderStore, OrderStoreError};
+use crate::owners::roster::RosterFileError;
+use crate::state_dir::{Identity, StateDir};
 
 /// Why a change failed.
 #[derive(Debug, Error)]
@@ -21,15 +25,15 @@ pub enum OwnersError {
     Roster(#[from] RosterFileError),
     /// The order memory could not be read or stored.
     #[error(transparent)]
-    Memory(#[from] KeptError),
+    Memory(#[from] OrderStoreError),
 }
 
-/// The roster that is in force after a change, or what could not be signed or written; see [`roster::change`].
+/// The roster that is in force after a change, or what could not be signed or written; see [`roster::commit_change`].
 pub type EditResult = Result<VerifiedRoster, OwnersError>;
 
 /// One change of the roster under the ledger's lock. Whether the change is allowed is for the caller to decide.
 pub struct RosterEdit<'a> {
-    home: &'a Home,
+    home: &'a StateDir,
     identity: &'a Identity,
     transaction: Transaction<'a>,
     former: Option<VerifiedRoster>,
@@ -43,7 +47,7 @@ impl<'a> RosterEdit<'a> {
     /// # Errors
     /// As [`roster::current`].
     pub fn begin(
-        home: &'a Home,
+        home: &'a StateDir,
         identity: &'a Identity,
         transaction: Transaction<'a>,
         at: UnixTime,
@@ -76,13 +80,13 @@ impl<'a> RosterEdit<'a> {
     }
 
     /// Adds a person, with this key.
-    pub fn enter(mut self, who: Owner, key: Fingerprint) -> EditResult {
+    pub fn add_member(mut self, who: Owner, key: Fingerprint) -> EditResult {
         self.next.owners.push(who.clone());
         self.commit(|roster| Entry::OwnerApproved { owner: who.id, name: who.name, role: who.role, key, roster })
     }
 
     /// Removes a person.
-    pub fn leave(mut self, who: Owner) -> EditResult {
+    pub fn remove_member(mut self, who: Owner) -> EditResult {
         self.next.owners.retain(|owner| owner.name != who.name);
         self.commit(|roster| Entry::OwnerRemoved { owner: who.id, name: who.name, roster })
     }
@@ -96,7 +100,7 @@ impl<'a> RosterEdit<'a> {
     }
 
     /// Removes one of a person's keys.
-    pub fn drop_key(mut self, who: Owner, key: &OwnerKey, fingerprint: Fingerprint) -> EditResult {
+    pub fn revoke_key(mut self, who: Owner, key: &OwnerKey, fingerprint: Fingerprint) -> EditResult {
         if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == who.name) {
             owner.keys.retain(|other| other != key);
         }
@@ -104,7 +108,7 @@ impl<'a> RosterEdit<'a> {
     }
 
     /// Changes the roster's rules for orders.
-    pub fn ask(mut self, change: impl FnOnce(&mut Roster)) -> EditResult {
+    pub fn change_rules(mut self, change: impl FnOnce(&mut Roster)) -> EditResult {
         change(&mut self.next);
         self.commit(|roster| Entry::RosterChanged { roster })
     }
@@ -116,7 +120,7 @@ impl<'a> RosterEdit<'a> {
             // Start the order memory before anyone can sign, so that no later order predates it.
             OrderStore::begin(at).store(&home.dir)?;
         }
-        roster::change(&home.dir, transaction, &next, entry(next.mark()), at)?;
+        roster::commit_change(&home.dir, transaction, &next, entry(next.mark()), at)?;
         Ok(next)
     }
 }

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::files::{file, id_file};
 
 /// Requests handled per turn.
-pub const ENTRIES_A_TURN: usize = 128;
+pub const ENTRIES_PER_CYCLE: usize = 128;
 /// Maximum directory entries examined. More means that the controller is broken, which is reported.
 pub(crate) const SCAN_MAX: usize = 65_536;
 /// Mode of answers.
@@ -42,19 +42,19 @@ pub struct Queue {
 
 /// The contents of the requests directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scan {
+pub struct RequestScan {
     /// Nodes with a request, by id.
     pub nodes: Vec<NodeId>,
     /// Whether the endpoint's request is there.
     pub endpoint: bool,
-    /// The first [`ENTRIES_A_TURN`] unexpected names.
-    pub strange: Vec<FileName>,
+    /// The first [`ENTRIES_PER_CYCLE`] unexpected names.
+    pub unexpected: Vec<FileName>,
     /// Whether the whole directory was listed.
     pub complete: bool,
 }
 
 /// Rules for a directory of the controller's that the worker reads.
-pub(crate) fn controller_rules(config: &Config) -> DirRules {
+pub(crate) fn controller_dir_rules(config: &Config) -> DirRules {
     DirRules { mode: SHARED_MODE, owner: Owner::Uid(config.controller_uid), group: Some(config.group) }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn controller_rules(config: &Config) -> DirRules {
 ///
 /// # Errors
 /// It is missing or has the wrong owner.
-pub(crate) fn controller_state(config: &Config) -> Result<PrivateDir, DirError> {
+pub(crate) fn open_controller_state(config: &Config) -> Result<PrivateDir, DirError> {
     let owner = Owner::RootOr(config.controller_uid);
     PrivateDir::open(&config.controller_state, DirRules { mode: OUTER_MODE, owner, group: None })
 }
@@ -71,24 +71,24 @@ pub(crate) fn controller_state(config: &Config) -> Result<PrivateDir, DirError> 
 /// Opens `nodes`, which contains the queues.
 ///
 /// # Errors
-/// As [`controller_state`].
-pub(crate) fn controller_nodes(config: &Config) -> Result<PrivateDir, DirError> {
-    let rules = DirRules { owner: Owner::RootOr(config.controller_uid), ..controller_rules(config) };
-    controller_state(config)?.subdir(&file("nodes"), rules)
+/// As [`open_controller_state`].
+pub(crate) fn open_controller_nodes(config: &Config) -> Result<PrivateDir, DirError> {
+    let rules = DirRules { owner: Owner::RootOr(config.controller_uid), ..controller_dir_rules(config) };
+    open_controller_state(config)?.subdir(&file("nodes"), rules)
 }
 
 /// Whether the controller's user, which is not ours, can move or replace the directories of the queues.
 #[must_use]
-pub(crate) fn is_movable(config: &Config) -> bool {
+pub(crate) fn controller_can_move_queues(config: &Config) -> bool {
     let apart = config.controller_uid != 0 && config.controller_uid != nix::unistd::geteuid().as_raw();
     let its = DirRules { mode: OUTER_MODE, owner: Owner::Uid(config.controller_uid), group: None };
     let state = || PrivateDir::open(&config.controller_state, its);
-    let nodes = || controller_state(config).and_then(|state| state.subdir(&file("nodes"), its));
+    let nodes = || open_controller_state(config).and_then(|state| state.subdir(&file("nodes"), its));
     apart && (state().is_ok() || nodes().is_ok())
 }
 
 /// Rules for a file of the controller's that the worker reads.
-pub(crate) fn controller_file(config: &Config) -> FileRules {
+pub(crate) fn controller_file_rules(config: &Config) -> FileRules {
     FileRules { mode: REQUEST_MODE, owner: Owner::Uid(config.controller_uid) }
 }
 
@@ -98,8 +98,8 @@ impl Queue {
     /// # Errors
     /// One is missing or violates the rules; the error names it and the fix.
     pub fn open(config: &Config) -> Result<Self, DirError> {
-        let rules = controller_rules(config);
-        let nodes = controller_nodes(config)?;
+        let rules = controller_dir_rules(config);
+        let nodes = open_controller_nodes(config)?;
         let responses = file("enrollment-responses");
         let ours = DirRules { owner: Owner::Us, ..rules };
         let responses = match nodes.subdir(&responses, ours) {
@@ -111,7 +111,7 @@ impl Queue {
             requests: nodes.subdir(&file("enrollment-requests"), rules),
             removals: nodes.subdir(&file("removals"), rules),
             responses,
-            rules: controller_file(config),
+            rules: controller_file_rules(config),
         })
     }
 
@@ -121,7 +121,7 @@ impl Queue {
     }
 
     /// Returns the errors from opening the controller's own two directories.
-    pub fn shut(&self) -> impl Iterator<Item = &DirError> {
+    pub fn open_errors(&self) -> impl Iterator<Item = &DirError> {
         [&self.requests, &self.removals].into_iter().filter_map(|dir| dir.as_ref().err())
     }
 
@@ -129,15 +129,15 @@ impl Queue {
     ///
     /// # Errors
     /// It cannot be listed.
-    pub fn scan(&self) -> Result<Scan, DirError> {
-        let Ok(requests) = &self.requests else { return Ok(Scan { complete: true, ..Scan::default() }) };
+    pub fn scan(&self) -> Result<RequestScan, DirError> {
+        let Ok(requests) = &self.requests else { return Ok(RequestScan { complete: true, ..RequestScan::default() }) };
         let listing = requests.list(SCAN_MAX)?;
-        let mut scan = Scan { complete: listing.complete, ..Scan::default() };
+        let mut scan = RequestScan { complete: listing.complete, ..RequestScan::default() };
         for name in listing {
             match node_of(&name) {
                 Some(id) => scan.nodes.push(id),
                 None if name.as_str() == "endpoint.json" => scan.endpoint = true,
-                None if scan.strange.len() < ENTRIES_A_TURN => scan.strange.push(name),
+                None if scan.unexpected.len() < ENTRIES_PER_CYCLE => scan.unexpected.push(name),
                 None => {}
             }
         }
@@ -161,7 +161,7 @@ impl Queue {
             let id = waiting.or_else(|| node_of(name).filter(|id| !is_known(id)));
             id.is_some_and(|id| !requests.exists(&id_file(&id)).unwrap_or(true)) && !self.is_blocked(name)
         });
-        orphans.take(ENTRIES_A_TURN).collect()
+        orphans.take(ENTRIES_PER_CYCLE).collect()
     }
 
     /// Returns whether a node's removal file is valid: its contents match its name.
@@ -186,7 +186,7 @@ impl Queue {
     ///
     /// # Errors
     /// As [`Queue::request`].
-    pub fn endpoint(&self) -> Result<Option<Vec<u8>>, ReadError> {
+    pub fn endpoint_request(&self) -> Result<Option<Vec<u8>>, ReadError> {
         let name = file("endpoint.json");
         self.requests.as_ref().map_or(Ok(None), |dir| read(dir, &name, EndpointRequest::MAX, self.rules))
     }
@@ -194,14 +194,14 @@ impl Queue {
     /// Reads a node's last answer. A damaged one counts as missing and is rewritten.
     #[must_use]
     pub fn answer(&self, id: &NodeId) -> Option<EnrollmentAnswerFile> {
-        let bytes = self.ours(&id_file(id), EnrollmentAnswerFile::MAX)?;
+        let bytes = self.read_response(&id_file(id), EnrollmentAnswerFile::MAX)?;
         EnrollmentAnswerFile::from_bytes(&bytes).ok()
     }
 
     /// Reads the endpoint's last answer.
     #[must_use]
     pub fn endpoint_answer(&self) -> Option<EndpointAnswer> {
-        EndpointAnswer::from_bytes(&self.ours(&file("endpoint.json"), EndpointAnswer::MAX)?).ok()
+        EndpointAnswer::from_bytes(&self.read_response(&file("endpoint.json"), EndpointAnswer::MAX)?).ok()
     }
 
     /// Returns whether a directory occupies an answer's name, which no rename can replace. Only the worker's own user
@@ -212,13 +212,13 @@ impl Queue {
     }
 
     /// A file of our own in the shared directory.
-    pub(crate) fn ours(&self, name: &FileName, max: usize) -> Option<Vec<u8>> {
+    pub(crate) fn read_response(&self, name: &FileName, max: usize) -> Option<Vec<u8>> {
         read(&self.responses, name, max, FileRules { mode: ANSWER_MODE, owner: Owner::Us }).ok().flatten()
     }
 }
 
 /// Returns the first eight directories that occupy answers' names.
-pub(crate) fn blocked(dir: &PrivateDir) -> Vec<PathBuf> {
+pub(crate) fn blocked_paths(dir: &PrivateDir) -> Vec<PathBuf> {
     let names = dir.list(SCAN_MAX).into_iter().flatten();
     names.filter(|name| is_directory(dir, name)).map(|name| dir.path_of(&name)).take(8).collect()
 }
@@ -259,7 +259,7 @@ mod tests {
 
     // spec: QU-6
     #[test]
-    fn every_request_gets_its_turn() {
+    fn every_request_is_served_in_rotation() {
         let nodes = ids(&[1, 2, 3, 4, 5]);
         for (last, max, want) in [
             (None, 2, vec![1, 2]),

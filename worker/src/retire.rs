@@ -3,7 +3,7 @@
 //! | step | a crash before the next one |
 //! |---|---|
 //! | the new key is written next to the current one | nothing has changed; the next try makes another |
-//! | the bundle that names it replaces the old bundle | it is the worker's key, see [`Home::identity`] |
+//! | the bundle that names it replaces the old bundle | it is the worker's key, see [`StateDir::identity`] |
 //! | it replaces the old key | a copy of it remains |
 //! | the copy is removed | nothing is left to do |
 //!
@@ -14,16 +14,16 @@ use lucia_durable::{LeaseError, WriteError};
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::bundle::{Bundle, BundleError, SignedBundle};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
 use crate::ca::{CaError, new_key};
+use crate::cycle::take_lease;
 use crate::files::file;
-use crate::home::{BUNDLE, Home, Identity, NEXT_KEY, WORKER_KEY};
-use crate::turn::take_lease;
+use crate::state_dir::{BUNDLE, Identity, NEXT_KEY, StateDir, WORKER_KEY};
 
 /// Mode of each of the files.
-const SECRET: u32 = 0o600;
+const SECRET_MODE: u32 = 0o600;
 
 /// Why the key was not retired.
 #[derive(Debug, Error)]
@@ -33,7 +33,7 @@ pub enum RetireError {
         "the worker is still running with the old key; nothing was changed. First run: systemctl stop \
          lucia-enrollment-worker"
     )]
-    Runs(#[source] LeaseError),
+    WorkerRunning(#[source] LeaseError),
     /// The root's key cannot be read.
     #[error("--root-key is not an unencrypted PKCS #8 P-256 key; nothing was changed")]
     RootKey,
@@ -58,10 +58,10 @@ pub enum RetireError {
 ///
 /// # Errors
 /// [`RetireError`].
-pub fn retire(home: &Home, identity: &Identity, root_key: &str, now: UnixTime) -> Result<u64, RetireError> {
+pub fn retire(home: &StateDir, identity: &Identity, root_key: &str, now: UnixTime) -> Result<u64, RetireError> {
     // A running worker has the old key in memory and would keep signing with it.
-    let _lease = take_lease(home).map_err(RetireError::Runs)?;
-    let root_key = NodeKey::from_pem(root_key).map_err(|_| RetireError::RootKey)?;
+    let _lease = take_lease(home).map_err(RetireError::WorkerRunning)?;
+    let root_key = PrivateKey::from_pem(root_key).map_err(|_| RetireError::RootKey)?;
     if root_key.public() != identity.root.public_key() {
         return Err(RetireError::OtherRoot);
     }
@@ -73,15 +73,15 @@ pub fn retire(home: &Home, identity: &Identity, root_key: &str, now: UnixTime) -
     signed.verify(&identity.root).map_err(RetireError::Bundle)?;
     let text = json::to_string(&signed).map_err(RetireError::Json)?;
     // After an interrupted attempt, the current key may exist only as the next-key file.
-    place(home, WORKER_KEY, &identity.worker_key)?;
-    place(home, NEXT_KEY, &key)?;
-    home.dir.replace(&file(BUNDLE), text.as_bytes(), SECRET).map_err(RetireError::Write)?;
-    place(home, WORKER_KEY, &key)?;
+    write_key(home, WORKER_KEY, &identity.worker_key)?;
+    write_key(home, NEXT_KEY, &key)?;
+    home.dir.replace(&file(BUNDLE), text.as_bytes(), SECRET_MODE).map_err(RetireError::Write)?;
+    write_key(home, WORKER_KEY, &key)?;
     home.dir.remove(&file(NEXT_KEY)).map_err(RetireError::Write)?;
     Ok(bundle.version)
 }
 
-fn place(home: &Home, name: &str, key: &NodeKey) -> Result<(), RetireError> {
+fn write_key(home: &StateDir, name: &str, key: &PrivateKey) -> Result<(), RetireError> {
     let pem = key.to_pem().map_err(|_| RetireError::Key(CaError::Key))?;
-    home.dir.replace(&file(name), pem.as_bytes(), SECRET).map_err(RetireError::Write)
+    home.dir.replace(&file(name), pem.as_bytes(), SECRET_MODE).map_err(RetireError::Write)
 }

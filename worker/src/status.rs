@@ -7,27 +7,27 @@ use std::time::Duration;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 use lucia_proto::files::worker_status::{WorkerStatus, WorkerUnavailable};
 use lucia_proto::orders::owner::{OwnerName, Role};
 use serde::Serialize;
 
-use crate::applications::applications;
 use crate::audit;
-use crate::authority;
-use crate::chain;
 use crate::config::Config;
+use crate::controller_journal;
+use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE};
 use crate::directory;
+use crate::error_chain;
 use crate::files::file;
-use crate::home::{Home, Identity};
-use crate::ledger::{Anchored, Ledger, Recent, Records};
-use crate::owner_queue::OwnerQueue;
-use crate::queue::{Queue, blocked, is_movable};
-use crate::roster;
-use crate::survey::{Outlook, Survey, SurveyRow, or_problem, survey};
-use crate::turn::{ENDPOINT_AN_HOUR, REMOVALS_AN_HOUR, STATUS_FILE};
+use crate::ledger::{AuditAnchor, HourlyWindow, Ledger, Records};
+use crate::owners::applications::read_applications;
+use crate::owners::queue::OwnerQueue;
+use crate::owners::roster;
+use crate::queue::{Queue, blocked_paths, controller_can_move_queues};
+use crate::state_dir::{Identity, StateDir};
+use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey};
 
 mod pending;
 
@@ -92,9 +92,9 @@ pub struct Status {
     /// The controller's journal, now and as last seen.
     pub journal: JournalState,
     /// The latest anchor of the controller's audit log.
-    pub audit: Option<Anchored>,
+    pub audit: Option<AuditAnchor>,
     /// Usage of the hourly limits.
-    pub limits: Vec<Used>,
+    pub limits: Vec<LimitUsage>,
     /// Pending operator actions, one sentence each. They do not block other nodes.
     pub acts: Vec<String>,
     /// When the endpoint's newest certificate expires.
@@ -126,7 +126,7 @@ pub struct JournalState {
 /// Usage of one hourly limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Used {
+pub struct LimitUsage {
     /// What is limited.
     pub what: &'static str,
     /// The count in the last hour.
@@ -139,52 +139,52 @@ pub struct Used {
 #[must_use]
 pub fn status(config: &Config, now: UnixTime) -> Status {
     let mut status = Status { admission: config.admission(false).as_str(), ..Status::default() };
-    match Home::open(config) {
-        Ok(home) => look_home(&mut status, config, &home, now),
-        Err(error) => status.problems.push(chain(&error)),
+    match StateDir::open(config) {
+        Ok(home) => check_state_dir(&mut status, config, &home, now),
+        Err(error) => status.problems.push(error_chain(&error)),
     }
-    look_worker(&mut status, config, now);
+    check_worker(&mut status, config, now);
     status.ready = status.problems.is_empty();
     status
 }
 
-fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
+fn check_state_dir(status: &mut Status, config: &Config, home: &StateDir, now: UnixTime) {
     let root_key = file("root.key");
     status.root_key = home.ca.exists(&root_key).unwrap_or(false).then(|| home.ca.path_of(&root_key));
-    let identity = or_problem(home.identity(config), &mut status.problems);
+    let identity = ok_or_report(home.identity(config), &mut status.problems);
     if let Some(identity) = &identity {
         status.fleet = Some(identity.root.sha256());
         status.bundle_version = Some(identity.bundle.bundle().version);
-        status.ca = or_problem(identity.ca.health(), &mut status.problems);
+        status.ca = ok_or_report(identity.ca.health(), &mut status.problems);
         let end = identity.ca.not_after();
         status.issuing_ca_not_after = Some(end);
         if end.since(now) < CA_ENDS_SOON {
             status.problems.push(format!("the issuing CA expires at {end}; create a new one with the root key"));
         }
         if let Some(health) =
-            or_problem(directory::health(config, &identity.root, &crate::stopwatch()), &mut status.problems)
+            ok_or_report(directory::health(config, &identity.root, &crate::stopwatch()), &mut status.problems)
         {
-            status.directory = Some(health.said);
+            status.directory = Some(health.summary);
             status.acts.extend(health.slow);
         } else if let Some(site) = &config.directory {
             status.directory = Some(format!("{}, unreachable; see below", site.uri));
         }
     }
-    let Some(ledger) = or_problem(Ledger::load(&home.dir), &mut status.problems) else { return };
+    let Some(ledger) = ok_or_report(Ledger::load(&home.dir), &mut status.problems) else { return };
     let records = ledger.records();
     status.ledger_lines = records.lines();
     status.ledger_head = Some(ledger.head());
     if let Some(identity) = &identity {
-        look_owners(status, config, home, identity, now);
+        check_owners(status, config, home, identity, now);
     }
     status.admission = config.admission(records.has_owner()).as_str();
-    look_nodes(status, config, records, now);
-    look_journal(status, config, records);
+    check_nodes(status, config, records, now);
+    check_journal(status, config, records);
     status.journal.acceptances = records.acceptances();
-    look_audit(status, config, records, now);
-    status.limits = limits(config, records, now);
+    check_audit(status, config, records, now);
+    status.limits = limit_usage(config, records, now);
     status.endpoint_not_after = records.endpoint().map(|(_, not_after)| *not_after);
-    look_directory(status, config, records, now);
+    check_directory(status, config, records, now);
     let Survey { requests, problems } = survey(config, home, records, now);
     let renames = requests.iter().filter(|row| row.outlook == Outlook::AwaitsRename).count();
     let owner = requests.iter().filter(|row| row.outlook == Outlook::AwaitsOwner).count();
@@ -197,7 +197,7 @@ fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
         (owner, "request", "for an owner to sign the admission (`luciactl sign CODE`), or for `admit` here"),
     ] {
         if count > 0 {
-            let count = counted(u64::try_from(count).unwrap_or(u64::MAX), noun);
+            let count = pluralize(u64::try_from(count).unwrap_or(u64::MAX), noun);
             status.acts.push(format!("{count} waiting {what}; see: lucia-enrollment-worker pending"));
         }
     }
@@ -206,7 +206,7 @@ fn look_home(status: &mut Status, config: &Config, home: &Home, now: UnixTime) {
 
 /// Joins names into one line, up to a readable number.
 #[must_use]
-pub fn listed(names: &[Hostname]) -> String {
+pub fn join_names(names: &[Hostname]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES_SHOWN).map(Hostname::as_str).collect();
     match names.len().saturating_sub(NAMES_SHOWN) {
         0 => shown.join(" "),
@@ -214,22 +214,22 @@ pub fn listed(names: &[Hostname]) -> String {
     }
 }
 
-fn look_owners(status: &mut Status, config: &Config, home: &Home, identity: &Identity, now: UnixTime) {
-    if let Some(roster) = or_problem(roster::look(&home.dir, identity), &mut status.problems).flatten() {
+fn check_owners(status: &mut Status, config: &Config, home: &StateDir, identity: &Identity, now: UnixTime) {
+    if let Some(roster) = ok_or_report(roster::read_only(&home.dir, identity), &mut status.problems).flatten() {
         status.roster_version = Some(roster.version());
         let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
         status.owners = owners.map(|owner| owner.name.clone()).collect();
     }
     // `owner pending` reports queue problems; an installation that predates owners has no such queue.
-    status.applications = applications(config, &identity.root.sha256(), now).open.len();
+    status.applications = read_applications(config, &identity.root.sha256(), now).open.len();
     if status.applications > 0 {
-        let count = counted(u64::try_from(status.applications).unwrap_or(u64::MAX), "person");
+        let count = pluralize(u64::try_from(status.applications).unwrap_or(u64::MAX), "person");
         status.acts.push(format!("{count} waiting for approval; see: lucia-enrollment-worker owner pending"));
     }
 }
 
 /// Only an operator can renew the directory server's certificate, so warn in the last third of its lifetime.
-fn look_directory(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
+fn check_directory(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
     status.directory_certificate_not_after = records.directory_not_after();
     if let (Some(server), Some(end)) = (&config.directory_server, records.directory_not_after())
         && end.since(now) < server.lifetime / 3
@@ -241,20 +241,20 @@ fn look_directory(status: &mut Status, config: &Config, records: &Records, now: 
     }
 }
 
-fn look_nodes(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
-    status.ledger_torn = records.torn().map_or(0, |(count, _)| count);
-    status.orphaned = records.orphans(now);
-    let (mut held, owned) = (0, records.has_owner());
+fn check_nodes(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
+    status.ledger_torn = records.torn_lines().map_or(0, |(count, _)| count);
+    status.orphaned = records.orphan_count(now);
+    let (mut unconfirmed, owned) = (0, records.has_owner());
     for node in records.nodes() {
         let lapsed = node.leaf.as_ref().is_some_and(|(_, end)| now.since(*end) > config.max_lapse);
-        match (node.barred_at, node.suspended) {
+        match (node.revoked_at, node.suspended) {
             (Some(_), _) => {
                 status.barred += 1;
                 status.removed += usize::from(node.removed_at.is_some());
             }
             (None, Some((_, waits))) => {
                 status.suspended += 1;
-                held += usize::from(waits || owned);
+                unconfirmed += usize::from(waits || owned);
             }
             (None, None) => {
                 status.nodes += 1;
@@ -263,64 +263,64 @@ fn look_nodes(status: &mut Status, config: &Config, records: &Records, now: Unix
             }
         }
     }
-    if held > 0 {
+    if unconfirmed > 0 {
         status.acts.push(format!(
-            "the controller removed {held} {}; they are suspended. Review them: lucia-enrollment-worker \
+            "the controller removed {unconfirmed} {}; they are suspended. Review them: lucia-enrollment-worker \
              confirm-removals",
             if owned { "without an owner's order" } else { "beyond the hourly limit for automatic removals" }
         ));
     }
 }
 
-fn look_journal(status: &mut Status, config: &Config, records: &Records) {
-    let seen = records.mark();
+fn check_journal(status: &mut Status, config: &Config, records: &Records) {
+    let seen = records.journal_mark();
     status.journal.seen = seen.map(|mark| mark.generation);
     // The survey reports journal problems.
-    let Ok(journal) = authority::read(config) else { return };
+    let Ok(journal) = controller_journal::read(config) else { return };
     status.journal.generation = Some(journal.generation);
-    status.journal.continues = authority::continues(&journal, seen).is_ok();
-    let back = records.barred_of(&journal).filter(|record| record.removed_at.is_some());
+    status.journal.continues = controller_journal::check_continuity(&journal, seen).is_ok();
+    let back = records.revoked_in(&journal).filter(|record| record.removed_at.is_some());
     status.back = back.map(|record| record.names.hostname.clone()).collect();
     if !status.back.is_empty() {
         status.acts.push(format!(
             "barred nodes are back in the controller's journal: {}. The controller refuses them; remove them again: \
              luciactl nodes remove NODE",
-            listed(&status.back)
+            join_names(&status.back)
         ));
     }
     if !status.journal.continues {
-        let cure = "check what was restored, then run: lucia-enrollment-worker accept-journal";
-        status.acts.push(format!("the controller's journal does not continue the last one seen; {cure}"));
+        let hint = "check what was restored, then run: lucia-enrollment-worker accept-journal";
+        status.acts.push(format!("the controller's journal does not continue the last one seen; {hint}"));
     }
 }
 
 /// Checks the controller's audit log against the one seen before.
-fn look_audit(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
+fn check_audit(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
     status.audit = records.anchors().last();
     // The worker's log reports problems with the owners' queue.
     let Ok(Some(queue)) = OwnerQueue::open(config) else { return };
     let bytes = queue.request(&OwnerFile::AuditHead).ok().flatten();
-    let says = bytes.and_then(|bytes| AuditHeadFile::from_bytes(&bytes).ok());
-    if let Some(Err(error)) = says.map(|says| audit::next(records, says.chain, now)) {
-        status.acts.push(chain(&error));
+    let claimed = bytes.and_then(|bytes| AuditHeadFile::from_bytes(&bytes).ok());
+    if let Some(Err(error)) = claimed.map(|claimed| audit::next_anchor(records, claimed.chain, now)) {
+        status.acts.push(error_chain(&error));
     }
 }
 
-fn limits(config: &Config, records: &Records, now: UnixTime) -> Vec<Used> {
+fn limit_usage(config: &Config, records: &Records, now: UnixTime) -> Vec<LimitUsage> {
     let rates = records.rates();
-    let used = |what, recent: &Recent, max| Used { what, used: recent.count(now), max };
+    let used = |what, recent: &HourlyWindow, max| LimitUsage { what, used: recent.count(now), max };
     vec![
         used("automatic admissions", &rates.admissions, config.limits.new_nodes),
         used("certificates", &rates.leaves, config.limits.certificates),
-        used("automatic removals", &rates.barrings, REMOVALS_AN_HOUR),
-        used("endpoint certificates", &rates.endpoint, ENDPOINT_AN_HOUR),
+        used("automatic removals", &rates.revocations, REMOVALS_PER_HOUR),
+        used("endpoint certificates", &rates.endpoint, ENDPOINT_PER_HOUR),
     ]
 }
 
-fn look_worker(status: &mut Status, config: &Config, now: UnixTime) {
+fn check_worker(status: &mut Status, config: &Config, now: UnixTime) {
     // The survey has reported problems with the directories.
     let Ok(queue) = Queue::open(config) else { return };
-    if is_movable(config) {
+    if controller_can_move_queues(config) {
         status.acts.push(
             "the controller's user can move the worker's queue directories; make root their owner: systemd-tmpfiles \
              --create"
@@ -328,7 +328,9 @@ fn look_worker(status: &mut Status, config: &Config, now: UnixTime) {
         );
     }
     let owners = OwnerQueue::open(config).ok().flatten();
-    for path in blocked(&queue.responses).into_iter().chain(owners.iter().flat_map(|owners| blocked(&owners.responses)))
+    for path in blocked_paths(&queue.responses)
+        .into_iter()
+        .chain(owners.iter().flat_map(|owners| blocked_paths(&owners.responses)))
     {
         let path = path.display();
         status.problems.push(format!(
@@ -339,18 +341,19 @@ fn look_worker(status: &mut Status, config: &Config, now: UnixTime) {
         return;
     }
     let start = "start it: systemctl start lucia-enrollment-worker";
-    let seen =
-        queue.ours(&file(STATUS_FILE), WORKER_STATUS_MAX).and_then(|bytes| WorkerStatus::from_bytes(&bytes).ok());
+    let seen = queue
+        .read_response(&file(STATUS_FILE), WORKER_STATUS_MAX)
+        .and_then(|bytes| WorkerStatus::from_bytes(&bytes).ok());
     let Some(seen) = seen else { return status.problems.push(format!("the worker has not run yet; {start}")) };
     status.checked_at = Some(seen.checked_at);
-    let Err(error) = seen.fresh(now) else { return };
-    let cure = match error {
+    let Err(error) = seen.check_available(now) else { return };
+    let hint = match error {
         WorkerUnavailable::NotReady if !status.problems.is_empty() => return,
         WorkerUnavailable::NotReady => "see its log: journalctl -u lucia-enrollment-worker",
         WorkerUnavailable::Stale { .. } => start,
         WorkerUnavailable::Ahead { .. } => "correct this machine's clock",
     };
-    status.problems.push(format!("{error}; {cure}"));
+    status.problems.push(format!("{error}; {hint}"));
 }
 
 impl Status {
@@ -371,32 +374,32 @@ impl Status {
             ("bundle version", self.bundle_version.map(|version| version.to_string())),
             ("roster version", self.roster_version.map(|version| version.to_string())),
             ("owners", Some(owners).filter(|owners| !owners.is_empty())),
-            ("ledger", Some(format!("{}{ledger}", counted(self.ledger_lines, "line")))),
+            ("ledger", Some(format!("{}{ledger}", pluralize(self.ledger_lines, "line")))),
             ("torn lines dropped", (self.ledger_torn > 0).then(|| self.ledger_torn.to_string())),
-            ("nodes", Some(self.nodes_in_words())),
+            ("nodes", Some(self.describe_nodes())),
             ("lapsed", some(self.lapsed, "offline for longer than max-lapse")),
             ("orphaned", some(self.orphaned, "signed too late to deliver, and still valid")),
-            ("journal", Some(self.journal.sentence())),
+            ("journal", Some(self.journal.describe())),
             ("admission", Some(self.admission.to_owned())),
-            ("audit", self.audit.map(|seen| anchored(&seen))),
+            ("audit", self.audit.map(|seen| describe_anchor(&seen))),
             ("directory", self.directory.clone()),
             ("directory until", time(self.directory_certificate_not_after)),
             ("awaiting admission", some(self.awaiting, "in the queue")),
         ];
-        for Used { what, used, max } in self.limits.iter().filter(|limit| limit.used > 0) {
+        for LimitUsage { what, used, max } in self.limits.iter().filter(|limit| limit.used > 0) {
             rows.push(("in the last hour", Some(format!("{what}: {used} of {max}"))));
         }
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
         let rows = rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<width$}  {}\n", value?)));
-        let acts = self.acts.iter().map(|act| format!("\n> {}\n", shown(act)));
-        let problems = self.problems.iter().map(|problem| format!("\n! {}\n", shown(problem)));
+        let acts = self.acts.iter().map(|act| format!("\n> {}\n", escape(act)));
+        let problems = self.problems.iter().map(|problem| format!("\n! {}\n", escape(problem)));
         let reminder = self.root_key.as_deref().map(|path| format!("\n> {}\n", root_key_reminder(path)));
         rows.chain(reminder).chain(acts).chain(problems).collect()
     }
 
     /// Describes the ledger's nodes. Unlike `luciactl nodes`, this includes admitted nodes without a certificate and
     /// removed nodes.
-    fn nodes_in_words(&self) -> String {
+    fn describe_nodes(&self) -> String {
         let mut words = format!("{} in the ledger", self.nodes + self.suspended + self.barred);
         let without = self.uncertified;
         for (count, what) in [
@@ -423,13 +426,13 @@ pub(crate) fn root_key_reminder(path: &Path) -> String {
 }
 
 /// Describes the latest anchor. It is taken hourly, so it is not the current line count.
-fn anchored(seen: &Anchored) -> String {
-    let lines = counted(seen.chain.entries, "line");
+fn describe_anchor(seen: &AuditAnchor) -> String {
+    let lines = pluralize(seen.chain.entries, "line");
     format!("the controller's first {lines} anchored at {}; updated hourly", seen.at)
 }
 
 impl JournalState {
-    fn sentence(&self) -> String {
+    fn describe(&self) -> String {
         let number = |generation: Option<u64>| generation.map_or_else(|| "-".to_owned(), |number| number.to_string());
         let (now, seen) = (number(self.generation), number(self.seen));
         let mut words = match self.continues {
@@ -438,7 +441,7 @@ impl JournalState {
             false => format!("generation {now}, DOES NOT CONTINUE {seen}"),
         };
         if self.acceptances > 0 {
-            let _ = write!(words, ", accepted manually {}", counted(self.acceptances, "time"));
+            let _ = write!(words, ", accepted manually {}", pluralize(self.acceptances, "time"));
         }
         words
     }
@@ -452,7 +455,7 @@ mod tests {
 
     /// A new fleet and a full status; absent values have no row.
     #[test]
-    fn the_table_is_as_its_snapshot() {
+    fn status_table_matches_snapshot() {
         let at = |secs: u64| Some(UnixTime::from_secs(1_795_982_400 + secs));
         let begun = Status { admission: "operator", ..Status::default() };
         let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
@@ -480,14 +483,14 @@ mod tests {
             orphaned: 1,
             lapsed: 1,
             journal: JournalState { generation: Some(4), seen: Some(7), continues: false, acceptances: 1 },
-            audit: at(0).map(|at| Anchored {
+            audit: at(0).map(|at| AuditAnchor {
                 at,
                 chain: AuditChain { entries: 5, head: Digest::of(b"audit") },
                 accepted: false,
             }),
             limits: vec![
-                Used { what: "certificates", used: 3, max: 10 },
-                Used { what: "endpoint certificates", used: 0, max: 2 },
+                LimitUsage { what: "certificates", used: 3, max: 10 },
+                LimitUsage { what: "endpoint certificates", used: 0, max: 2 },
             ],
             acts: vec!["somebody has to do this".to_owned()],
             endpoint_not_after: at(2000),

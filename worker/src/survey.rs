@@ -8,11 +8,11 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::decide::{Decision, Facts, Refusal, decide, names};
-use crate::home::Home;
+use crate::decide::{Decision, IssueContext, Refusal, decide, node_names};
 use crate::ledger::{NodeNames, Records};
 use crate::queue::Queue;
-use crate::{authority, chain};
+use crate::state_dir::StateDir;
+use crate::{controller_journal, error_chain};
 
 /// The expected outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -88,29 +88,43 @@ const SHOWN_MAX: usize = 256;
 
 /// Surveys the queue.
 #[must_use]
-pub fn survey(config: &Config, home: &Home, records: &Records, now: UnixTime) -> Survey {
-    look(config, home, records, None, now)
+pub fn survey(config: &Config, home: &StateDir, records: &Records, now: UnixTime) -> Survey {
+    scan_requests(config, home, records, None, now)
 }
 
 /// Surveys the requests with one verification code.
 #[must_use]
-pub fn survey_of(code: &VerificationCode, config: &Config, home: &Home, records: &Records, now: UnixTime) -> Survey {
-    look(config, home, records, Some(code), now)
+pub fn survey_by_code(
+    code: &VerificationCode,
+    config: &Config,
+    home: &StateDir,
+    records: &Records,
+    now: UnixTime,
+) -> Survey {
+    scan_requests(config, home, records, Some(code), now)
 }
 
-fn look(config: &Config, home: &Home, records: &Records, only: Option<&VerificationCode>, now: UnixTime) -> Survey {
+fn scan_requests(
+    config: &Config,
+    home: &StateDir,
+    records: &Records,
+    only: Option<&VerificationCode>,
+    now: UnixTime,
+) -> Survey {
     let mut survey = Survey::default();
-    let Some(queue) = or_problem(Queue::open(config), &mut survey.problems) else { return survey };
-    let Some(scan) = or_problem(queue.scan(), &mut survey.problems) else { return survey };
-    survey.problems.extend(queue.shut().map(|error| chain(error)));
+    let Some(queue) = ok_or_report(Queue::open(config), &mut survey.problems) else { return survey };
+    let Some(scan) = ok_or_report(queue.scan(), &mut survey.problems) else { return survey };
+    survey.problems.extend(queue.open_errors().map(|error| error_chain(error)));
     // Read the journal after listing the queue, since every queued node was in the journal first. A request that is
     // being replaced may appear refused here; the turn reads the journal last and gets it right.
-    let Some(journal) = or_problem(authority::trusted(config, records), &mut survey.problems) else { return survey };
+    let Some(journal) = ok_or_report(controller_journal::read_trusted(config, records), &mut survey.problems) else {
+        return survey;
+    };
     let (mut refused, mut ignored) = (0, 0);
     // One at a time, so that only one request is ever in memory.
     for id in scan.nodes {
-        let read = queue.request(&id).map_err(|error| chain(&error)).and_then(|bytes| {
-            bytes.map(|bytes| EnrollmentRequest::from_bytes(&bytes).map_err(|error| chain(&error))).transpose()
+        let read = queue.request(&id).map_err(|error| error_chain(&error)).and_then(|bytes| {
+            bytes.map(|bytes| EnrollmentRequest::from_bytes(&bytes).map_err(|error| error_chain(&error))).transpose()
         });
         let request = match read {
             Ok(Some(request)) => request,
@@ -127,11 +141,17 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
         if only.is_some_and(|only| *only != code) {
             continue;
         }
-        let receipt = or_problem(home.receipt(&id), &mut survey.problems).flatten();
-        let facts =
-            Facts { file_of: &id, journal: &journal, records, receipt: receipt.as_ref(), config, issuer_ends: None };
+        let receipt = ok_or_report(home.receipt(&id), &mut survey.problems).flatten();
+        let context = IssueContext {
+            file_node_id: &id,
+            journal: &journal,
+            records,
+            receipt: receipt.as_ref(),
+            config,
+            issuer_not_after: None,
+        };
         let (mut name_of, mut renamed_from) = (None, None);
-        let outlook = match decide(&request, &facts, now) {
+        let outlook = match decide(&request, &context, now) {
             Decision::AwaitAdmission => Outlook::AwaitsAdmission,
             Decision::AwaitOwner => Outlook::AwaitsOwner,
             Decision::AwaitReplacement { owner } => {
@@ -142,7 +162,7 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
                 renamed_from = Some(from);
                 Outlook::AwaitsRename
             }
-            Decision::AwaitRoom(limit) => Outlook::AwaitsRoom(limit.to_string()),
+            Decision::RateLimited(limit) => Outlook::AwaitsRoom(limit.to_string()),
             Decision::Issue { .. } => Outlook::Answered,
             // It is only there for the node to fetch its answer again, or until the controller replaces it.
             Decision::Refuse(Refusal::Expired) if only.is_none() => continue,
@@ -151,7 +171,7 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
                 if refused > SHOWN_MAX {
                     continue;
                 }
-                let text = chain(&refusal);
+                let text = error_chain(&refusal);
                 if let Refusal::NameTaken { owner, .. } = refusal {
                     name_of = Some(owner);
                 }
@@ -160,7 +180,7 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
         };
         survey.requests.push(SurveyRow {
             code,
-            names: names(&request),
+            names: node_names(&request),
             hostname: request.hostname,
             node_id: id,
             fingerprint: request.public_key_fingerprint,
@@ -180,6 +200,6 @@ fn look(config: &Config, home: &Home, records: &Records, only: Option<&Verificat
 }
 
 /// Returns the value, or records the error as a problem.
-pub(crate) fn or_problem<T>(result: Result<T, impl std::error::Error>, problems: &mut Vec<String>) -> Option<T> {
-    result.inspect_err(|error| problems.push(chain(error))).ok()
+pub(crate) fn ok_or_report<T>(result: Result<T, impl std::error::Error>, problems: &mut Vec<String>) -> Option<T> {
+    result.inspect_err(|error| problems.push(error_chain(error))).ok()
 }

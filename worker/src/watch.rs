@@ -22,7 +22,7 @@ const BUFFER: usize = 16 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
     /// Something appeared, or time is up.
-    Turn,
+    Cycle,
     /// SIGTERM or SIGINT.
     Stop,
 }
@@ -64,7 +64,7 @@ impl Watch {
     /// The wait fails.
     pub fn rest(&mut self, millis: u16) -> io::Result<Wake> {
         self.poll(false, millis)?;
-        self.signal()
+        self.check_signal()
     }
 
     /// Waits until something appears, at most this long.
@@ -80,7 +80,7 @@ impl Watch {
         {
             return Err(error);
         }
-        self.signal()
+        self.check_signal()
     }
 
     fn poll(&self, events: bool, millis: u16) -> io::Result<()> {
@@ -93,10 +93,10 @@ impl Watch {
         }
     }
 
-    fn signal(&self) -> io::Result<Wake> {
+    fn check_signal(&self) -> io::Result<Wake> {
         Ok(match self.signals.read_signal()? {
             Some(_) => Wake::Stop,
-            None => Wake::Turn,
+            None => Wake::Cycle,
         })
     }
 }

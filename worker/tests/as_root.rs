@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use nix::unistd::{Gid, Uid, chown, geteuid};
-use site::{Ran, Site, command, run_with};
+use site::{RunOutput, Site, command, run_with};
 
 /// The worker's user and the controller's: neither is root.
 const WORKER: u32 = 64_999;
@@ -48,27 +48,27 @@ const VERBS: [&[&str]; 24] = [
     &["sign-directory", "--csr", "-", "--out", "-"],
 ];
 
-fn all(dir: &Path) -> Vec<PathBuf> {
+fn all_paths(dir: &Path) -> Vec<PathBuf> {
     let mut found = vec![dir.to_path_buf()];
     if fs::symlink_metadata(dir).unwrap().is_dir() {
-        found.extend(fs::read_dir(dir).unwrap().flat_map(|entry| all(&entry.unwrap().path())));
+        found.extend(fs::read_dir(dir).unwrap().flat_map(|entry| all_paths(&entry.unwrap().path())));
     }
     found
 }
 
-fn give(dir: &Path, uid: u32, gid: u32) {
-    all(dir).iter().for_each(|path| chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).unwrap());
+fn chown_recursive(dir: &Path, uid: u32, gid: u32) {
+    all_paths(dir).iter().for_each(|path| chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).unwrap());
 }
 
 #[track_caller]
-fn nothing_is_roots(dir: &Path, verb: &[&str]) {
-    for path in all(dir) {
+fn assert_owned_by_worker(dir: &Path, verb: &[&str]) {
+    for path in all_paths(dir) {
         assert_eq!(fs::symlink_metadata(&path).unwrap().uid(), WORKER, "{verb:?}: {}", path.display());
     }
 }
 
 /// A site as `make install` creates it, with three users. `None` unless this test runs as root.
-fn laid(test: &str) -> Option<Site> {
+fn installed_site(test: &str) -> Option<Site> {
     if !geteuid().is_root() {
         let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
         fs::create_dir_all(&notes).unwrap();
@@ -89,28 +89,28 @@ fn laid(test: &str) -> Option<Site> {
     });
     fs::write(&settings, text).unwrap();
     fs::set_permissions(&settings, PermissionsExt::from_mode(0o644)).unwrap();
-    give(&site.path("controller"), CONTROLLER, WORKER);
+    chown_recursive(&site.path("controller"), CONTROLLER, WORKER);
     for answers in ["enrollment-responses", "owner-responses"] {
         let path = site.path("controller/nodes").join(answers);
         if path.exists() {
-            give(&path, WORKER, WORKER);
+            chown_recursive(&path, WORKER, WORKER);
         }
     }
-    for path in all(&site.path("controller")) {
+    for path in all_paths(&site.path("controller")) {
         let mode = if path.is_dir() { 0o2750 } else { 0o640 };
         fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     }
     fs::create_dir_all(site.path("worker")).unwrap();
     fs::set_permissions(site.path("worker"), PermissionsExt::from_mode(0o700)).unwrap();
-    give(&site.path("worker"), WORKER, WORKER);
+    chown_recursive(&site.path("worker"), WORKER, WORKER);
     Some(site)
 }
 
 /// The same command by the worker's own user, as systemd, `sudo -u` and `runuser` start it.
-fn by_its_user(settings: &Path, args: &[&str]) -> Ran {
+fn run_as_worker(settings: &Path, args: &[&str]) -> RunOutput {
     use std::os::unix::process::CommandExt as _;
     let output = command().args(args).arg("--config").arg(settings).uid(WORKER).gid(WORKER).output().unwrap();
-    Ran {
+    RunOutput {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),
@@ -119,18 +119,18 @@ fn by_its_user(settings: &Path, args: &[&str]) -> Ran {
 
 // spec: WK-240
 #[test]
-fn every_verb_run_by_root_is_the_workers_users_own() {
-    let Some(site) = laid("every_verb_run_by_root_is_the_workers_users_own") else { return };
+fn root_runs_every_verb_as_the_worker_user() {
+    let Some(site) = installed_site("root_runs_every_verb_as_the_worker_user") else { return };
     let (home, settings) = (site.path("worker"), site.path("worker.toml"));
     site.run(&["init"]).exit(0);
-    nothing_is_roots(&home, &["init"]);
+    assert_owned_by_worker(&home, &["init"]);
     for verb in VERBS {
         let by_root = run_with(&settings, verb);
-        nothing_is_roots(&home, verb);
-        let by_user = by_its_user(&settings, verb);
+        assert_owned_by_worker(&home, verb);
+        let by_user = run_as_worker(&settings, verb);
         assert_eq!(by_root.code, by_user.code, "{verb:?}: {}{}\n{}", by_root.out, by_root.err, by_user.err);
-        for said in [&by_root, &by_user] {
-            let text = said.out.clone() + &said.err;
+        for ran in [&by_root, &by_user] {
+            let text = ran.out.clone() + &ran.err;
             assert!(!text.contains("chown"), "{verb:?}: {text}");
             assert!(!text.contains("ermission denied") && !text.contains("uid 0"), "{verb:?}: {text}");
         }
@@ -140,15 +140,15 @@ fn every_verb_run_by_root_is_the_workers_users_own() {
     fs::copy(home.join("ca/root.key"), &key).unwrap();
     fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
     run_with(&settings, &["retire-key", "--root-key", key.to_str().unwrap()]).expect(0, "bundle 2");
-    nothing_is_roots(&home, &["retire-key"]);
+    assert_owned_by_worker(&home, &["retire-key"]);
     run_with(&settings, &["once"]).exit(0);
-    nothing_is_roots(&home, &["once"]);
+    assert_owned_by_worker(&home, &["once"]);
 }
 
 // spec: WK-241
 #[test]
-fn root_begins_no_fleet_where_no_directory_says_whose_it_is() {
-    let Some(site) = laid("root_begins_no_fleet_where_no_directory_says_whose_it_is") else { return };
+fn root_cannot_init_without_a_state_directory() {
+    let Some(site) = installed_site("root_cannot_init_without_a_state_directory") else { return };
     fs::remove_dir_all(site.path("worker")).unwrap();
     for verb in [&["init"][..], &["status"], &["run"], &["once"]] {
         site.run(verb).expect(1, "systemd-tmpfiles --create");
@@ -159,14 +159,14 @@ fn root_begins_no_fleet_where_no_directory_says_whose_it_is() {
 /// For a directory with the wrong owner, the error names both users and does not suggest a chown to the caller.
 // spec: WK-242
 #[test]
-fn no_cure_hands_the_workers_files_to_the_caller() {
-    let Some(site) = laid("no_cure_hands_the_workers_files_to_the_caller") else { return };
+fn no_hint_suggests_chown_to_the_caller() {
+    let Some(site) = installed_site("no_hint_suggests_chown_to_the_caller") else { return };
     site.run(&["init"]).exit(0);
-    give(&site.path("worker/ca"), 0, 0);
+    chown_recursive(&site.path("worker/ca"), 0, 0);
     fs::set_permissions(site.path("worker/ca"), PermissionsExt::from_mode(0o755)).unwrap();
-    for said in [site.run(&["status"]), by_its_user(&site.path("worker.toml"), &["status"])] {
-        said.expect(1, "uid 0").expect(1, &format!("uid {WORKER}"));
-        assert!(!said.out.contains("chown"), "{}", said.out);
+    for ran in [site.run(&["status"]), run_as_worker(&site.path("worker.toml"), &["status"])] {
+        ran.expect(1, "uid 0").expect(1, &format!("uid {WORKER}"));
+        assert!(!ran.out.contains("chown"), "{}", ran.out);
     }
 }
 
@@ -174,8 +174,8 @@ fn no_cure_hands_the_workers_files_to_the_caller() {
 /// its own directories, that is reported and blocks nothing else.
 // spec: QU-241
 #[test]
-fn what_leads_to_the_queues_is_roots_and_a_shut_queue_is_said() {
-    let Some(site) = laid("what_leads_to_the_queues_is_roots_and_a_shut_queue_is_said") else { return };
+fn movable_or_inaccessible_queues_are_reported() {
+    let Some(site) = installed_site("movable_or_inaccessible_queues_are_reported") else { return };
     site.run(&["init"]).exit(0);
     let own = |path: &str, uid| chown(&site.path(path), Some(Uid::from_raw(uid)), None).unwrap();
     site.run(&["once"]).exit(0);
@@ -219,12 +219,12 @@ const PROGRAM: &str = "lucia-enrollment-worker ";
 
 fn texts(path: &Path) -> Vec<(PathBuf, String)> {
     let is_test = |file: &PathBuf| file.strip_prefix(path).is_ok_and(|file| file.to_string_lossy().contains("tests"));
-    let files = all(path).into_iter().filter(|file| file.is_file() && !is_test(file));
+    let files = all_paths(path).into_iter().filter(|file| file.is_file() && !is_test(file));
     files.filter_map(|path| fs::read_to_string(&path).ok().map(|text| (path, text))).collect()
 }
 
 /// Normalizes a text: joins continued lines and replaces each expression in braces with a word.
-fn plain(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let joined = text.replace("\\\\\n", "\\\n").split("\\\n").map(str::trim_start).collect::<Vec<_>>().join("");
     let mut out = String::new();
     let mut depth = 0_u32;
@@ -249,11 +249,11 @@ fn plain(text: &str) -> String {
 }
 
 /// Extracts the commands, each up to the end of its sentence or quotation.
-fn printed() -> Vec<(PathBuf, Vec<String>)> {
+fn printed_commands() -> Vec<(PathBuf, Vec<String>)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut found = Vec::new();
     for (path, text) in PRINTED.iter().flat_map(|place| texts(&root.join(place))) {
-        for line in text_of_lines(&path, &text).lines() {
+        for line in printable_text(&path, &text).lines() {
             let parts: Vec<_> = line.split(PROGRAM).collect();
             for (before, rest) in parts.iter().zip(parts.iter().skip(1)) {
                 // A unit name after systemctl, or a package name after apt, is not a worker command.
@@ -275,18 +275,18 @@ fn printed() -> Vec<(PathBuf, Vec<String>)> {
 }
 
 /// Returns the printable text of a source file: no tests, no tags, and a word for each expression.
-fn text_of_lines(path: &Path, text: &str) -> String {
+fn printable_text(path: &Path, text: &str) -> String {
     match path.extension().and_then(|ending| ending.to_str()) {
-        Some("rs") => plain(text.split("#[cfg(test)]").next().unwrap_or_default()).replace("\\n", "\n"),
-        Some("html" | "js") => plain(&text.replace("<span id=\"orders-code\"></span>", "X")),
+        Some("rs") => normalize(text.split("#[cfg(test)]").next().unwrap_or_default()).replace("\\n", "\n"),
+        Some("html" | "js") => normalize(&text.replace("<span id=\"orders-code\"></span>", "X")),
         _ => text.to_owned(),
     }
 }
 
 // spec: WK-243
 #[test]
-fn every_printed_command_of_the_worker_is_one() {
-    let printed = printed();
+fn every_printed_worker_command_parses() {
+    let printed = printed_commands();
     let nowhere = Path::new("/nonexistent/worker.toml");
     let mut bad = Vec::new();
     for (path, words) in &printed {

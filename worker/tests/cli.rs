@@ -27,32 +27,32 @@ use site::{Site, command, now, run_with};
 
 // spec: WK-50
 #[test]
-fn init_begins_a_fleet_once_and_touches_nothing_that_is_there() {
+fn init_creates_a_fleet_once_and_overwrites_nothing() {
     let site = Site::bare("");
     let first = site.run(&["init"]);
     first.expect(0, &site.root().sha256().to_string()).expect(0, "/etc/lucia/root.pem");
-    expect_file!["snapshots/init.txt"].assert_eq(&site.plain(&first.out));
+    expect_file!["snapshots/init.txt"].assert_eq(&site.normalize(&first.out));
     let read = || std::fs::read(site.path("worker/ca/root.key")).unwrap();
     let before = read();
     site.run(&["init"]).exit(1);
     assert_eq!(read(), before);
     // Only init needs the root key.
     std::fs::remove_file(site.path("worker/ca/root.key")).unwrap();
-    site.once().done(0, &[("issued", 0)]);
+    site.once().expect_counts(0, &[("issued", 0)]);
 }
 
 // spec: WK-51
 #[test]
-fn init_writes_settings_with_the_endpoints_names_only_where_there_are_none() {
+fn init_writes_settings_only_if_missing() {
     let site = Site::bare("endpoint-names = [\"a.example\"]");
     site.run(&["init", "--names", "b.example"]).expect(78, "endpoint-names");
     assert!(!site.path("worker/ca").exists());
     site.run(&["init", "--names", "A b"]).expect(78, "endpoint-names");
     site.run(&["init", "--names", "a.example"]).exit(0);
     let fresh = site.path("fresh.toml");
-    let said = run_with(&fresh, &["init", "--names", "controller.example", "192.0.2.7"]);
+    let ran = run_with(&fresh, &["init", "--names", "controller.example", "192.0.2.7"]);
     // The defaults name users this machine may not have; the file is there in any case.
-    assert!(said.out.contains("endpoint-names"), "{}{}", said.out, said.err);
+    assert!(ran.out.contains("endpoint-names"), "{}{}", ran.out, ran.err);
     let text = std::fs::read_to_string(&fresh).unwrap();
     assert!(text.contains("\nendpoint-names = [\"controller.example\", \"192.0.2.7\"]\n"), "{text}");
 }
@@ -66,10 +66,10 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
     site.run(&["pending"]).exit(0);
     site.run(&["admit", &code, "--fingerprint", &fingerprint]).expect(1, "`lucia-enrollment-worker pending`");
     site.controller.approve(&node);
-    site.controller.ask(&node);
-    site.once().done(0, &[("awaiting", 1)]);
+    site.controller.request_certificate(&node);
+    site.once().expect_counts(0, &[("awaiting", 1)]);
     assert!(site.controller.answer(&node.node_id).is_none());
-    let [first, second] = node.fingerprint.rows();
+    let [first, second] = node.fingerprint.display_rows();
     site.run(&["pending"])
         .expect(0, &format!("    {first}\n    {second}\n"))
         .expect(0, &format!("admit {code} --fingerprint {fingerprint}"))
@@ -85,26 +85,26 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
         .expect(1, "`lucia-enrollment-worker pending`");
     site.run(&["admit", "0000", "--fingerprint", &fingerprint]).expect(64, "CODE");
     site.run(&["admit", &code, "--fingerprint", &fingerprint[..40]]).expect(64, "--fingerprint");
-    site.once().done(0, &[("issued", 0)]);
+    site.once().expect_counts(0, &[("issued", 0)]);
 
     let typed = (code.to_uppercase(), fingerprint.to_uppercase());
-    let said = site.run(&["admit", &typed.0, "--fingerprint", &typed.1]);
-    said.expect(0, "n1").expect(0, node.node_id.as_str());
-    assert_eq!(site.ledger_kinds("admitted"), 1);
+    let ran = site.run(&["admit", &typed.0, "--fingerprint", &typed.1]);
+    ran.expect(0, "n1").expect(0, node.node_id.as_str());
+    assert_eq!(site.count_ledger_lines("admitted"), 1);
     // Both rows, pasted as they appear on screen.
     let rows = format!("{first}\n    {second}\n");
     for typed in [&fingerprint, &rows] {
         site.run(&["admit", &code, "--fingerprint", typed]).exit(0);
     }
-    assert_eq!(site.ledger_kinds("admitted"), 1);
-    site.once().done(0, &[("issued", 1)]);
+    assert_eq!(site.count_ledger_lines("admitted"), 1);
+    site.once().expect_counts(0, &[("issued", 1)]);
     site.accept(&node);
     site.run(&["pending"]).exit(0);
 }
 
 // spec: WK-340
 #[test]
-fn pending_lists_what_waits_for_somebody_and_nothing_else() {
+fn pending_lists_only_requests_needing_attention() {
     let mut site = Site::new("admission = \"journal\"");
     let (healthy, reserved) = (TestNode::new(1), {
         let mut node = TestNode::new(2);
@@ -116,14 +116,14 @@ fn pending_lists_what_waits_for_somebody_and_nothing_else() {
         json["requests"].as_array().unwrap().iter().map(|row| row["hostname"].to_string()).collect::<Vec<_>>()
     };
     site.controller.approve(&healthy);
-    site.controller.ask(&healthy);
-    site.once().done(0, &[("issued", 1)]);
+    site.controller.request_certificate(&healthy);
+    site.once().expect_counts(0, &[("issued", 1)]);
     assert_eq!(listed(&site), Vec::<String>::new());
     // Ten minutes later its request is still there, so that the node can fetch its answer again.
     site.controller.put_request(&request(&healthy, now().minus(secs(1))));
     assert_eq!(listed(&site), Vec::<String>::new());
     site.controller.approve(&reserved);
-    site.controller.ask(&reserved);
+    site.controller.request_certificate(&reserved);
     assert_eq!(listed(&site), ["\"controller\""]);
 }
 
@@ -153,18 +153,18 @@ fn forged_requests_are_refused_naming_the_field() {
     for (field, forged) in cases {
         site.controller.put_request(&forged);
         site.run(&["pending"]).expect(0, field);
-        site.once().done(0, &[("refused", 1)]);
+        site.once().expect_counts(0, &[("refused", 1)]);
         let message = site.controller.answer(&node.node_id).unwrap().message;
         assert!(message.as_str().contains(field), "{field}: {message}");
     }
     site.controller.put_request(&good());
-    site.once().done(0, &[("issued", 1)]);
+    site.once().expect_counts(0, &[("issued", 1)]);
     site.accept(&node);
 }
 
 // spec: WK-54, AO-104
 #[test]
-fn status_says_what_is_wrong_and_what_cures_it() {
+fn status_reports_problems_with_hints() {
     let site = Site::bare("");
     std::fs::remove_dir(site.path("worker")).unwrap();
     site.run(&["status"]).expect(1, site.path("worker").to_str().unwrap());
@@ -222,7 +222,7 @@ fn usage_and_settings_have_their_own_exit_codes() {
 
 // spec: AO-520
 #[test]
-fn the_settings_file_may_be_named_before_or_after_the_verb() {
+fn config_option_works_before_or_after_the_verb() {
     let site = Site::new("");
     let config = format!("--config={}", site.path("worker.toml").display());
     for args in [[&config, "owner", "list"], ["owner", &config, "list"], ["owner", "list", &config]] {
@@ -263,7 +263,7 @@ impl Daemon {
     }
 
     /// Its exit code, within 20 s.
-    fn ended(&mut self) -> Option<i32> {
+    fn wait_for_exit(&mut self) -> Option<i32> {
         for _ in 0..2000 {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status.code();
@@ -283,7 +283,7 @@ impl Drop for Daemon {
 
 // spec: WK-56, QU-20
 #[test]
-fn run_tells_systemd_answers_within_the_poll_and_ends_at_sigterm() {
+fn run_notifies_systemd_answers_promptly_and_stops_on_sigterm() {
     let mut site = Site::new("admission = \"journal\"");
     let socket = UnixDatagram::bind(site.path("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -296,7 +296,7 @@ fn run_tells_systemd_answers_within_the_poll_and_ends_at_sigterm() {
     heard("WATCHDOG=1");
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
+    site.controller.request_certificate(&node);
     // The turn that the file woke, or the one after it.
     for _ in 0..5 {
         heard("WATCHDOG=1");
@@ -306,7 +306,7 @@ fn run_tells_systemd_answers_within_the_poll_and_ends_at_sigterm() {
     }
     site.accept(&node);
     let status = std::fs::read(site.path("controller/nodes/enrollment-responses/enrollment-worker.json")).unwrap();
-    WorkerStatus::from_bytes(&status).unwrap().fresh(now()).unwrap();
+    WorkerStatus::from_bytes(&status).unwrap().check_available(now()).unwrap();
     site.run(&["status"]).exit(0);
     site.run(&["once"]).expect(1, "pid");
 
@@ -315,12 +315,12 @@ fn run_tells_systemd_answers_within_the_poll_and_ends_at_sigterm() {
     assert_eq!(core.split_whitespace().nth(4), Some("0"), "{core}");
     kill(daemon.pid(), Signal::SIGTERM).unwrap();
     heard("STOPPING=1");
-    assert_eq!(daemon.ended(), Some(0));
+    assert_eq!(daemon.wait_for_exit(), Some(0));
 }
 
 // spec: WK-244
 #[test]
-fn what_appears_without_end_makes_no_turn_follow_the_other_at_once() {
+fn file_event_flood_does_not_spin_the_worker() {
     let mut site = Site::new("admission = \"journal\"");
     let socket = UnixDatagram::bind(site.path("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -330,7 +330,7 @@ fn what_appears_without_end_makes_no_turn_follow_the_other_at_once() {
     let (from, to) = (site.controller.dir.join("nodes/x"), site.controller.dir.join("nodes/removals/x"));
     let clock = || nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap();
     let end = clock() + Duration::from_secs(2);
-    let (mut turns, mut renames) = (0, 0_u32);
+    let (mut cycles, mut renames) = (0, 0_u32);
     std::fs::write(&from, "").unwrap();
     socket.set_nonblocking(true).unwrap();
     while clock() < end {
@@ -338,14 +338,14 @@ fn what_appears_without_end_makes_no_turn_follow_the_other_at_once() {
         std::fs::rename(&to, &from).unwrap();
         renames += 1;
         let mut buffer = [0; 512];
-        turns += u32::from(socket.recv(&mut buffer).is_ok_and(|length| buffer[..length].starts_with(b"WATCHDOG=1")));
+        cycles += u32::from(socket.recv(&mut buffer).is_ok_and(|length| buffer[..length].starts_with(b"WATCHDOG=1")));
     }
-    assert!(renames > 200 && (1..=8).contains(&turns), "{turns} turns in two seconds of {renames} renames");
+    assert!(renames > 200 && (1..=8).contains(&cycles), "{cycles} turns in two seconds of {renames} renames");
     // A request is still answered meanwhile.
     socket.set_nonblocking(false).unwrap();
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
+    site.controller.request_certificate(&node);
     for _ in 0..5 {
         next_message(&socket);
         if site.controller.answer(&node.node_id).is_some() {
@@ -354,7 +354,7 @@ fn what_appears_without_end_makes_no_turn_follow_the_other_at_once() {
     }
     site.accept(&node);
     kill(daemon.pid(), Signal::SIGTERM).unwrap();
-    assert_eq!(daemon.ended(), Some(0));
+    assert_eq!(daemon.wait_for_exit(), Some(0));
 }
 
 // spec: WK-57
@@ -365,12 +365,12 @@ fn admit_works_beside_a_running_worker() {
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
+    site.controller.request_certificate(&node);
     let _daemon = Daemon::start(&site);
     next_message(&socket);
     let code = node.fingerprint.verification_code();
-    let said = site.run(&["admit", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
-    said.expect(0, "n1");
+    let ran = site.run(&["admit", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
+    ran.expect(0, "n1");
     for _ in 0..6 {
         next_message(&socket);
         if site.controller.answer(&node.node_id).is_some() {
@@ -391,7 +391,8 @@ fn owners_come_and_go_beside_a_running_worker() {
     for (number, name) in [(41, "alice"), (43, "bob"), (45, "victor")] {
         let who = TestOwner::new(name, number);
         site.controller.apply(&who);
-        let (code, whole) = (owner::code(who.key.public()).to_string(), who.key.public().fingerprint().to_string());
+        let (code, whole) =
+            (owner::verification_code(who.key.public()).to_string(), who.key.public().fingerprint().to_string());
         site.run(&["owner", "approve", &code, "--fingerprint", &whole]).exit(0);
         site.run(&["owner", "list"]).expect(0, name);
         site.run(&["status"]);
@@ -410,7 +411,7 @@ fn owners_come_and_go_beside_a_running_worker() {
 
 // spec: OA-91
 #[test]
-fn retire_key_takes_the_roots_key_and_a_stopped_worker() {
+fn retire_key_needs_root_key_and_stopped_worker() {
     let site = Site::new("");
     let root_key = site.path("worker/ca/root.key");
     let file = root_key.to_str().unwrap();
@@ -425,12 +426,12 @@ fn retire_key_takes_the_roots_key_and_a_stopped_worker() {
     drop(daemon);
     for version in [2, 3] {
         site.run(&["retire-key", "--root-key", file]).expect(0, &format!("bundle {version}"));
-        site.once().done(0, &[("issued", 0)]);
+        site.once().expect_counts(0, &[("issued", 0)]);
     }
 }
 
 #[test]
-fn a_log_that_cannot_be_written_ends_nothing() {
+fn unwritable_log_does_not_crash_the_worker() {
     let site = Site::new("");
     let full = || std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let config = site.path("worker.toml");

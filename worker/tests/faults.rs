@@ -25,7 +25,7 @@ use nix::time::{ClockId, clock_gettime};
 use site::{BINARY, Site, command};
 
 /// A request is answered within this, with inotify or without.
-const ANSWERED: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Notes that a test is skipped if it needs root: `make test` counts the note, and it is a failure under CI.
 fn is_root(test: &str) -> bool {
@@ -39,7 +39,7 @@ fn is_root(test: &str) -> bool {
     false
 }
 
-fn issued(site: &Site) -> usize {
+fn issued_count(site: &Site) -> usize {
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     ledger.matches("\"kind\":\"issued\"").count()
 }
@@ -54,7 +54,7 @@ fn wait(millis: u16) {
 }
 
 /// Mounts a small file system that is private to this test's thread.
-fn small_disk(at: &Path, options: &str) {
+fn mount_tmpfs(at: &Path, options: &str) {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
@@ -62,11 +62,11 @@ fn small_disk(at: &Path, options: &str) {
 }
 
 /// Replaces the directory with a copy on a small disk.
-fn on_small_disk(dir: &Path, options: &str) {
+fn move_to_tmpfs(dir: &Path, options: &str) {
     let aside = dir.with_extension("aside");
     std::fs::rename(dir, &aside).unwrap();
     std::fs::create_dir(dir).unwrap();
-    small_disk(dir, options);
+    mount_tmpfs(dir, options);
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700)).unwrap();
     copy(&aside, dir);
 }
@@ -87,12 +87,12 @@ fn copy(from: &Path, to: &Path) {
 
 // spec: WK-80 F-3
 #[test]
-fn a_worker_that_is_killed_at_any_moment_leaves_one_leaf_a_node() {
+fn killed_worker_leaves_one_leaf_per_node() {
     let mut site = Site::new("admission = \"journal\"");
     let nodes: Vec<TestNode> = (1..=4).map(TestNode::new).collect();
     for (number, node) in nodes.iter().enumerate() {
         site.controller.approve(node);
-        site.controller.ask(node);
+        site.controller.request_certificate(node);
         // From before it starts to well after it finishes.
         for delay in 0..8_u16 {
             let mut child = command()
@@ -107,17 +107,17 @@ fn a_worker_that_is_killed_at_any_moment_leaves_one_leaf_a_node() {
             child.wait().unwrap();
         }
     }
-    site.once().done(0, &[("refused", 0)]);
+    site.once().expect_counts(0, &[("refused", 0)]);
     for node in &nodes {
         site.accept(node);
     }
-    assert_eq!(issued(&site), nodes.len(), "one line, and so one leaf, a node");
+    assert_eq!(issued_count(&site), nodes.len(), "one line, and so one leaf, a node");
     site.run(&["status"]).exit(0);
 }
 
 // spec: WK-81 F-5
 #[test]
-fn a_full_disk_loses_nothing_wherever_it_ends_and_is_over_when_there_is_room() {
+fn full_disk_loses_nothing_and_recovers() {
     if !is_root("worker-full-disk") {
         return;
     }
@@ -125,25 +125,25 @@ fn a_full_disk_loses_nothing_wherever_it_ends_and_is_over_when_there_is_room() {
         let mut site = Site::new("admission = \"journal\"");
         let node = TestNode::new(1);
         site.controller.approve(&node);
-        on_small_disk(&site.path("worker"), "size=256k,mode=700");
+        move_to_tmpfs(&site.path("worker"), "size=256k,mode=700");
         let filler = site.path("worker/filler");
         fill(&filler, free_pages);
-        site.controller.ask(&node);
+        site.controller.request_certificate(&node);
         let before = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
-        let said = site.run(&["once"]);
+        let ran = site.run(&["once"]);
         let has_answer = site.controller.answer(&node.node_id).is_some();
-        if said.code == Some(0) {
+        if ran.code == Some(0) {
             assert!(has_answer, "{free_pages}");
         } else {
-            said.expect(1, "space");
+            ran.expect(1, "space");
             assert!(!has_answer, "{free_pages}");
             let after = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
             assert!(after.starts_with(&before), "{free_pages}: what was there stands");
         }
         std::fs::remove_file(&filler).unwrap();
-        site.once().done(0, &[("refused", 0)]);
+        site.once().expect_counts(0, &[("refused", 0)]);
         site.accept(&node);
-        assert_eq!(issued(&site), 1, "{free_pages}");
+        assert_eq!(issued_count(&site), 1, "{free_pages}");
     }
 }
 
@@ -159,15 +159,15 @@ fn fill(filler: &Path, free_pages: u64) {
 
 // spec: WK-81 F-7
 #[test]
-fn a_disk_without_inodes_and_a_read_only_one_lose_nothing() {
+fn inode_exhaustion_and_read_only_disk_lose_nothing() {
     if !is_root("worker-read-only") {
         return;
     }
     let mut site = Site::new("admission = \"journal\"");
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    on_small_disk(&site.path("worker"), "size=1m,nr_inodes=40,mode=700");
-    site.controller.ask(&node);
+    move_to_tmpfs(&site.path("worker"), "size=1m,nr_inodes=40,mode=700");
+    site.controller.request_certificate(&node);
     let before = std::fs::read(site.path("worker/ledger.jsonl")).unwrap();
     let mut fillers = 0;
     while std::fs::File::create(site.path(&format!("worker/filler{fillers}"))).is_ok() {
@@ -187,7 +187,7 @@ fn a_disk_without_inodes_and_a_read_only_one_lose_nothing() {
     assert!(site.controller.answer(&node.node_id).is_none());
     assert_eq!(std::fs::read(site.path("worker/ledger.jsonl")).unwrap(), before);
     again(MsFlags::empty());
-    site.once().done(0, &[("issued", 1)]);
+    site.once().expect_counts(0, &[("issued", 1)]);
     site.accept(&node);
 }
 
@@ -219,19 +219,19 @@ fn await_status(site: &Site) {
 fn await_file(path: &Path) -> Duration {
     let start = monotonic();
     while !path.exists() {
-        assert!(monotonic() - start < ANSWERED * 2, "{} never came", path.display());
+        assert!(monotonic() - start < ANSWER_TIMEOUT * 2, "{} never came", path.display());
         wait(20);
     }
     monotonic() - start
 }
 
 #[track_caller]
-fn is_answered(site: &mut Site, number: u8) {
+fn assert_answered(site: &mut Site, number: u8) {
     let node = TestNode::new(number);
     site.controller.approve(&node);
-    site.controller.ask(&node);
+    site.controller.request_certificate(&node);
     let took = await_file(&site.controller.answer_path(&node.node_id));
-    assert!(took < ANSWERED, "{took:?}");
+    assert!(took < ANSWER_TIMEOUT, "{took:?}");
     site.accept(&node);
 }
 
@@ -248,7 +248,7 @@ fn without_inotify_a_request_is_answered_within_ten_seconds() {
             unshare_command().args(["-U", "-r", "sh", "-c", &script, BINARY]).arg(site.path("worker.toml")),
         );
         await_status(&site);
-        is_answered(&mut site, 1);
+        assert_answered(&mut site, 1);
     }
 }
 
@@ -259,17 +259,17 @@ fn unshare_command() -> Command {
 
 // spec: WK-82 F-21
 #[test]
-fn directories_that_are_replaced_and_a_queue_of_events_that_ran_over_cost_a_poll_at_most() {
+fn replaced_directories_and_event_overflow_cost_one_poll() {
     let mut site = Site::new("admission = \"journal\"");
     let daemon = Daemon::plain(&site);
     await_status(&site);
-    is_answered(&mut site, 1);
+    assert_answered(&mut site, 1);
     // As a restore or a bind mount does it: another directory under the same name.
     let requests = site.path("controller/nodes/enrollment-requests");
     std::fs::rename(&requests, requests.with_extension("former")).unwrap();
     std::fs::create_dir(&requests).unwrap();
     std::fs::set_permissions(&requests, std::fs::Permissions::from_mode(0o2750)).unwrap();
-    is_answered(&mut site, 2);
+    assert_answered(&mut site, 2);
     // More events than the kernel queues, while the worker is not reading them.
     let pid = nix::unistd::Pid::from_raw(daemon.0.id().try_into().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGSTOP).unwrap();
@@ -280,5 +280,5 @@ fn directories_that_are_replaced_and_a_queue_of_events_that_ran_over_cost_a_poll
         std::fs::rename(requests.join("moved"), &outside).unwrap();
     }
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGCONT).unwrap();
-    is_answered(&mut site, 3);
+    assert_answered(&mut site, 3);
 }

@@ -13,7 +13,7 @@ mod fixture;
 
 use std::process::Command;
 
-use fixture::{Controller, Scratch, rows};
+use fixture::{FakeController, Scratch, journal_rows};
 use lucia_proto::base::bounded::PemText;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
@@ -22,7 +22,7 @@ use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::test_support::TestNode;
 use nix::sys::resource::{UsageWho, getrusage};
 
@@ -46,33 +46,33 @@ fn inventory() -> HardwareInventory {
 
 /// A part of a journal of nearly 48 MiB.
 fn journal(now: UnixTime, part: usize) -> Vec<u8> {
-    let (mut row, _) = rows(&TestNode::new(1), now);
+    let (mut row, _) = journal_rows(&TestNode::new(1), now);
     row.inventory = inventory();
     row.inventory_hash = row.inventory.inventory_hash();
-    (row.phase, row.hostname, row.task_id) = (DevicePhase::Discovered, None, None);
-    let device = |number: usize| {
+    (row.phase, row.hostname, row.task_id) = (MachinePhase::Discovered, None, None);
+    let machine = |number: usize| {
         // The journal identifies keys by hash and does not validate the curve.
         let der = number.to_be_bytes();
         let mut row = row.clone();
         row.fingerprint = Digest::of(&der).to_string().parse().unwrap();
-        row.device_id = row.fingerprint.node_id();
+        row.machine_id = row.fingerprint.node_id();
         row.verification_code = row.fingerprint.verification_code();
         row.public_key_pem = PemText::try_from(pem::encode(&der, "PUBLIC KEY")).unwrap();
         row
     };
-    let count = (JOURNAL_MAX / part - 1000) / (serde_json::to_vec(&device(0)).unwrap().len() + 1);
-    let devices = (0..count).map(device);
+    let count = (JOURNAL_MAX / part - 1000) / (serde_json::to_vec(&machine(0)).unwrap().len() + 1);
+    let machines = (0..count).map(machine);
     // Not `to_bytes`: the worker validates it, and doing that once is slow enough.
-    serde_json::to_vec(&Journal { devices: devices.collect(), ..Journal::empty() }).unwrap()
+    serde_json::to_vec(&Journal { machines: machines.collect(), ..Journal::empty() }).unwrap()
 }
 
 // spec: QU-23
 #[test]
 #[expect(clippy::disallowed_methods, reason = "this test starts the binary under test")]
-fn the_unit_leaves_room_for_the_largest_journal_and_the_fullest_queue() {
+fn memory_limit_covers_largest_journal_and_fullest_queue() {
     let scratch = Scratch::new();
     let now = UnixTime::from_secs(1_795_982_400);
-    let controller = Controller::new(&scratch.path().join("controller"), now);
+    let controller = FakeController::new(&scratch.path().join("controller"), now);
     let config = scratch.path().join("worker.toml");
     std::fs::write(&config, controller.settings(&scratch.path().join("worker"), "")).unwrap();
     let run = |verb: &str| {

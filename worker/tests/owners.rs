@@ -26,10 +26,10 @@ use lucia_proto::files::owner_queue::{ApplicationFile, OwnerFile, RejectionFile}
 use lucia_proto::orders::application::Application;
 use lucia_proto::orders::owner;
 use lucia_proto::orders::{Draft, OrderCode, OrderId, SignedOrder};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner, key};
-use lucia_worker::applications::judge;
-use site::{Ran, Site, command, now};
+use lucia_worker::owners::applications::verify_application;
+use site::{RunOutput, Site, command, now};
 
 fn alice() -> TestOwner {
     TestOwner::new("alice", 41)
@@ -44,10 +44,10 @@ fn mallory() -> TestOwner {
 }
 
 fn code(who: &TestOwner) -> String {
-    owner::code(who.key.public()).to_string()
+    owner::verification_code(who.key.public()).to_string()
 }
 
-fn whole(key: &NodeKey) -> String {
+fn full_fingerprint(key: &PrivateKey) -> String {
     key.public().fingerprint().to_string()
 }
 
@@ -55,26 +55,26 @@ impl Site {
     /// Applies and is approved.
     fn approve(&self, who: &TestOwner, role: &str) {
         self.controller.apply(who);
-        self.approved(who, role).exit(0);
+        self.run_approve(who, role).exit(0);
         let list = self.json(&["owner", "list", "--json"]);
         let row = list.as_array().unwrap().iter().find(|row| row["name"] == who.name).unwrap();
         assert_eq!(row["role"], role);
     }
 
-    fn approved(&self, who: &TestOwner, role: &str) -> Ran {
-        self.run(&["owner", "approve", &code(who), "--fingerprint", &whole(&who.key), "--role", role])
+    fn run_approve(&self, who: &TestOwner, role: &str) -> RunOutput {
+        self.run(&["owner", "approve", &code(who), "--fingerprint", &full_fingerprint(&who.key), "--role", role])
     }
 
     /// An order that admits the node.
-    fn admit(&self, who: &TestOwner, node: &TestNode, nonce: u8) -> Draft {
+    fn admit_draft(&self, who: &TestOwner, node: &TestNode, nonce: u8) -> Draft {
         draft(who, self.root().sha256(), now(), &node.node_id, &admit_body(node, None), nonce)
     }
 
-    fn asks(&mut self, number: u8) -> TestNode {
+    fn request_certificate(&mut self, number: u8) -> TestNode {
         let node = TestNode::new(number);
         self.controller.approve(&node);
-        self.controller.happen();
-        self.controller.ask(&node);
+        self.controller.advance_journal();
+        self.controller.request_certificate(&node);
         node
     }
 
@@ -82,7 +82,7 @@ impl Site {
         serde_json::from_str(&self.run(args).out).unwrap()
     }
 
-    fn refused(&self, id: OrderId) -> Option<OrderCode> {
+    fn refusal_code(&self, id: OrderId) -> Option<OrderCode> {
         self.controller.outcome(id).expect("an outcome").outcome.refused
     }
 
@@ -91,13 +91,13 @@ impl Site {
         let application = self.controller.application(who.name, &who.key);
         let mut file = ApplicationFile { schema_version: Version, application, expires_at: now().plus(secs(3000)) };
         change(&mut file);
-        self.controller.put_owner(&OwnerFile::Application(who.id.clone()), &file.to_bytes().unwrap());
+        self.controller.put_owner_file(&OwnerFile::Application(who.id.clone()), &file.to_bytes().unwrap());
     }
 }
 
 // spec: OA-220
 #[test]
-fn an_application_is_rejected_by_its_code_and_may_be_made_again() {
+fn rejected_applicant_may_apply_again() {
     let site = Site::new("");
     site.controller.apply(&mallory());
     site.controller.apply(&alice());
@@ -117,10 +117,10 @@ fn an_application_is_rejected_by_its_code_and_may_be_made_again() {
     // The rejection names the exact bytes, so the controller drops nothing else; it applies here whatever the
     // controller does.
     let of = OwnerFile::Application(mallory().id).name();
-    let (asked, answer) = ("owner-requests", "owner-responses");
+    let (request, answer) = ("owner-requests", "owner-responses");
     let read = |dir: &str| std::fs::read(site.path(&format!("controller/nodes/{dir}/{of}"))).unwrap();
     let rejection = RejectionFile::from_bytes(&read(answer)).unwrap();
-    assert_eq!(rejection.application, Digest::of(&read(asked)));
+    assert_eq!(rejection.application, Digest::of(&read(request)));
     assert_eq!(waiting(), ["alice"]);
     assert_eq!(site.run(&["owner", "reject", &code(&mallory())]).code, Some(1));
     // A rejected applicant may apply again.
@@ -131,7 +131,7 @@ fn an_application_is_rejected_by_its_code_and_may_be_made_again() {
 
 // spec: OA-3
 #[test]
-fn an_owner_is_approved_by_code_and_whole_fingerprint_and_leaves_by_name() {
+fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     let site = Site::new("");
     let nobody =
         [["owner", "pending"], ["owner", "list"]].map(|args| site.run(&args).expect(0, "luciactl login").out.clone());
@@ -140,41 +140,41 @@ fn an_owner_is_approved_by_code_and_whole_fingerprint_and_leaves_by_name() {
     site.controller.apply(&alice());
     let shown = site.run(&["owner", "pending"]);
     shown.expect(0, &code(&alice())).expect(0, "owner approve").expect(0, "alice");
-    let views = site.plain(&format!("{}\n{}", nobody[0], shown.out));
+    let views = site.normalize(&format!("{}\n{}", nobody[0], shown.out));
     expect_file!["snapshots/owner-pending.txt"].assert_eq(&views);
-    assert!(!shown.out.contains(&whole(&alice().key)), "nothing to paste: {}", shown.out);
+    assert!(!shown.out.contains(&full_fingerprint(&alice().key)), "nothing to paste: {}", shown.out);
     site.run(&["status"]).expect(1, "owner pending");
     assert_eq!(site.json(&["status", "--json"])["applications"], 1);
     for (code, fingerprint, exit, want) in [
-        ("xyz".to_owned(), whole(&alice().key), 64, "CODE"),
-        (code(&alice()), whole(&alice().key)[..32].to_owned(), 64, "--fingerprint"),
-        (code(&bob()), whole(&bob().key), 1, "owner pending"),
-        (code(&alice()), whole(&bob().key), 1, "64 digits"),
+        ("xyz".to_owned(), full_fingerprint(&alice().key), 64, "CODE"),
+        (code(&alice()), full_fingerprint(&alice().key)[..32].to_owned(), 64, "--fingerprint"),
+        (code(&bob()), full_fingerprint(&bob().key), 1, "owner pending"),
+        (code(&alice()), full_fingerprint(&bob().key), 1, "64 digits"),
     ] {
         site.run(&["owner", "approve", &code, "--fingerprint", &fingerprint]).expect(exit, want);
     }
-    site.approved(&alice(), "viewer").expect(1, "--role viewer");
+    site.run_approve(&alice(), "viewer").expect(1, "--role viewer");
     assert!(!site.path("worker/roster.json").exists());
     // Both rows from the screen, in capitals, as a person might type them.
-    let typed = alice().key.public().fingerprint().rows().join("\n").to_uppercase();
-    let said = site.run(&["owner", "approve", &code(&alice()), "--fingerprint", &typed]);
-    said.expect(0, "luciactl machines approve");
+    let typed = alice().key.public().fingerprint().display_rows().join("\n").to_uppercase();
+    let ran = site.run(&["owner", "approve", &code(&alice()), "--fingerprint", &typed]);
+    ran.expect(0, "luciactl machines approve");
     let version = || site.json(&["roster", "show", "--json"])["version"].as_u64().unwrap();
     assert_eq!(version(), 1);
-    site.approved(&alice(), "owner").exit(0);
+    site.run_approve(&alice(), "owner").exit(0);
     assert_eq!(version(), 1);
     // The same name with another key, and a node's key.
     let second = TestOwner { name: "alice", ..bob() };
     let named = site.controller.application("alice", &bob().key);
     site.forge(&bob(), |file| file.application = named);
-    site.approved(&second, "owner").expect(1, "--for alice");
+    site.run_approve(&second, "owner").expect(1, "--for alice");
     assert_eq!(version(), 1);
     site.approve(&bob(), "viewer");
     let list = site.json(&["owner", "list", "--json"]);
     let row = |at: usize| (list[at]["name"].clone(), list[at]["role"].clone());
     assert_eq!((row(0), row(1)), (("alice".into(), "owner".into()), ("bob".into(), "viewer".into())));
-    assert_eq!(list[0]["keys"][0]["fingerprint"], whole(&alice().key));
-    let views = site.plain(&format!("{}\n{}", nobody[1], site.run(&["owner", "list"]).exit(0).out));
+    assert_eq!(list[0]["keys"][0]["fingerprint"], full_fingerprint(&alice().key));
+    let views = site.normalize(&format!("{}\n{}", nobody[1], site.run(&["owner", "list"]).exit(0).out));
     expect_file!["snapshots/owner-list.txt"].assert_eq(&views);
     let roster = site.json(&["roster", "show", "--json"]);
     assert_eq!((&roster["version"], &roster["policy"]["default"]), (&2.into(), &"allow".into()));
@@ -206,16 +206,16 @@ fn an_owner_is_approved_by_code_and_whole_fingerprint_and_leaves_by_name() {
     let status = site.json(&["status", "--json"]);
     assert_eq!((&status["rosterVersion"], &status["admission"]), (&4.into(), &"operator".into()));
     for (kind, count) in [("ownerApproved", 2), ("ownerRemoved", 2)] {
-        assert_eq!(site.ledger_kinds(kind), count, "{kind}");
+        assert_eq!(site.count_ledger_lines(kind), count, "{kind}");
     }
     // A removed person's key is never accepted again, under any name; with a new key they can reapply.
     for who in [alice(), TestOwner { name: "carol", ..bob() }] {
         site.controller.apply(&who);
-        site.approved(&who, "owner").expect(1, "--context");
+        site.run_approve(&who, "owner").expect(1, "--context");
     }
     let again = TestOwner { name: "alice", ..mallory() };
     site.controller.apply(&again);
-    site.approved(&again, "viewer").expect(1, "--role viewer");
+    site.run_approve(&again, "viewer").expect(1, "--role viewer");
     assert_eq!(version(), 4);
     site.approve(&again, "owner");
 }
@@ -226,7 +226,7 @@ fn a_forged_application_makes_nobody_an_owner() {
     type Change<'a> = &'a dyn Fn(&mut ApplicationFile);
     let site = Site::new("");
     let (fleet, elsewhere) = (site.controller.fleet(), Digest::of(b"another root"));
-    let signed = |fleet, at, key: &NodeKey| Application::sign("alice".parse().unwrap(), fleet, at, key);
+    let signed = |fleet, at, key: &PrivateKey| Application::sign("alice".parse().unwrap(), fleet, at, key);
     let days = secs(3 * 24 * 3600);
     let cases: [(&str, Change<'_>); 9] = [
         ("Key", &|f| f.application.name = "root".parse().unwrap()),
@@ -237,41 +237,47 @@ fn a_forged_application_makes_nobody_an_owner() {
         }),
         ("Expired", &|f| f.expires_at = now().minus(secs(1))),
         ("TooFarAhead", &|f| f.expires_at = now().plus(secs(4000 + 300))),
-        ("Elsewhere(OtherFleet", &|f| f.application = signed(elsewhere, now(), &alice().key)),
-        ("Elsewhere(OtherTime", &|f| f.application = signed(fleet, now().minus(days), &alice().key)),
-        ("Elsewhere(OtherTime", &|f| f.application = signed(fleet, now().plus(days), &alice().key)),
+        ("WrongFleetOrTime(OtherFleet", &|f| f.application = signed(elsewhere, now(), &alice().key)),
+        ("WrongFleetOrTime(ClockSkew", &|f| f.application = signed(fleet, now().minus(days), &alice().key)),
+        ("WrongFleetOrTime(ClockSkew", &|f| f.application = signed(fleet, now().plus(days), &alice().key)),
     ];
     for (want, change) in cases {
         site.forge(&alice(), change);
         let of = OwnerFile::Application(alice().id).name();
         let bytes = std::fs::read(site.path("controller/nodes/owner-requests").join(&of)).unwrap();
-        let why = judge(&alice().id, &bytes, &fleet, now()).unwrap_err();
+        let why = verify_application(&alice().id, &bytes, &fleet, now()).unwrap_err();
         assert!(format!("{why:?}").starts_with(want), "{want}: {why:?}");
         let pending = site.json(&["owner", "pending", "--json"]);
         assert_eq!(pending["open"], serde_json::json!([]), "{want}");
         assert!(pending["problems"][0].as_str().unwrap().contains(&of), "{want}: {pending}");
         for who in [alice(), mallory()] {
-            site.approved(&who, "owner").expect(1, "owner pending");
+            site.run_approve(&who, "owner").expect(1, "owner pending");
         }
     }
     // The right file name, but a code that the operator did not see: the typed code decides.
     site.controller.apply(&mallory());
-    site.approved(&alice(), "owner").expect(1, "owner pending");
-    site.run(&["owner", "approve", &code(&mallory()), "--fingerprint", &whole(&alice().key)]).expect(1, "64 digits");
+    site.run_approve(&alice(), "owner").expect(1, "owner pending");
+    site.run(&["owner", "approve", &code(&mallory()), "--fingerprint", &full_fingerprint(&alice().key)])
+        .expect(1, "64 digits");
     assert_eq!(site.json(&["owner", "list", "--json"]), serde_json::json!([]));
     // A node's key cannot also be an owner's key.
     let mut site = Site::new("admission = \"journal\"");
-    let node = site.asks(1);
-    site.once().done(0, &[("issued", 1)]);
-    let double = TestOwner { id: owner::OwnerId::of(&node.fingerprint), name: "eve", key: node.key, passkey: key(9) };
+    let node = site.request_certificate(1);
+    site.once().expect_counts(0, &[("issued", 1)]);
+    let double = TestOwner {
+        id: owner::OwnerId::from_first_key(&node.fingerprint),
+        name: "eve",
+        key: node.key,
+        passkey: key(9),
+    };
     site.controller.apply(&double);
-    site.approved(&double, "owner").expect(1, node.node_id.as_str());
+    site.run_approve(&double, "owner").expect(1, node.node_id.as_str());
     assert_eq!(site.json(&["owner", "list", "--json"]), serde_json::json!([]));
 }
 
 // spec: OA-13
 #[test]
-fn with_an_owner_the_journal_admits_nobody_and_pending_says_what_does() {
+fn admission_mode_with_an_owner_is_enforced_and_shown() {
     for (more, admission, waits) in [
         ("", "owner", true),
         ("admission = \"owner\"", "owner", true),
@@ -280,8 +286,8 @@ fn with_an_owner_the_journal_admits_nobody_and_pending_says_what_does() {
     ] {
         let mut site = Site::new(more);
         site.approve(&alice(), "owner");
-        let node = site.asks(1);
-        let said = site.once();
+        let node = site.request_certificate(1);
+        let ran = site.once();
         let status = site.json(&["status", "--json"]);
         assert_eq!(
             (&status["admission"], &status["awaiting"]),
@@ -289,34 +295,34 @@ fn with_an_owner_the_journal_admits_nobody_and_pending_says_what_does() {
             "{more}"
         );
         if !waits {
-            said.done(0, &[("issued", 1)]);
+            ran.expect_counts(0, &[("issued", 1)]);
             continue;
         }
-        said.done(0, &[("awaiting", 1), ("issued", 0)]);
+        ran.expect_counts(0, &[("awaiting", 1), ("issued", 0)]);
         assert!(site.controller.answer(&node.node_id).is_none());
         let by_owner = admission == "owner";
         let pending = site.json(&["pending", "--json"]);
         let outlook = if by_owner { "awaitsOwner" } else { "awaitsAdmission" };
         assert_eq!(pending["requests"][0]["outlook"], outlook);
         for verb in ["pending", "status"] {
-            let said = site.run(&[verb]);
-            assert_eq!(said.exit(0).out.contains("luciactl sign"), by_owner, "{verb}: {}", said.out);
+            let ran = site.run(&[verb]);
+            assert_eq!(ran.exit(0).out.contains("luciactl sign"), by_owner, "{verb}: {}", ran.out);
         }
         // A shell on this host controls the ledger, so the operator's command still works.
         let code = node.fingerprint.verification_code().to_string();
         site.run(&["admit", &code, "--fingerprint", &node.fingerprint.to_string()]).expect(0, "n1");
-        site.once().done(0, &[("issued", 1)]);
+        site.once().expect_counts(0, &[("issued", 1)]);
     }
 }
 
 // spec: OA-14
 #[test]
-fn no_order_but_an_owners_own_for_this_fleet_and_now_admits_anybody() {
+fn only_a_valid_owner_order_admits_a_node() {
     let mut site = Site::new("");
     site.approve(&alice(), "owner");
     site.approve(&bob(), "viewer");
-    let node = site.asks(1);
-    let good = site.admit(&alice(), &node, 1);
+    let node = site.request_certificate(1);
+    let good = site.admit_draft(&alice(), &node, 1);
     let of = |draft: &Draft, by: &TestOwner| signed(draft, &[by]);
     let with = |mut order: SignedOrder, change: &dyn Fn(&mut SignedOrder)| {
         change(&mut order);
@@ -327,9 +333,9 @@ fn no_order_but_an_owners_own_for_this_fleet_and_now_admits_anybody() {
         draft(&alice(), site.root().sha256(), now().minus(secs(7200)), &node.node_id, &admit_body(&node, None), 3);
     let ahead =
         draft(&alice(), site.root().sha256(), now().plus(secs(900)), &node.node_id, &admit_body(&node, None), 4);
-    let stranger = site.admit(&mallory(), &node, 5);
-    let viewer = site.admit(&bob(), &node, 6);
-    let other = site.admit(&alice(), &TestNode::new(2), 7);
+    let stranger = site.admit_draft(&mallory(), &node, 5);
+    let viewer = site.admit_draft(&bob(), &node, 6);
+    let other = site.admit_draft(&alice(), &TestNode::new(2), 7);
     for (name, order, code) in [
         ("unsigned", signed(&good, &[]), OrderCode::Malformed),
         ("a stranger's", of(&stranger, &mallory()), OrderCode::OwnerUnknown),
@@ -351,36 +357,36 @@ fn no_order_but_an_owners_own_for_this_fleet_and_now_admits_anybody() {
         (
             "for another node",
             with(of(&other, &alice()), &|order| {
-                order.intent_json = order.intent_json.replace(TestNode::new(2).node_id.as_str(), node.node_id.as_str());
+                order.head_json = order.head_json.replace(TestNode::new(2).node_id.as_str(), node.node_id.as_str());
             }),
             OrderCode::SignatureInvalid,
         ),
     ] {
-        let id = site.controller.order(&order);
-        site.once().done(0, &[("ordered", 0), ("ordersRefused", 1), ("issued", 0)]);
-        assert_eq!(site.refused(id), Some(code), "{name}");
+        let id = site.controller.submit_order(&order);
+        site.once().expect_counts(0, &[("ordered", 0), ("ordersRefused", 1), ("issued", 0)]);
+        assert_eq!(site.refusal_code(id), Some(code), "{name}");
         std::fs::remove_file(site.path(&format!("controller/nodes/owner-requests/intent-{id}.json"))).unwrap();
     }
     // A removed owner's earlier signatures are no longer accepted.
     site.approve(&mallory(), "owner");
     site.run(&["owner", "remove", "mallory", "--yes"]).exit(0);
-    let id = site.controller.order(&of(&stranger, &mallory()));
-    site.once().done(0, &[("ordered", 0), ("issued", 0)]);
-    assert_eq!(site.refused(id), Some(OrderCode::OwnerUnknown));
+    let id = site.controller.submit_order(&of(&stranger, &mallory()));
+    site.once().expect_counts(0, &[("ordered", 0), ("issued", 0)]);
+    assert_eq!(site.refusal_code(id), Some(OrderCode::OwnerUnknown));
     // The valid order, and the same again under another name.
-    let id = site.controller.order(&of(&good, &alice()));
-    site.once().done(0, &[("ordered", 1), ("issued", 1)]);
-    assert_eq!(site.refused(id), None);
+    let id = site.controller.submit_order(&of(&good, &alice()));
+    site.once().expect_counts(0, &[("ordered", 1), ("issued", 1)]);
+    assert_eq!(site.refusal_code(id), None);
     site.accept(&node);
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
-    let replay = OwnerFile::OrderHead(OrderId::of("{}"));
-    site.controller.put_owner(&replay, &of(&good, &alice()).to_bytes().unwrap());
-    site.once().done(0, &[("ordered", 0)]).expect(0, &replay.name());
+    let replay = OwnerFile::Order(OrderId::from_head_json("{}"));
+    site.controller.put_owner_file(&replay, &of(&good, &alice()).to_bytes().unwrap());
+    site.once().expect_counts(0, &[("ordered", 0)]).expect(0, &replay.name());
     // An order with the same nonce is the same order.
-    let twice = site.admit(&alice(), &TestNode::new(2), 1);
-    let id = site.controller.order(&of(&twice, &alice()));
-    site.once().done(0, &[("ordered", 0), ("ordersRefused", 1)]);
-    assert_eq!(site.refused(id), Some(OrderCode::AlreadyDone));
+    let twice = site.admit_draft(&alice(), &TestNode::new(2), 1);
+    let id = site.controller.submit_order(&of(&twice, &alice()));
+    site.once().expect_counts(0, &[("ordered", 0), ("ordersRefused", 1)]);
+    assert_eq!(site.refusal_code(id), Some(OrderCode::AlreadyDone));
     let lines = |text: &str| text.lines().filter(|line| !line.contains("\"journalSeen\"")).count();
     let after = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     assert_eq!(lines(&after), lines(&ledger), "nothing of it is in the ledger");
@@ -388,7 +394,7 @@ fn no_order_but_an_owners_own_for_this_fleet_and_now_admits_anybody() {
 
 // spec: OA-4
 #[test]
-fn a_roster_that_was_put_back_stops_every_start_and_names_the_cure() {
+fn rolled_back_roster_prevents_start_with_a_hint() {
     let site = Site::new("");
     site.approve(&alice(), "owner");
     site.approve(&mallory(), "owner");
@@ -402,7 +408,7 @@ fn a_roster_that_was_put_back_stops_every_start_and_names_the_cure() {
         site.run(args).expect(1, "nodes/owner-responses/roster.json");
     }
     site.controller.apply(&bob());
-    site.approved(&bob(), "owner").expect(1, "nodes/owner-responses/roster.json");
+    site.run_approve(&bob(), "owner").expect(1, "nodes/owner-responses/roster.json");
     assert_eq!(std::fs::read(site.path("controller/nodes/owner-responses/roster.json")).unwrap(), right);
     std::fs::copy(site.path("controller/nodes/owner-responses/roster.json"), &path).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
@@ -411,7 +417,7 @@ fn a_roster_that_was_put_back_stops_every_start_and_names_the_cure() {
 
 // spec: OA-15
 #[test]
-fn what_is_no_file_of_the_controllers_in_the_owners_queue_is_skipped_and_the_others_are_served() {
+fn irregular_files_in_owner_queue_are_skipped() {
     type Put = fn(&Site, &Path);
     let rows: Vec<(&str, Put)> = vec![
         ("FIFO", |_, at| nix::unistd::mkfifo(at, nix::sys::stat::Mode::from_bits_truncate(0o640)).unwrap()),
@@ -435,13 +441,13 @@ fn what_is_no_file_of_the_controllers_in_the_owners_queue_is_skipped_and_the_oth
     let bad = [
         OwnerFile::Application(mallory().id),
         OwnerFile::Freshness(TestNode::new(2).node_id),
-        OwnerFile::OrderHead(OrderId::of("bad")),
+        OwnerFile::Order(OrderId::from_head_json("bad")),
     ];
     let mut site = Site::new("");
     site.approve(&alice(), "owner");
-    let node = site.asks(1);
-    site.controller.order(&signed(&site.admit(&alice(), &node, 1), &[&alice()]));
-    site.once().done(0, &[("issued", 1)]);
+    let node = site.request_certificate(1);
+    site.controller.submit_order(&signed(&site.admit_draft(&alice(), &node, 1), &[&alice()]));
+    site.once().expect_counts(0, &[("issued", 1)]);
     for (number, (name, put)) in rows.into_iter().enumerate() {
         let paths = bad.each_ref().map(|of| site.path("controller/nodes/owner-requests").join(of.name()));
         paths.iter().for_each(|path| put(&site, path));
@@ -449,29 +455,29 @@ fn what_is_no_file_of_the_controllers_in_the_owners_queue_is_skipped_and_the_oth
             site.controller.put(&format!("nodes/owner-requests/{strange}"), b"{}");
         }
         let random = u8::try_from(number + 1).unwrap();
-        let asked = site.controller.question(&node.node_id, random);
+        let request = site.controller.request_freshness(&node.node_id, random);
         let second = TestNode::new(100 + random);
-        let id = site.controller.order(&signed(&site.admit(&alice(), &second, 100 + random), &[&alice()]));
-        let said = site.once();
-        said.done(0, &[("ordered", 1), ("ordersRefused", 0)]);
+        let id = site.controller.submit_order(&signed(&site.admit_draft(&alice(), &second, 100 + random), &[&alice()]));
+        let ran = site.once();
+        ran.expect_counts(0, &[("ordered", 1), ("ordersRefused", 0)]);
         for of in &bad[1..] {
-            let lines = said.err.lines().filter(|line| line.contains(&of.name()) && line.contains("ignored")).count();
-            assert!(lines >= 1, "{name}: {}", said.err);
+            let lines = ran.err.lines().filter(|line| line.contains(&of.name()) && line.contains("ignored")).count();
+            assert!(lines >= 1, "{name}: {}", ran.err);
             assert!(!site.path("controller/nodes/owner-responses").join(of.name()).exists(), "{name}");
         }
-        assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, asked.nonce, "{name}");
-        assert_eq!(site.refused(id), None, "{name}");
+        assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, request.nonce, "{name}");
+        assert_eq!(site.refusal_code(id), None, "{name}");
         site.controller.apply(&bob());
         let pending = site.run(&["owner", "pending"]);
         pending.expect(0, &code(&bob())).expect(0, &bad[0].name());
-        assert!(!pending.out.contains("PRIVATE") && !said.err.contains("x\ny"), "{name}");
+        assert!(!pending.out.contains("PRIVATE") && !ran.err.contains("x\ny"), "{name}");
         for path in paths {
             let gone = if path.is_dir() { std::fs::remove_dir(&path) } else { std::fs::remove_file(&path) };
             gone.unwrap();
         }
     }
     // A directory occupies one answer's name: that answer waits, and the rest proceed.
-    let asked = site.controller.question(&node.node_id, 77);
+    let request = site.controller.request_freshness(&node.node_id, 77);
     let answer = site.path("controller/nodes/owner-responses").join(OwnerFile::Freshness(node.node_id.clone()).name());
     std::fs::remove_file(&answer).unwrap();
     std::fs::create_dir(&answer).unwrap();
@@ -480,12 +486,12 @@ fn what_is_no_file_of_the_controllers_in_the_owners_queue_is_skipped_and_the_oth
     assert!(site.controller.freshness(&node.node_id).is_none());
     std::fs::remove_dir(&answer).unwrap();
     site.run(&["once"]).exit(0);
-    assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, asked.nonce);
+    assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, request.nonce);
 }
 
 // spec: ST-612
 #[test]
-fn without_a_code_only_the_applicant_whose_fingerprint_is_typed_is_approved() {
+fn interactive_approval_needs_the_matching_fingerprint() {
     let site = Site::new("");
     site.run(&["owner", "approve"]).expect(1, "luciactl login");
     site.controller.apply(&mallory());
@@ -494,14 +500,14 @@ fn without_a_code_only_the_applicant_whose_fingerprint_is_typed_is_approved() {
     let mut approve = command();
     approve.args(["owner", "approve", "--config"]).arg(site.path("worker.toml"));
     let mut child = approve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let rows = alice().key.public().fingerprint().rows().join("\n");
+    let rows = alice().key.public().fingerprint().display_rows().join("\n");
     for applicant in site.json(&["owner", "pending", "--json"])["open"].as_array().unwrap() {
         let skip = if applicant["name"] == "alice" { "" } else { "\n" };
         write!(child.stdin.as_ref().unwrap(), "yes\n{rows}\n{skip}").unwrap();
     }
     drop(child.stdin.take());
     let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap().replace(' ', "");
-    assert!(output.status.success() && !said.contains(&whole(&mallory().key)[32..]), "{said}");
+    let stdout = String::from_utf8(output.stdout).unwrap().replace(' ', "");
+    assert!(output.status.success() && !stdout.contains(&full_fingerprint(&mallory().key)[32..]), "{stdout}");
     assert_eq!(site.json(&["status", "--json"])["owners"], serde_json::json!(["alice"]));
 }

@@ -20,15 +20,15 @@ use std::time::Duration;
 
 use fixture::{request, secs};
 use lucia_proto::node::enrollment::{EnrollmentRequest, request_hash};
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::test_support::TestNode;
 use nix::time::{ClockId, clock_gettime};
-use site::{Ran, Site, now};
+use site::{RunOutput, Site, now};
 
 const REQUESTS: &str = "controller/nodes/enrollment-requests";
 const ANSWERS: &str = "controller/nodes/enrollment-responses";
 /// Upper bound for a turn with every obstacle.
-const A_TURN: Duration = Duration::from_secs(20);
+const CYCLE_MAX: Duration = Duration::from_secs(20);
 
 /// Each case has a node that is served and a node that the case is about.
 fn good() -> TestNode {
@@ -53,16 +53,16 @@ fn site() -> Site {
     for node in [good(), bad()] {
         site.controller.approve(&node);
     }
-    site.once().done(0, &[("issued", 0)]);
+    site.once().expect_counts(0, &[("issued", 0)]);
     site
 }
 
-fn allow(path: &Path, mode: u32) {
+fn set_mode(path: &Path, mode: u32) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
 }
 
 /// Collects the worker's output: receipts, ledger lines except journal marks, and answers except its status.
-fn done(site: &Site) -> BTreeMap<String, Vec<u8>> {
+fn worker_output(site: &Site) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
     for dir in ["worker/receipts", ANSWERS] {
         for entry in std::fs::read_dir(site.path(dir)).unwrap() {
@@ -81,21 +81,21 @@ fn done(site: &Site) -> BTreeMap<String, Vec<u8>> {
 
 /// Runs one case: its files change nothing, and the other node is served in time.
 #[track_caller]
-fn refused(name: &str, site: &Site) -> Ran {
-    let before = done(site);
-    let said = timed(name, site);
-    assert_eq!(done(site), before, "{name} changed something: {}{}", said.out, said.err);
-    site.controller.ask(&good());
-    timed(name, site).done(0, &[("issued", 1)]);
+fn assert_harmless(name: &str, site: &Site) -> RunOutput {
+    let before = worker_output(site);
+    let outcome = run_timed(name, site);
+    assert_eq!(worker_output(site), before, "{name} changed something: {}{}", outcome.out, outcome.err);
+    site.controller.request_certificate(&good());
+    run_timed(name, site).expect_counts(0, &[("issued", 1)]);
     site.accept(&good());
-    said
+    outcome
 }
 
-fn timed(name: &str, site: &Site) -> Ran {
+fn run_timed(name: &str, site: &Site) -> RunOutput {
     let start = monotonic();
-    let said = site.once();
-    assert!(monotonic() - start < A_TURN, "{name} took {:?}", monotonic() - start);
-    said
+    let outcome = site.once();
+    assert!(monotonic() - start < CYCLE_MAX, "{name} took {:?}", monotonic() - start);
+    outcome
 }
 
 const FORGED: &[u8] = br#"{"schemaVersion":1,"nodeId":"x","success":true}"#;
@@ -104,7 +104,7 @@ type Put = fn(&Site, &Path);
 
 // spec: QU-24
 #[test]
-fn q1_q2_q3_q5_what_is_no_file_of_the_controllers_is_skipped_with_one_line() {
+fn q1_q2_q3_q5_irregular_files_are_skipped_and_logged() {
     let valid = || request(&bad(), now().plus(secs(600))).to_bytes().unwrap();
     let rows: Vec<(&str, &str, Put)> = vec![
         ("Q-1 FIFO", "", |_, at| nix::unistd::mkfifo(at, nix::sys::stat::Mode::from_bits_truncate(0o640)).unwrap()),
@@ -118,23 +118,23 @@ fn q1_q2_q3_q5_what_is_no_file_of_the_controllers_is_skipped_with_one_line() {
         ("Q-1 dangling link", "", |_, at| symlink("nowhere", at).unwrap()),
         ("Q-2 10 GB of nothing", "", |_, at| {
             std::fs::File::create(at).unwrap().set_len(10 << 30).unwrap();
-            allow(at, 0o640);
+            set_mode(at, 0o640);
         }),
         ("Q-2 one byte over the cap", "", |_, at| {
             std::fs::write(at, vec![b' '; EnrollmentRequest::MAX + 1]).unwrap();
-            allow(at, 0o640);
+            set_mode(at, 0o640);
         }),
         ("Q-5 no bytes", "", |_, at| {
             std::fs::write(at, b"").unwrap();
-            allow(at, 0o640);
+            set_mode(at, 0o640);
         }),
     ];
     for (name, want, put) in rows {
         let site = site();
         put(&site, &site.path(REQUESTS).join(file_of(&bad())));
-        let said = refused(name, &site);
-        let lines: Vec<&str> = said.err.lines().filter(|line| line.contains(bad().node_id.as_str())).collect();
-        assert_eq!(lines.len(), 1, "{name}: {}", said.err);
+        let outcome = assert_harmless(name, &site);
+        let lines: Vec<&str> = outcome.err.lines().filter(|line| line.contains(bad().node_id.as_str())).collect();
+        assert_eq!(lines.len(), 1, "{name}: {}", outcome.err);
         assert!(lines.iter().all(|line| line.contains("ignored") && line.contains(want)), "{name}: {lines:?}");
     }
     // Valid requests under other file names.
@@ -148,20 +148,20 @@ fn q1_q2_q3_q5_what_is_no_file_of_the_controllers_is_skipped_with_one_line() {
     ] {
         let site = site();
         site.controller.put(&format!("nodes/enrollment-requests/{file}"), &valid());
-        refused(name, &site);
+        assert_harmless(name, &site);
     }
     let site = site();
     let name = std::ffi::OsStr::new("q3");
     let strange = <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(b"\xff\xfe.json");
     std::fs::write(site.path(REQUESTS).join(strange), valid()).unwrap();
-    refused(name.to_str().unwrap(), &site);
+    assert_harmless(name.to_str().unwrap(), &site);
     // Path traversal: no such name can exist in the directory, and the worker does not follow a link out of it.
     let outside = site.path("outside.json");
     std::fs::write(&outside, valid()).unwrap();
     symlink("../../../outside.json", site.path(REQUESTS).join(file_of(&bad()))).unwrap();
-    let before = done(&site);
-    site.once().done(0, &[("issued", 0)]);
-    assert_eq!(done(&site), before);
+    let before = worker_output(&site);
+    site.once().expect_counts(0, &[("issued", 0)]);
+    assert_eq!(worker_output(&site), before);
 }
 
 /// Stops a test's helper threads, however the test ends.
@@ -175,7 +175,7 @@ impl Drop for Stop<'_> {
 
 // spec: QU-24
 #[test]
-fn q2_q5_a_file_that_changes_while_it_is_read_is_answered_for_bytes_that_were_in_it() {
+fn q2_q5_changing_file_is_answered_only_when_complete() {
     let site = site();
     let at = site.path(REQUESTS).join(file_of(&bad()));
     let whole = request(&bad(), now().plus(secs(600))).to_bytes().unwrap();
@@ -193,20 +193,20 @@ fn q2_q5_a_file_that_changes_while_it_is_read_is_answered_for_bytes_that_were_in
         scope.spawn(|| {
             while !stop.load(order) {
                 std::fs::write(&at, &whole).unwrap();
-                allow(&at, 0o640);
+                set_mode(&at, 0o640);
             }
         });
         // Stop even if a turn below fails, or the scope would wait for the writers forever.
         let _stop = Stop(&stop);
         for _ in 0..20 {
-            timed("Q-2", &site);
+            run_timed("Q-2", &site);
         }
     });
     if let Some(answer) = site.controller.answer(&bad().node_id) {
         assert_eq!(answer.request_hash, request_hash(&whole), "only the whole of it is a request");
     }
     site.controller.put(&format!("nodes/enrollment-requests/{}", file_of(&bad())), &whole);
-    timed("Q-2", &site);
+    run_timed("Q-2", &site);
     site.accept(&bad());
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1);
@@ -214,95 +214,95 @@ fn q2_q5_a_file_that_changes_while_it_is_read_is_answered_for_bytes_that_were_in
 
 // spec: QU-24
 #[test]
-fn q4_100000_files_are_looked_at_in_part_and_this_is_reported() {
+fn q4_100000_files_are_scanned_partially_and_reported() {
     let site = site();
     let dir = site.path(REQUESTS);
     for number in 0..100_000_u32 {
         std::fs::File::create(dir.join(format!("rubbish-{number:06}"))).unwrap();
     }
-    let before = done(&site);
-    let said = timed("Q-4", &site);
-    said.expect(0, "65536");
-    assert!(said.err.lines().count() < 80, "{} lines", said.err.lines().count());
-    assert_eq!(done(&site), before);
+    let before = worker_output(&site);
+    let outcome = run_timed("Q-4", &site);
+    outcome.expect(0, "65536");
+    assert!(outcome.err.lines().count() < 80, "{} lines", outcome.err.lines().count());
+    assert_eq!(worker_output(&site), before);
     for entry in std::fs::read_dir(&dir).unwrap() {
         std::fs::remove_file(entry.unwrap().path()).unwrap();
     }
-    refused("Q-4", &site);
+    assert_harmless("Q-4", &site);
 }
 
 type Change = fn(&mut Site, &mut EnrollmentRequest);
 
 // spec: QU-24
 #[test]
-fn q6_what_the_journal_does_not_say_is_refused_by_field() {
+fn q6_journal_mismatch_is_refused_by_field() {
     let rows: Vec<(&str, Change)> = vec![
-        ("taskId", |_, asked| asked.task_id = TestNode::new(9).task_id),
+        ("taskId", |_, queued| queued.task_id = TestNode::new(9).task_id),
         ("taskId", |site, _| {
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.device_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
             task.task_id = TestNode::new(9).task_id;
-            let device = site.controller.journal.devices.iter_mut().find(|d| d.device_id == bad().node_id).unwrap();
-            device.task_id = Some(TestNode::new(9).task_id);
+            let machine = site.controller.journal.machines.iter_mut().find(|d| d.machine_id == bad().node_id).unwrap();
+            machine.task_id = Some(TestNode::new(9).task_id);
         }),
         ("phase", |site, _| {
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.device_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
             task.phase = TaskPhase::Installing;
-            let device = site.controller.journal.devices.iter_mut().find(|d| d.device_id == bad().node_id).unwrap();
-            device.phase = DevicePhase::Installing;
+            let machine = site.controller.journal.machines.iter_mut().find(|d| d.machine_id == bad().node_id).unwrap();
+            machine.phase = MachinePhase::Installing;
         }),
-        ("nodeId", |_, asked| asked.public_key_fingerprint = TestNode::new(9).fingerprint),
-        ("hostname", |_, asked| {
+        ("nodeId", |_, queued| queued.public_key_fingerprint = TestNode::new(9).fingerprint),
+        ("hostname", |_, queued| {
             let mut named = bad();
             named.hostname = "n9".parse().unwrap();
-            *asked = request(&named, asked.expires_at);
+            *queued = request(&named, queued.expires_at);
         }),
         ("progressExpiresAt", |site, _| {
             let at = site.controller.now.get();
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.device_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
             let grant = task.grant.as_mut().unwrap();
             (grant.granted_at, grant.progress_expires_at) = (at.minus(secs(7200)), at.minus(secs(1)));
             (task.approved_at, task.authority_expires_at) = (at.minus(secs(7300)), at.minus(secs(6400)));
         }),
         ("nodeId", |site, _| site.controller.forget(&bad().node_id)),
-        ("expiresAt", |_, asked| asked.expires_at = now().minus(secs(1))),
-        ("expiresAt", |_, asked| asked.expires_at = now().plus(secs(3600))),
-        ("csrPem", |_, asked| asked.csr_pem = request(&TestNode::new(9), now()).csr_pem),
+        ("expiresAt", |_, queued| queued.expires_at = now().minus(secs(1))),
+        ("expiresAt", |_, queued| queued.expires_at = now().plus(secs(3600))),
+        ("csrPem", |_, queued| queued.csr_pem = request(&TestNode::new(9), now()).csr_pem),
     ];
     for (number, (field, change)) in rows.into_iter().enumerate() {
         let mut site = site();
-        let mut asked = request(&bad(), now().plus(secs(600)));
-        change(&mut site, &mut asked);
+        let mut queued = request(&bad(), now().plus(secs(600)));
+        change(&mut site, &mut queued);
         site.controller.write_journal();
         let name = format!("nodes/enrollment-requests/{}", file_of(&bad()));
-        site.controller.put(&name, &asked.to_bytes().unwrap());
-        let before = done(&site);
-        timed(field, &site).done(0, &[("refused", 1)]);
+        site.controller.put(&name, &queued.to_bytes().unwrap());
+        let before = worker_output(&site);
+        run_timed(field, &site).expect_counts(0, &[("refused", 1)]);
         let answer = site.controller.answer(&bad().node_id).expect("an answer");
         assert!(!answer.success && answer.answer.is_none(), "{number} {field}");
         assert!(answer.message.as_str().contains(field), "{number} {field}: {}", answer.message);
-        let mut after = done(&site);
+        let mut after = worker_output(&site);
         after.remove(&format!("{ANSWERS}/{}", file_of(&bad())));
         assert_eq!(after, before, "{number} {field}");
-        site.controller.ask(&good());
-        timed(field, &site).done(0, &[("issued", 1)]);
+        site.controller.request_certificate(&good());
+        run_timed(field, &site).expect_counts(0, &[("issued", 1)]);
     }
     // Unreadable: there is no answer, and the problem is reported.
     let site = site();
-    site.controller.ask(&bad());
+    site.controller.request_certificate(&bad());
     site.controller.put("onboarding/state.json", b"{");
-    let before = done(&site);
-    timed("unreadable", &site).expect(1, "doctor");
-    assert_eq!(done(&site), before);
+    let before = worker_output(&site);
+    run_timed("unreadable", &site).expect(1, "doctor");
+    assert_eq!(worker_output(&site), before);
 }
 
 // spec: QU-24
 #[test]
-fn q7_what_lies_in_the_place_of_an_answer_is_replaced_and_never_followed() {
+fn q7_existing_answer_path_is_replaced_never_followed() {
     let rows: Vec<(&str, Put)> = vec![
         ("a forged answer", |_, at| std::fs::write(at, FORGED).unwrap()),
         ("an answer of an older request", |site, at| {
             site.controller.put_request(&request(&bad(), now().plus(secs(300))));
-            site.once().done(0, &[("issued", 1)]);
+            site.once().expect_counts(0, &[("issued", 1)]);
             assert!(at.exists());
         }),
         ("a link", |site, at| {
@@ -315,15 +315,15 @@ fn q7_what_lies_in_the_place_of_an_answer_is_replaced_and_never_followed() {
     for (name, put) in rows {
         let site = site();
         put(&site, &site.path(ANSWERS).join(file_of(&bad())));
-        site.controller.ask(&good());
+        site.controller.request_certificate(&good());
         site.controller.put_request(&request(&bad(), now().plus(secs(600))));
-        let said = timed(name, &site);
+        let outcome = run_timed(name, &site);
         site.accept(&good());
         if name == "an empty directory" {
             // Our programs never create one there; it blocks only itself.
-            assert!(said.err.contains(bad().node_id.as_str()), "{name}: {}", said.err);
+            assert!(outcome.err.contains(bad().node_id.as_str()), "{name}: {}", outcome.err);
             std::fs::remove_dir(site.path(ANSWERS).join(file_of(&bad()))).unwrap();
-            timed(name, &site).done(0, &[("reused", 1)]);
+            run_timed(name, &site).expect_counts(0, &[("reused", 1)]);
         }
         site.accept(&bad());
         assert!(std::fs::read(site.path("target")).is_ok_and(|text| text == b"precious") || name != "a link", "{name}");
@@ -334,18 +334,18 @@ fn q7_what_lies_in_the_place_of_an_answer_is_replaced_and_never_followed() {
 
 // spec: QU-24
 #[test]
-fn q8_a_request_that_ran_out_gets_nothing_and_the_next_one_gets_the_leaf_there_is() {
+fn q8_expired_request_is_refused_and_leaf_is_reused() {
     let site = site();
     site.controller.put_request(&request(&bad(), now().minus(secs(1))));
-    timed("Q-8", &site).done(0, &[("refused", 1)]);
+    run_timed("Q-8", &site).expect_counts(0, &[("refused", 1)]);
     assert!(!site.controller.answer(&bad().node_id).unwrap().success);
-    site.controller.ask(&bad());
-    timed("Q-8", &site).done(0, &[("issued", 1)]);
+    site.controller.request_certificate(&bad());
+    run_timed("Q-8", &site).expect_counts(0, &[("issued", 1)]);
     site.accept(&bad());
     // The controller discards that answer and rewrites the request, and the same certificate goes out.
     std::fs::remove_file(site.path(ANSWERS).join(file_of(&bad()))).unwrap();
     site.controller.put_request(&request(&bad(), now().plus(secs(599))));
-    timed("Q-8", &site).done(0, &[("reused", 1)]);
+    run_timed("Q-8", &site).expect_counts(0, &[("reused", 1)]);
     site.accept(&bad());
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1);
@@ -353,7 +353,7 @@ fn q8_a_request_that_ran_out_gets_nothing_and_the_next_one_gets_the_leaf_there_i
 
 // spec: QU-240
 #[test]
-fn what_lies_in_the_place_of_what_the_worker_writes_is_said_and_holds_up_nothing_else() {
+fn blocked_answer_paths_are_reported_and_block_nothing_else() {
     let site = site();
     let owners = site.path("controller/nodes/owner-responses");
     // Directories, which no rename can replace, occupy the names of the status, one answer and the owners' files.
@@ -366,7 +366,7 @@ fn what_lies_in_the_place_of_what_the_worker_writes_is_said_and_holds_up_nothing
     for node in [good(), bad()] {
         site.controller.put_request(&request(&node, now().plus(secs(600))));
     }
-    site.once().done(0, &[("issued", 2)]).expect(0, "enrollment-worker.json");
+    site.once().expect_counts(0, &[("issued", 2)]).expect(0, "enrollment-worker.json");
     site.accept(&good());
     site.run(&["once"]).expect(0, "enrollment-worker.json");
     let status = site.run(&["status"]);
@@ -376,7 +376,7 @@ fn what_lies_in_the_place_of_what_the_worker_writes_is_said_and_holds_up_nothing
     // Once they are gone, the next turn writes what could not be written.
     stand.iter().for_each(|place| std::fs::remove_dir_all(place).unwrap());
     let ran = site.once();
-    ran.done(0, &[("reused", 1)]).expect(0, "\"problems\": []");
+    ran.expect_counts(0, &[("reused", 1)]).expect(0, "\"problems\": []");
     site.accept(&bad());
     site.run(&["status"]).exit(0);
 }

@@ -17,11 +17,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
-use lucia_proto::pki::csr::endpoint_build;
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
+use lucia_proto::pki::csr::build_endpoint;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::test_support::{TestNode, key};
-use site::{Ran, Site, command, now};
+use site::{RunOutput, Site, command, now};
 use x509_cert::Certificate;
 
 const NAMES: &str = "admission = \"journal\"\nendpoint-names = [\"controller.example\"]\n[directory]\n\
@@ -29,22 +29,22 @@ const NAMES: &str = "admission = \"journal\"\nendpoint-names = [\"controller.exa
 
 fn csr(names: &[&str]) -> String {
     let names = names.iter().map(|text| EndpointName::parse(text).unwrap()).collect();
-    endpoint_build(&EndpointNames::new(names).unwrap(), &key(90))
+    build_endpoint(&EndpointNames::new(names).unwrap(), &key(90))
 }
 
-fn sign(site: &Site, names: &[&str]) -> Ran {
+fn sign(site: &Site, names: &[&str]) -> RunOutput {
     std::fs::write(site.path("directory.csr"), csr(names)).unwrap();
     let (csr, out) = (site.path("directory.csr"), site.path("directory.pem"));
     site.run(&["sign-directory", "--csr", csr.to_str().unwrap(), "--out", out.to_str().unwrap()])
 }
 
-fn lines(site: &Site) -> usize {
+fn ledger_lines(site: &Site) -> usize {
     std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap().lines().count()
 }
 
 // spec: LD-21
 #[test]
-fn the_directorys_server_gets_its_configured_names_for_the_stated_time() {
+fn directory_server_gets_configured_names_and_lifetime() {
     let site = Site::new(NAMES);
     sign(&site, &["directory.example", "192.0.2.7"]).expect(0, "directory.example, 192.0.2.7");
     let text = std::fs::read(site.path("directory.pem")).unwrap();
@@ -65,11 +65,11 @@ fn the_directorys_server_gets_its_configured_names_for_the_stated_time() {
     assert_eq!(value("2.5.29.37").unwrap(), [0x30, 0x0a, 0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1]);
     assert_eq!(value("2.5.29.17").unwrap(), site_names().general_names());
     // It is reported and recorded in the ledger; a second certificate replaces the first.
-    assert_eq!(lines(&site), 2);
+    assert_eq!(ledger_lines(&site), 2);
     let status: serde_json::Value = serde_json::from_str(&site.run(&["status", "--json"]).out).unwrap();
     assert_eq!(status["directoryCertificateNotAfter"], to.to_string());
     sign(&site, &["directory.example"]).exit(0);
-    assert_eq!(lines(&site), 3);
+    assert_eq!(ledger_lines(&site), 3);
     assert_ne!(std::fs::read(site.path("directory.pem")).unwrap(), text);
 }
 
@@ -79,15 +79,15 @@ fn site_names() -> EndpointNames {
 
 // spec: LD-22
 #[test]
-fn no_other_name_is_signed_and_nothing_is_written_then() {
+fn other_names_are_refused_and_nothing_is_written() {
     let mut site = Site::new("admission = \"journal\"");
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
-    site.once().done(0, &[("issued", 1)]);
+    site.controller.request_certificate(&node);
+    site.once().expect_counts(0, &[("issued", 1)]);
     let settings = site.controller.settings(&site.path("worker"), NAMES);
     std::fs::write(site.path("worker.toml"), settings).unwrap();
-    let before = lines(&site);
+    let before = ledger_lines(&site);
     // The controller's name is not among the directory's; a node's name is, but is still refused.
     for (names, want) in [
         (&["controller.example"][..], "controller.example"),
@@ -99,35 +99,35 @@ fn no_other_name_is_signed_and_nothing_is_written_then() {
     std::fs::write(site.path("directory.pem"), "-----BEGIN PRIVATE KEY-----\n").unwrap();
     sign(&site, &["directory.example"]).expect(1, "--out");
     assert_eq!(std::fs::read(site.path("directory.pem")).unwrap(), b"-----BEGIN PRIVATE KEY-----\n");
-    assert_eq!(lines(&site), before);
+    assert_eq!(ledger_lines(&site), before);
     let none = Site::new("");
     sign(&none, &["directory.example"]).expect(78, "[directory]");
 }
 
 // spec: LD-22
 #[test]
-fn a_name_that_a_node_had_is_not_signed_before_its_last_certificate_under_it_has_ended() {
+fn former_node_name_is_refused_until_certificate_expires() {
     let mut site = Site::new("admission = \"journal\"");
     let mut node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
-    site.once().done(0, &[("issued", 1)]);
+    site.controller.request_certificate(&node);
+    site.once().expect_counts(0, &[("issued", 1)]);
     node.hostname = "web".parse().unwrap();
     let journal = &mut site.controller.journal;
-    let (device, task) = (journal.devices.first_mut().unwrap(), journal.tasks.first_mut().unwrap());
-    (device.phase, task.phase) = (DevicePhase::Managed, TaskPhase::Managed);
-    device.former_hostname = device.hostname.replace(node.hostname.clone());
+    let (machine, task) = (journal.machines.first_mut().unwrap(), journal.tasks.first_mut().unwrap());
+    (machine.phase, task.phase) = (MachinePhase::Managed, TaskPhase::Managed);
+    machine.former_hostname = machine.hostname.replace(node.hostname.clone());
     task.hostname = node.hostname.clone();
-    site.controller.happen();
-    site.controller.ask(&node);
-    site.once().done(0, &[("issued", 1)]);
+    site.controller.advance_journal();
+    site.controller.request_certificate(&node);
+    site.once().expect_counts(0, &[("issued", 1)]);
     let settings = site.controller.settings(&site.path("worker"), NAMES);
     std::fs::write(site.path("worker.toml"), settings).unwrap();
-    let before = lines(&site);
+    let before = ledger_lines(&site);
     sign(&site, &["directory.example", "n1.example"]).expect(1, "n1.example").expect(1, node.node_id.as_str());
-    assert_eq!(lines(&site), before);
+    assert_eq!(ledger_lines(&site), before);
     sign(&site, &["directory.example"]).exit(0);
-    assert_eq!(lines(&site), before + 1);
+    assert_eq!(ledger_lines(&site), before + 1);
 }
 
 // spec: LD-22
@@ -136,13 +136,13 @@ fn no_node_gets_a_name_of_the_directorys_server() {
     let mut site = Site::new("admission = \"journal\"\n[directory]\nnames = [\"n1.example\"]\n");
     let node = TestNode::new(1);
     site.controller.approve(&node);
-    site.controller.ask(&node);
-    site.once().done(0, &[("refused", 1)]);
+    site.controller.request_certificate(&node);
+    site.once().expect_counts(0, &[("refused", 1)]);
     sign(&site, &["n1.example"]).exit(0);
 }
 
 #[test]
-fn a_request_may_come_and_a_certificate_go_by_a_pipe() {
+fn sign_directory_works_through_pipes() {
     let site = Site::new(NAMES);
     let config = site.path("worker.toml");
     let mut child = command()

@@ -23,7 +23,7 @@ use lucia_proto::node::enrollment::{EndpointAnswer, EndpointRequest};
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::test_support::{TestNode, key};
-use lucia_worker::ca::{Authority, make_issuing, make_root};
+use lucia_worker::ca::{CaKeyPair, make_issuing, make_root};
 use site::{Site, now};
 
 /// RFC 7515, appendix A.3, and its thumbprint.
@@ -39,7 +39,7 @@ fn program() -> PathBuf {
 }
 
 /// Notes that a test is skipped where step-ca is missing: `make test` counts the note, and it is a failure under CI.
-fn is_there(test: &str) -> bool {
+fn has_step_ca(test: &str) -> bool {
     let program = program();
     if program.exists() {
         return true;
@@ -60,8 +60,8 @@ fn command() -> Command {
 struct Fleet {
     site: Site,
     port: u16,
-    root: Authority,
-    issuing: Authority,
+    root: CaKeyPair,
+    issuing: CaKeyPair,
     child: Option<Child>,
 }
 
@@ -91,28 +91,28 @@ impl Fleet {
     }
 
     /// With the worker's directory initialized and the provisioner's key in it.
-    fn begun() -> Self {
+    fn initialized() -> Self {
         let fleet = Self::new();
         fleet.init().expect(0, "provisioner.jwk");
         let [x, y, d] = KEY;
         let jwk =
             serde_json::json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "d": d, "use": "sig", "alg": "ES256"});
-        fleet.secret(&jwk.to_string());
+        fleet.write_provisioner_key(&jwk.to_string());
         fleet
     }
 
-    fn init(&self) -> site::Ran {
-        let [root, root_key, issuing] = ["root.pem", "root.key", "issuing.pem"].map(|name| self.at(name));
+    fn init(&self) -> site::RunOutput {
+        let [root, root_key, issuing] = ["root.pem", "root.key", "issuing.pem"].map(|name| self.path_of(name));
         self.site.run(&["init", "--root", &root, "--root-key", &root_key, "--issuing", &issuing])
     }
 
-    fn secret(&self, jwk: &str) {
+    fn write_provisioner_key(&self, jwk: &str) {
         let path = self.site.path("worker/ca/provisioner.jwk");
         std::fs::write(&path, jwk).unwrap();
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
     }
 
-    fn at(&self, name: &str) -> String {
+    fn path_of(&self, name: &str) -> String {
         self.site.path(name).to_str().unwrap().to_owned()
     }
 
@@ -126,7 +126,7 @@ impl Fleet {
         let public = serde_json::json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "use": "sig", "alg": "ES256", "kid": KEY_ID});
         let claims = serde_json::json!({"maxTLSCertDuration": longest, "defaultTLSCertDuration": "24h"});
         let config = serde_json::json!({
-            "root": self.at("root.pem"), "crt": self.at("issuing.pem"), "key": self.at("issuing.key"),
+            "root": self.path_of("root.pem"), "crt": self.path_of("issuing.pem"), "key": self.path_of("issuing.key"),
             "address": format!("127.0.0.1:{}", self.port), "dnsNames": ["127.0.0.1"],
             // Otherwise it refuses a token issued in the second in which it started.
             "authority": {"disableIssuedAtCheck": true, "provisioners": [
@@ -134,8 +134,12 @@ impl Fleet {
             ]},
         });
         self.put("ca.json", &config.to_string());
-        let child =
-            command().arg(self.at("ca.json")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let child = command()
+            .arg(self.path_of("ca.json"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
         self.child = Some(child.unwrap());
         for _ in 0..3000 {
             if TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_ok() {
@@ -155,22 +159,22 @@ impl Fleet {
         }
     }
 
-    fn ask(&mut self, number: u8) -> TestNode {
+    fn request_certificate(&mut self, number: u8) -> TestNode {
         let node = TestNode::new(number);
         self.site.controller.approve(&node);
-        self.site.controller.ask(&node);
+        self.site.controller.request_certificate(&node);
         node
     }
 
     /// Returns step-ca's address, as `status` shows it while step-ca responds.
     fn ca(&self, code: i32) -> Option<String> {
-        let said = self.site.run(&["status", "--json"]);
-        let json: serde_json::Value = serde_json::from_str(&said.exit(code).out).unwrap();
+        let ran = self.site.run(&["status", "--json"]);
+        let json: serde_json::Value = serde_json::from_str(&ran.exit(code).out).unwrap();
         json.get("ca")?.as_str().map(str::to_owned)
     }
 
     /// Counts stored certificates: receipts and ledger lines.
-    fn stored(&self) -> usize {
+    fn stored_count(&self) -> usize {
         let lines = std::fs::read_to_string(self.site.path("worker/ledger.jsonl")).unwrap();
         let answers = std::fs::read_dir(self.site.path("controller/nodes/enrollment-responses")).unwrap();
         let answers = answers.filter(|entry| entry.as_ref().unwrap().file_name().len() == 37).count();
@@ -182,23 +186,23 @@ impl Fleet {
 
 // spec: WK-63
 #[test]
-fn nodes_endpoint_and_directory_get_certificates_of_a_real_step_ca() {
-    if !is_there("worker-step-ca") {
+fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
+    if !has_step_ca("worker-step-ca") {
         return;
     }
-    let mut fleet = Fleet::begun();
-    let nodes = [fleet.ask(1), fleet.ask(2)];
+    let mut fleet = Fleet::initialized();
+    let nodes = [fleet.request_certificate(1), fleet.request_certificate(2)];
     let names = ["controller.example", "192.0.2.7"].map(|text| EndpointName::parse(text).unwrap());
     let names = EndpointNames::new(names.to_vec()).unwrap();
-    let csr_pem = PemText::try_from(csr::endpoint_build(&names, &key(60))).unwrap();
-    let asked = EndpointRequest { schema_version: Version, csr_pem };
-    fleet.site.controller.put("nodes/enrollment-requests/endpoint.json", &asked.to_bytes().unwrap());
+    let csr_pem = PemText::try_from(csr::build_endpoint(&names, &key(60))).unwrap();
+    let request = EndpointRequest { schema_version: Version, csr_pem };
+    fleet.site.controller.put("nodes/enrollment-requests/endpoint.json", &request.to_bytes().unwrap());
     // Before step-ca runs, every node waits with a reason and nothing is stored.
     let here = format!("127.0.0.1:{}", fleet.port);
-    fleet.site.once().done(0, &[("issued", 0)]).expect(0, &here);
-    assert_eq!(fleet.stored(), 0);
+    fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, &here);
+    assert_eq!(fleet.stored_count(), 0);
     fleet.start("nodes", "168h");
-    fleet.site.once().done(0, &[("issued", 2)]);
+    fleet.site.once().expect_counts(0, &[("issued", 2)]);
     for node in &nodes {
         fleet.site.accept(node);
     }
@@ -206,8 +210,8 @@ fn nodes_endpoint_and_directory_get_certificates_of_a_real_step_ca() {
     assert!(EndpointAnswer::from_bytes(&answer).unwrap().success);
     // The directory server, with a CSR that arrived out of band.
     let names = EndpointNames::new(vec![EndpointName::parse("directory.example").unwrap()]).unwrap();
-    fleet.put("directory.csr", &csr::endpoint_build(&names, &key(61)));
-    let (csr, out) = (fleet.at("directory.csr"), fleet.at("directory.pem"));
+    fleet.put("directory.csr", &csr::build_endpoint(&names, &key(61)));
+    let (csr, out) = (fleet.path_of("directory.csr"), fleet.path_of("directory.pem"));
     fleet.site.run(&["sign-directory", "--csr", &csr, "--out", &out]).exit(0);
     assert!(fleet.ca(0).unwrap().contains(&here));
     fleet.stop();
@@ -217,16 +221,16 @@ fn nodes_endpoint_and_directory_get_certificates_of_a_real_step_ca() {
 
 // spec: WK-63 F-15
 #[test]
-fn a_real_step_ca_that_refuses_is_reported_by_its_own_words_and_nothing_is_stored() {
-    if !is_there("worker-step-ca-refusals") {
+fn step_ca_refusal_is_reported_and_nothing_is_stored() {
+    if !has_step_ca("worker-step-ca-refusals") {
         return;
     }
-    let mut fleet = Fleet::begun();
-    let node = fleet.ask(1);
+    let mut fleet = Fleet::initialized();
+    let node = fleet.request_certificate(1);
     for (name, longest, want) in [("nodes", "24h", "403"), ("others", "168h", "401")] {
         fleet.start(name, longest);
-        fleet.site.once().done(0, &[("issued", 0)]).expect(0, want);
-        assert_eq!(fleet.stored(), 0);
+        fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, want);
+        assert_eq!(fleet.stored_count(), 0);
         fleet.stop();
     }
     // A new intermediate of the same root, which the bundle does not name.
@@ -235,22 +239,22 @@ fn a_real_step_ca_that_refuses_is_reported_by_its_own_words_and_nothing_is_store
     fleet.put("issuing.pem", &next.pem);
     fleet.put("issuing.key", &next.key.to_pem().unwrap());
     fleet.start("nodes", "168h");
-    fleet.site.once().done(0, &[("issued", 0)]).expect(0, "ca/issuing.pem");
-    assert_eq!(fleet.stored(), 0);
+    fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, "ca/issuing.pem");
+    assert_eq!(fleet.stored_count(), 0);
     fleet.stop();
     fleet.put("issuing.pem", &pem);
     fleet.put("issuing.key", &secret);
     fleet.start("nodes", "168h");
-    fleet.site.once().done(0, &[("issued", 1)]);
+    fleet.site.once().expect_counts(0, &[("issued", 1)]);
     fleet.site.accept(&node);
 }
 
 // spec: WK-79
 #[test]
-fn a_fleet_of_step_ca_begins_with_what_is_step_cas_and_keeps_no_key_of_the_root() {
+fn step_ca_init_validates_inputs_and_discards_root_key() {
     let fleet = Fleet::new();
     fleet.site.run(&["init"]).expect(1, "--root");
-    fleet.site.run(&["init", "--root", &fleet.at("root.pem")]).expect(64, "--root-key");
+    fleet.site.run(&["init", "--root", &fleet.path_of("root.pem")]).expect(64, "--root-key");
     let other = make_root(now()).unwrap();
     fleet.put("root.key", &other.key.to_pem().unwrap());
     fleet.init().expect(1, "--root");
@@ -263,15 +267,15 @@ fn a_fleet_of_step_ca_begins_with_what_is_step_cas_and_keeps_no_key_of_the_root(
     assert!(!fleet.site.path("worker/ca").exists());
     fleet.put("issuing.pem", &fleet.issuing.pem);
     fleet.init().expect(0, "--root-key");
-    let kept: Vec<String> = std::fs::read_dir(fleet.site.path("worker/ca"))
+    let files: Vec<String> = std::fs::read_dir(fleet.site.path("worker/ca"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
-    assert!(!kept.iter().any(|name| name.ends_with(".key")), "{kept:?}");
+    assert!(!files.iter().any(|name| name.ends_with(".key")), "{files:?}");
     fleet.site.run(&["once"]).expect(1, "step crypto jwe decrypt");
     // The embedded CA accepts none of these files.
     let embedded = Site::bare("");
-    let [root, root_key, issuing] = ["root.pem", "root.key", "issuing.pem"].map(|name| fleet.at(name));
+    let [root, root_key, issuing] = ["root.pem", "root.key", "issuing.pem"].map(|name| fleet.path_of(name));
     embedded
         .run(&["init", "--root", &root, "--root-key", &root_key, "--issuing", &issuing])
         .expect(1, "require [ca] kind = \"step-ca\"");

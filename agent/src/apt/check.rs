@@ -11,9 +11,9 @@ use lucia_proto::orders::{InstallUpdates, UpdateScope};
 use tokio::time::Instant;
 
 use super::machine::{self, APT_GET};
-use super::output::{AptSimulation, plain};
-use super::plan::{AptSurvey, query, services_to_restart, setting, write_private};
-use crate::host::chain;
+use super::output::{AptSimulation, to_plain_ascii};
+use super::plan::{AptSurvey, apt_setting, run_with_timeout, services_to_restart, write_private};
+use crate::host::error_chain;
 use crate::host::failed::Failed;
 use crate::host::root::Root;
 
@@ -39,43 +39,44 @@ pub const UNCHECKED: Updates = Updates {
 pub type UpdateFindings = Result<Updates, String>;
 
 /// Refreshes the package lists if they are old or a refresh was requested, then counts the updates.
-pub async fn run(root: &Root, asked: bool) -> UpdateFindings {
+pub async fn run(root: &Root, force_refresh: bool) -> UpdateFindings {
     let waited = machine::wait_for_locks(root, Instant::now() + LOCK_WAIT).await;
-    waited.and_then(|()| check(root, asked)).map_err(|error| match machine::lock_holder(root) {
+    waited.and_then(|()| count_updates(root, force_refresh)).map_err(|error| match machine::lock_owner(root) {
         // While another apt is running, dpkg only appears to be broken.
-        Some(holder) => format!("{holder} holds apt's lock; the node will check again"),
-        None => chain(&*error),
+        Some(lock_owner) => format!("{lock_owner} holds apt's lock; the node will check again"),
+        None => error_chain(&*error),
     })
 }
 
-fn check(root: &Root, asked: bool) -> Result<Updates, Failed> {
-    let (lists_from, message) = refresh(root, asked);
+fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failed> {
+    let (lists_from, message) = refresh_lists(root, force_refresh);
     let survey = AptSurvey::read(root)?;
     let plan = |scope| survey.plan(root, &InstallUpdates { scope, held_too: false });
     let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
-    let notes: Vec<_> = message.into_iter().chain(left_out(&survey.available, &security.simulation)).collect();
+    let notes: Vec<_> =
+        message.into_iter().chain(skipped_security_note(&survey.available, &security.simulation)).collect();
     let is_on = |name| {
         name != UNATTENDED_UPGRADES
-            || setting("APT::Periodic::Unattended-Upgrade").is_ok_and(|days| !matches!(days.as_str(), "" | "0"))
+            || apt_setting("APT::Periodic::Unattended-Upgrade").is_ok_and(|days| !matches!(days.as_str(), "" | "0"))
     };
     let upgraders = UPGRADERS.into_iter().filter(|name| survey.installed.contains_key(*name) && is_on(*name));
     let detail = UpdateDetail {
         lists_from,
         kept_back: all.kept_back,
         services_to_restart: services_to_restart(),
-        newer_kernel: machine::newer_kernel(root).as_deref().and_then(plain),
-        other_upgraders: upgraders.filter_map(plain).collect(),
+        newer_kernel: machine::newer_kernel(root).as_deref().and_then(to_plain_ascii),
+        other_upgraders: upgraders.filter_map(to_plain_ascii).collect(),
     };
     Ok(Updates {
         restart_required: machine::restart_required(root),
         detail: Some(Box::new(detail)),
-        message: Message::fitted(&notes.join(". ")).filter(|_| !notes.is_empty()),
+        message: Message::truncated(&notes.join(". ")).filter(|_| !notes.is_empty()),
         ..summary(&all.simulation, &security.simulation)
     })
 }
 
 /// Names the security updates that the security count leaves out, which would otherwise go unnoticed.
-fn left_out(available: &AptSimulation, security: &AptSimulation) -> Option<String> {
+fn skipped_security_note(available: &AptSimulation, security: &AptSimulation) -> Option<String> {
     let left = available.upgrades().filter(|(name, new)| new.is_security && !security.installs.contains_key(*name));
     let names: Vec<_> = left.map(|(name, _)| name.as_str()).collect();
     let (first, more) = (names.chunks(3).next()?.join(", "), if names.len() > 3 { " and more" } else { "" });
@@ -83,14 +84,14 @@ fn left_out(available: &AptSimulation, security: &AptSimulation) -> Option<Strin
 }
 
 /// Returns the time of the lists after the refresh, and the reason if they are still old.
-fn refresh(root: &Root, asked: bool) -> (Option<UnixTime>, Option<String>) {
+fn refresh_lists(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<String>) {
     let now = SystemClock.now();
-    let from = machine::lists_from(root, now);
-    if !asked && from.is_some_and(|from| now.since(from) < LISTS_AGE_MAX) {
+    let from = machine::lists_updated_at(root, now);
+    if !force_refresh && from.is_some_and(|from| now.since(from) < LISTS_AGE_MAX) {
         return (from, None);
     }
     // By default, apt only warns about a source that it cannot reach.
-    let refreshed = query(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]);
+    let refreshed = run_with_timeout(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]);
     match refreshed.and_then(|_| write_private(&machine::refresh_stamp(root), b"\n")) {
         Ok(()) => (Some(now), None),
         Err(error) => (
@@ -104,7 +105,12 @@ fn refresh(root: &Root, asked: bool) -> (Option<UnixTime>, Option<String>) {
 pub(super) fn summary(all: &AptSimulation, security: &AptSimulation) -> Updates {
     let named = all.upgrades().filter_map(|(name, new)| {
         let security = new.is_security || security.installs.contains_key(name);
-        Some(Package { name: plain(name)?, current: plain(new.from.as_ref()?)?, candidate: plain(&new.to)?, security })
+        Some(Package {
+            name: to_plain_ascii(name)?,
+            current: to_plain_ascii(new.from.as_ref()?)?,
+            candidate: to_plain_ascii(&new.to)?,
+            security,
+        })
     });
     let (urgent, others): (Vec<_>, Vec<_>) = named.partition(|package| package.security);
     let counted = |plan: &AptSimulation, max: u32| plan.upgrades().count().try_into().unwrap_or(max).min(max);

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use lucia_proto::base::text::bytes;
+use lucia_proto::base::text::format_bytes;
 use lucia_proto::base::time::UnixTime;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
@@ -31,13 +31,13 @@ pub fn require_apt(root: &Root) -> Result<(), Failed> {
     if root.join(APT_GET).exists() { Ok(()) } else { Err(Failed::new("this node does not use apt")) }
 }
 
-fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
+fn file_names(dir: &Path) -> impl Iterator<Item = String> + use<> {
     std::fs::read_dir(dir).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
 }
 
 /// Returns the program that holds one of apt's locks, without taking a lock.
 #[must_use]
-pub fn lock_holder(root: &Root) -> Option<String> {
+pub fn lock_owner(root: &Root) -> Option<String> {
     APT_LOCKS.iter().find_map(|path| {
         let mut lock =
             libc::flock { l_type: libc::F_WRLCK.try_into().ok()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
@@ -51,9 +51,9 @@ pub fn lock_holder(root: &Root) -> Option<String> {
 
 /// Waits until apt is free. Fails at the deadline, naming the program that holds the lock.
 pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failed> {
-    while let Some(holder) = lock_holder(root) {
+    while let Some(owner) = lock_owner(root) {
         if Instant::now() >= deadline {
-            return Err(Failed::new(format!("{holder} holds apt's lock; try again once it has finished")));
+            return Err(Failed::new(format!("{owner} holds apt's lock; try again once it has finished")));
         }
         sleep(Duration::from_secs(1)).await;
     }
@@ -66,7 +66,7 @@ pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(
         packages.iter().filter(|(_, package)| !package.is_configured).map(|(name, _)| name.as_str()).take(4).collect();
     let what = if !broken.is_empty() {
         format!("dpkg has not finished configuring {}", broken.join(", "))
-    } else if names(&root.join("var/lib/dpkg/updates")).any(|name| name.parse::<u32>().is_ok()) {
+    } else if file_names(&root.join("var/lib/dpkg/updates")).any(|name| name.parse::<u32>().is_ok()) {
         "dpkg was interrupted".to_owned()
     } else {
         return Ok(());
@@ -97,11 +97,11 @@ pub fn refresh_stamp(root: &Root) -> PathBuf {
 
 /// Returns when all lists were last known to be current: our last refresh, or the publication of the oldest list.
 #[must_use]
-pub fn lists_from(root: &Root, now: UnixTime) -> Option<UnixTime> {
+pub fn lists_updated_at(root: &Root, now: UnixTime) -> Option<UnixTime> {
     let modified = |path: PathBuf| {
         Some(UnixTime::from_secs(path.metadata().ok()?.mtime().try_into().ok()?)).filter(|at| *at <= now)
     };
-    let releases = names(&root.join(LISTS)).filter(|name| name.ends_with("Release"));
+    let releases = file_names(&root.join(LISTS)).filter(|name| name.ends_with("Release"));
     releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp(root)))
 }
 
@@ -109,7 +109,7 @@ pub fn lists_from(root: &Root, now: UnixTime) -> Option<UnixTime> {
 #[must_use]
 pub fn newer_kernel(root: &Root) -> Option<String> {
     let running = read_text(&root.join("proc/sys/kernel/osrelease"), 256).ok()?;
-    let files: Vec<_> = names(&root.join("boot")).collect();
+    let files: Vec<_> = file_names(&root.join("boot")).collect();
     version::newer_kernel(running.trim(), files.iter().filter_map(|name| name.strip_prefix("vmlinuz-")))
         .map(str::to_owned)
 }
@@ -125,7 +125,7 @@ pub fn restart_required(root: &Root) -> bool {
 pub fn kernel_bytes(root: &Root) -> u64 {
     let boot = root.join("boot");
     let largest = |prefix| {
-        names(&boot)
+        file_names(&boot)
             .filter(|name| name.starts_with(prefix))
             .filter_map(|name| Some(boot.join(name).metadata().ok()?.len()))
             .max()
@@ -146,7 +146,7 @@ pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failed> {
         if free >= need {
             return Ok(());
         }
-        let (free, need) = (bytes(free), bytes(need));
+        let (free, need) = (format_bytes(free), format_bytes(need));
         Err(Failed::new(format!("{dir} has {free} free and the updates need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
     })
 }

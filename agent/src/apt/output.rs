@@ -7,13 +7,13 @@ use lucia_proto::node::updates::{PackageChange, UpdatesResult};
 
 use super::version::compare;
 
-/// The format in which [`packages`] expects dpkg's database.
+/// The format in which [`parse_packages`] expects dpkg's database.
 pub const PACKAGE_FORMAT: &str = "--showformat=${Package} ${Architecture} ${Status} ${Version} ${Installed-Size}\\n";
 
 /// Returns text that takes one byte of JSON per character, so that character limits also bound a report's size.
 #[must_use]
-pub fn plain<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
-    Text::fitted(&text.replace(|c| !(' '..='~').contains(&c) || c == '"' || c == '\\', "?"))
+pub fn to_plain_ascii<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
+    Text::truncated(&text.replace(|c| !(' '..='~').contains(&c) || c == '"' || c == '\\', "?"))
 }
 
 /// A package in dpkg's database.
@@ -34,7 +34,7 @@ pub type InstalledPackages = BTreeMap<String, InstalledPackage>;
 
 /// Parses the packages that are at least partly installed.
 #[must_use]
-pub fn packages(output: &str, native: &str) -> InstalledPackages {
+pub fn parse_packages(output: &str, native: &str) -> InstalledPackages {
     let package = |line: &str| {
         let [name, architecture, wanted, flag, state, version, size] =
             line.split(' ').collect::<Vec<_>>().try_into().ok()?;
@@ -53,10 +53,14 @@ pub fn packages(output: &str, native: &str) -> InstalledPackages {
 
 /// Returns the upgraded and added packages. A package that failed to configure counts as neither.
 #[must_use]
-pub fn changes(before: &InstalledPackages, after: &InstalledPackages) -> UpdatesResult {
+pub fn diff_packages(before: &InstalledPackages, after: &InstalledPackages) -> UpdatesResult {
     let changed = after.iter().filter_map(|(name, now)| {
         let from = before.get(name).map(|package| package.version.as_str());
-        let change = PackageChange { name: plain(name)?, from: from.and_then(plain), to: plain(&now.version)? };
+        let change = PackageChange {
+            name: to_plain_ascii(name)?,
+            from: from.and_then(to_plain_ascii),
+            to: to_plain_ascii(&now.version)?,
+        };
         (now.is_configured && from != Some(&now.version)).then_some(change)
     });
     let (upgraded, added): (Vec<_>, Vec<_>) = changed.partition(|change| change.from.is_some());
@@ -91,9 +95,13 @@ impl AptSimulation {
     /// Parses the simulation's output.
     #[must_use]
     pub fn parse(output: &str) -> Self {
-        let kept = output.lines().skip_while(|line| *line != "The following packages have been kept back:").skip(1);
-        let kept = kept.take_while(|line| line.starts_with(' ')).flat_map(str::split_whitespace);
-        Self { installs: output.lines().filter_map(candidate).collect(), kept_back: kept.map(str::to_owned).collect() }
+        let kept_back_lines =
+            output.lines().skip_while(|line| *line != "The following packages have been kept back:").skip(1);
+        let kept_back_lines = kept_back_lines.take_while(|line| line.starts_with(' ')).flat_map(str::split_whitespace);
+        Self {
+            installs: output.lines().filter_map(parse_candidate).collect(),
+            kept_back: kept_back_lines.map(str::to_owned).collect(),
+        }
     }
 
     /// Returns the packages that are upgraded rather than newly installed.
@@ -107,29 +115,30 @@ impl AptSimulation {
             if let [name, "|", version, "|", _, suite, ..] = *line.split_whitespace().collect::<Vec<_>>()
                 && let Some(PackageCandidate { from: Some(from), to, is_security }) = self.installs.get_mut(name)
             {
-                *is_security |= names_security(suite) && compare(from, version).is_lt() && compare(version, to).is_le();
+                *is_security |=
+                    has_security_origin(suite) && compare(from, version).is_lt() && compare(version, to).is_le();
             }
         }
     }
 }
 
 /// `Inst libc6 [2.36-9] (2.36-10 Debian:12.5/stable, Debian-Security:12/stable-security [amd64]) [libc6-dev:amd64 ]`
-fn candidate(line: &str) -> Option<(String, PackageCandidate)> {
+fn parse_candidate(line: &str) -> Option<(String, PackageCandidate)> {
     let (package, rest) = line.strip_prefix("Inst ")?.split_once(" (")?;
     let (name, from) = package.split_once(' ').map_or((package, None), |(name, from)| (name, Some(from)));
     let (to, origins) = rest.split_once(' ')?;
     let from = from.map(|from| from.trim_matches(['[', ']']).to_owned());
     Some((
         name.to_owned(),
-        PackageCandidate { from, to: to.to_owned(), is_security: names_security(origins.split('[').next()?) },
+        PackageCandidate { from, to: to.to_owned(), is_security: has_security_origin(origins.split('[').next()?) },
     ))
 }
 
-fn names_security(origins: &str) -> bool {
+fn has_security_origin(origins: &str) -> bool {
     origins.to_ascii_lowercase().split([' ', ',', ':', '/']).any(|word| word.ends_with("-security"))
 }
 
 /// Returns the rest of each line that starts with `key`.
-pub fn values<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+pub fn values_with_prefix<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     output.lines().filter_map(move |line| line.strip_prefix(key))
 }

@@ -15,14 +15,16 @@ use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 
 use super::machine::{self, APT_GET};
-use super::output::{self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, plain, values};
+use super::output::{
+    self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, to_plain_ascii, values_with_prefix,
+};
 use super::version::compare;
-use crate::host::command::command;
+use crate::host::command::clean_command;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// Docker and containerd, as Debian, Docker and Moby package them.
-const ENGINE: [&str; 10] = [
+const DOCKER_PACKAGES: [&str; 10] = [
     "containerd",
     "containerd.io",
     "docker-ce",
@@ -35,7 +37,7 @@ const ENGINE: [&str; 10] = [
     "moby-engine",
 ];
 /// These override the machine's own settings.
-const UPGRADE: [&str; 11] = [
+const UPGRADE_ARGS: [&str; 11] = [
     "upgrade",
     "--with-new-pkgs",
     "--no-remove",
@@ -48,7 +50,7 @@ const UPGRADE: [&str; 11] = [
     "-oDpkg::Options::=--force-confdef",
     "-oDpkg::Options::=--force-confold",
 ];
-const UNATTENDED: [(&str, &str); 5] = [
+const NONINTERACTIVE_ENV: [(&str, &str); 5] = [
     ("DEBIAN_FRONTEND", "noninteractive"),
     ("NEEDRESTART_MODE", "l"),
     ("UCF_FORCE_CONFFOLD", "1"),
@@ -60,14 +62,17 @@ const SPARE_BYTES: u64 = 64 << 20;
 
 /// Runs a program that installs nothing, and so may be killed after five minutes. Returns its output, or fails with its
 /// first error.
-pub fn query<'a>(program: &'static str, arguments: impl IntoIterator<Item = &'a str>) -> Result<String, Failed> {
-    let output = command("/usr/bin/timeout")
+pub fn run_with_timeout<'a>(
+    program: &'static str,
+    arguments: impl IntoIterator<Item = &'a str>,
+) -> Result<String, Failed> {
+    let output = clean_command("/usr/bin/timeout")
         .args(["--kill-after=10", "300", program])
         .args(arguments)
-        .envs(UNATTENDED)
+        .envs(NONINTERACTIVE_ENV)
         .output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    match (output.status.code(), values(&errors, "E: ").chain(errors.lines()).next()) {
+    match (output.status.code(), values_with_prefix(&errors, "E: ").chain(errors.lines()).next()) {
         (Some(0), _) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         (Some(124), _) => Err(Failed::new(format!("{program} timed out"))),
         (_, Some(error)) => Err(Failed::new(format!("{error:.300}"))),
@@ -76,22 +81,31 @@ pub fn query<'a>(program: &'static str, arguments: impl IntoIterator<Item = &'a 
 }
 
 /// Returns an apt setting, or an empty string if it is unset.
-pub fn setting(key: &str) -> Result<String, Failed> {
-    Ok(query("/usr/bin/apt-config", ["shell", "V", key])?.trim().trim_start_matches("V=").trim_matches('\'').to_owned())
+pub fn apt_setting(key: &str) -> Result<String, Failed> {
+    Ok(run_with_timeout("/usr/bin/apt-config", ["shell", "V", key])?
+        .trim()
+        .trim_start_matches("V=")
+        .trim_matches('\'')
+        .to_owned())
 }
 
 /// Reads dpkg's database.
-pub fn installed() -> Result<InstalledPackages, Failed> {
-    let native = query("/usr/bin/dpkg", ["--print-architecture"])?;
-    Ok(output::packages(&query("/usr/bin/dpkg-query", ["--show", PACKAGE_FORMAT])?, native.trim()))
+pub fn installed_packages() -> Result<InstalledPackages, Failed> {
+    let native = run_with_timeout("/usr/bin/dpkg", ["--print-architecture"])?;
+    Ok(output::parse_packages(&run_with_timeout("/usr/bin/dpkg-query", ["--show", PACKAGE_FORMAT])?, native.trim()))
 }
 
 /// Lists the services that use old libraries, if needrestart is installed. Restarts nothing.
 #[must_use]
 pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
-    let output = query("/usr/sbin/needrestart", ["-b", "-l", "-r", "l"]).ok()?;
+    let output = run_with_timeout("/usr/sbin/needrestart", ["-b", "-l", "-r", "l"]).ok()?;
     let is_our_job = |unit: &&str| unit.starts_with("lucia-install-updates-");
-    Some(values(&output, "NEEDRESTART-SVC: ").filter(|unit| !is_our_job(unit)).filter_map(plain).collect())
+    Some(
+        values_with_prefix(&output, "NEEDRESTART-SVC: ")
+            .filter(|unit| !is_our_job(unit))
+            .filter_map(to_plain_ascii)
+            .collect(),
+    )
 }
 
 /// Writes a file in `/run`, which need not survive a crash.
@@ -101,7 +115,7 @@ pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Failed> {
 }
 
 fn simulate(pins: Option<&str>) -> Result<AptSimulation, Failed> {
-    let output = query(APT_GET, UPGRADE.into_iter().chain(pins).chain(["--simulate"]));
+    let output = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(pins).chain(["--simulate"]));
     Ok(AptSimulation::parse(&output.or_failed("`apt-get --simulate upgrade` fails on the node")?))
 }
 
@@ -117,13 +131,15 @@ pub struct AptSurvey {
 impl AptSurvey {
     /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair.
     pub fn read(root: &Root) -> Result<Self, Failed> {
-        let installed = installed()?;
+        let installed = installed_packages()?;
         machine::require_configured(root, &installed)?;
         let mut available = simulate(None)?;
         if !available.installs.is_empty() {
             let names = available.installs.keys().map(String::as_str);
-            available
-                .mark_superseded_security(&query("/usr/bin/apt-cache", ["madison", "--"].into_iter().chain(names))?);
+            available.mark_superseded_security(&run_with_timeout(
+                "/usr/bin/apt-cache",
+                ["madison", "--"].into_iter().chain(names),
+            )?);
         }
         Ok(Self { installed, available })
     }
@@ -137,7 +153,7 @@ impl AptSurvey {
         {
             Some(KeptBackReason::Held)
         } else {
-            (!order.held_too && ENGINE.contains(&name.split(':').next()?)).then_some(KeptBackReason::Engine)
+            (!order.held_too && DOCKER_PACKAGES.contains(&name.split(':').next()?)).then_some(KeptBackReason::Engine)
         }
     }
 
@@ -151,12 +167,12 @@ impl AptSurvey {
         let is_allowed = |name: &String| wanted.contains(name) && self.exclusion(name, order).is_none();
         // Everything else is pinned, so that nothing slips in if another program refreshes the lists meanwhile.
         let pins = PinFile::write(root, order.scope, self.installed.keys().filter(|name| !is_allowed(name)))?;
-        let simulation = if wanted.is_empty() { AptSimulation::default() } else { simulate(Some(&pins.option()))? };
+        let simulation = if wanted.is_empty() { AptSimulation::default() } else { simulate(Some(&pins.apt_option()))? };
         let left =
             wanted.into_iter().chain(&self.available.kept_back).filter(|name| !simulation.installs.contains_key(*name));
         let explain = |name: &String| {
             Some(KeptBack {
-                name: plain(name)?,
+                name: to_plain_ascii(name)?,
                 why: self.exclusion(name, order).unwrap_or(KeptBackReason::Dependencies),
             })
         };
@@ -179,8 +195,8 @@ impl UpgradePlan {
     /// Returns the command that was simulated. It is valid only while this plan exists.
     #[must_use]
     pub fn command(&self, options: &[&str]) -> Command {
-        let mut apt = command(APT_GET);
-        apt.args(UPGRADE).arg(self.pins.option()).arg("--yes").args(options).envs(UNATTENDED);
+        let mut apt = clean_command(APT_GET);
+        apt.args(UPGRADE_ARGS).arg(self.pins.apt_option()).arg("--yes").args(options).envs(NONINTERACTIVE_ENV);
         apt
     }
 
@@ -188,9 +204,11 @@ impl UpgradePlan {
     pub fn require_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failed> {
         let installs = &self.simulation.installs;
         let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
-        let records =
-            query("/usr/bin/apt-cache", ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)))?;
-        let sizes = |key| values(&records, key).filter_map(|size| size.parse::<u64>().ok());
+        let records = run_with_timeout(
+            "/usr/bin/apt-cache",
+            ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)),
+        )?;
+        let sizes = |key| values_with_prefix(&records, key).filter_map(|size| size.parse::<u64>().ok());
         let sum = |key| sizes(key).fold(0, u64::saturating_add);
         let replaced = installs.keys().filter_map(|name| Some(installed.get(name)?.kibibytes));
         let growth = replaced.fold(sum("Installed-Size: "), u64::saturating_sub);
@@ -200,7 +218,7 @@ impl UpgradePlan {
         let needs = [
             ("/usr", peak.saturating_mul(1024)),
             ("/var/lib/dpkg", SPARE_BYTES),
-            (&setting("Dir::Cache::Archives/d")?, sum("Size: ")),
+            (&apt_setting("Dir::Cache::Archives/d")?, sum("Size: ")),
             ("/boot", if has_kernel { machine::kernel_bytes(root) } else { 0 }),
         ];
         machine::require_space(root, &needs)
@@ -215,7 +233,7 @@ impl PinFile {
     fn write<'a>(root: &Root, scope: UpdateScope, names: impl Iterator<Item = &'a String>) -> Result<Self, Failed> {
         let pins: String =
             names.map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n")).collect();
-        let own = match std::fs::read(setting("Dir::Etc::Preferences/f")?) {
+        let own = match std::fs::read(apt_setting("Dir::Etc::Preferences/f")?) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.or_failed("cannot read apt's preferences")?,
         };
@@ -223,7 +241,7 @@ impl PinFile {
         write_private(&file.0, &[pins.into_bytes(), own].concat()).map(|()| file)
     }
 
-    fn option(&self) -> String {
+    fn apt_option(&self) -> String {
         format!("-oDir::Etc::Preferences={}", self.0.display())
     }
 }

@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use tokio::time::Instant;
 
-use super::output::{AptSimulation, changes, packages, plain};
+use super::output::{AptSimulation, diff_packages, parse_packages, to_plain_ascii};
 use super::version::{compare, newer_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
@@ -67,18 +67,18 @@ fn summaries_and_results_are_bounded_whatever_apt_prints() {
     assert!(summary.packages[0].security && json::to_string(&summary).unwrap().len() < 18 * 1024);
 
     let database = |count| {
-        packages(
+        parse_packages(
             &(0..count).map(|n| format!("{n}{long} all install ok installed {count}{long} \n")).collect::<String>(),
             "amd64",
         )
     };
     let result = UpdatesResult {
         kept_back: (0..20)
-            .map(|_| KeptBack { name: plain(&long).unwrap(), why: KeptBackReason::Dependencies })
+            .map(|_| KeptBack { name: to_plain_ascii(&long).unwrap(), why: KeptBackReason::Dependencies })
             .collect(),
-        config_files: (0..20).filter_map(|_| plain(&long)).collect(),
-        services_to_restart: Some((0..20).filter_map(|_| plain(&long)).collect()),
-        ..changes(&database(120), &database(150))
+        config_files: (0..20).filter_map(|_| to_plain_ascii(&long)).collect(),
+        services_to_restart: Some((0..20).filter_map(|_| to_plain_ascii(&long)).collect()),
+        ..diff_packages(&database(120), &database(150))
     };
     assert_eq!((result.upgraded.count, result.added.count), (120, 30));
     // With 44 KiB of output, this fits both a job's file and a `results` call, which escapes it again.
@@ -87,7 +87,7 @@ fn summaries_and_results_are_bounded_whatever_apt_prints() {
 
 // spec: UP-2
 #[test]
-fn lists_are_as_old_as_the_oldest_unless_they_were_refreshed() {
+fn list_age_is_oldest_list_unless_refreshed() {
     let scratch = Scratch::new();
     let stamp = "run/lucia/agent/lists-refreshed";
     for (file, at, expected) in [
@@ -99,13 +99,13 @@ fn lists_are_as_old_as_the_oldest_unless_they_were_refreshed() {
     ] {
         scratch.put(file, "");
         File::open(scratch.root().join(file)).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(at)).unwrap();
-        assert_eq!(machine::lists_from(&scratch.root(), UnixTime::from_secs(100)).map(UnixTime::secs), expected);
+        assert_eq!(machine::lists_updated_at(&scratch.root(), UnixTime::from_secs(100)).map(UnixTime::secs), expected);
     }
 }
 
 // spec: UP-13
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_lock_ends_and_names_its_holder() {
+async fn lock_wait_times_out_and_names_the_owner() {
     let (scratch, deadline) = (Scratch::new(), Instant::now() + Duration::from_secs(600));
     scratch.put("var/lib/dpkg/lock", "");
     // Only this kind of lock is visible to the process that holds it, and its process id reads as -1.

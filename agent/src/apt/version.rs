@@ -5,14 +5,14 @@ use std::cmp::Ordering;
 /// Compares as `dpkg --compare-versions` does.
 #[must_use]
 pub fn compare(left: &str, right: &str) -> Ordering {
-    parts(left)
+    split_version(left)
         .into_iter()
-        .zip(parts(right))
+        .zip(split_version(right))
         .fold(Ordering::Equal, |order, (left, right)| order.then_with(|| compare_part(left, right)))
 }
 
 /// Epoch, upstream version and revision.
-fn parts(version: &str) -> [&str; 3] {
+fn split_version(version: &str) -> [&str; 3] {
     let (epoch, rest) = version.split_once(':').unwrap_or(("", version));
     let (upstream, revision) = rest.rsplit_once('-').unwrap_or((rest, ""));
     [epoch, upstream, revision]
@@ -42,15 +42,15 @@ fn next_key<'a>(text: &mut &'a str) -> (Vec<i32>, usize, &'a str) {
 
 /// Returns the newest installed kernel of the running flavor, if it is newer. A reboot would not switch flavors.
 pub fn newer_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let (version, flavor) = kernel(running);
-    let same_flavor = installed.filter(|release| kernel(release).1 == flavor);
+    let (version, flavor) = split_kernel_release(running);
+    let same_flavor = installed.filter(|release| split_kernel_release(release).1 == flavor);
     same_flavor
-        .max_by(|left, right| compare(&kernel(left).0, &kernel(right).0))
-        .filter(|newest| compare(&kernel(newest).0, &version).is_gt())
+        .max_by(|left, right| compare(&split_kernel_release(left).0, &split_kernel_release(right).0))
+        .filter(|newest| compare(&split_kernel_release(newest).0, &version).is_gt())
 }
 
 /// Splits `6.1.0-18-cloud-amd64` into `6.1.0-18` and `cloud-amd64`.
-fn kernel(release: &str) -> (String, String) {
+fn split_kernel_release(release: &str) -> (String, String) {
     let release = release.replace("-rc", "~rc");
     let (version, flavor): (Vec<_>, Vec<_>) =
         release.split('-').partition(|part| part.starts_with(|c: char| c.is_ascii_digit()));

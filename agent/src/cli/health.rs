@@ -9,36 +9,36 @@ use std::time::Duration;
 
 use lucia_proto::base::ids::BootId;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
-use lucia_proto::base::text::{counted, span};
+use lucia_proto::base::text::{format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::DirectoryState;
 use serde::Serialize;
 
-use crate::host::run::{End, Run};
-use crate::host::status::{Doing, OtherName, Reason, Refusal, Status};
+use crate::host::run::{DaemonRun, RunExit};
+use crate::host::status::{AgentPhase, AgentStatus, CallRefusal, NameMismatch, RefusalReason};
 
 /// A node whose last accepted heartbeat is older than this has missed three.
-const SILENT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+const HEARTBEAT_OVERDUE: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 /// After a failed run, the next one counts as restarting for this long.
 const RESTARTING: Duration = Duration::from_secs(60);
 /// Each heartbeat requests the worker time, which arrives with the next one.
-const ASKING: Duration = Duration::from_secs(120);
+const WORKER_TIME_GRACE: Duration = Duration::from_secs(120);
 /// Clock skew beyond this many seconds needs fixing.
-const SKEW: u64 = 30;
+const SKEW_MAX_SECS: u64 = 30;
 /// Exit codes after which systemd does not restart the daemon (the unit's `RestartPreventExitStatus=`).
-const FINAL: [u8; 8] = [10, 11, 12, 13, 14, 15, 64, 78];
+const NO_RESTART_CODES: [u8; 8] = [10, 11, 12, 13, 14, 15, 64, 78];
 /// The daemon's subcommand, as recorded in the lease.
 const DAEMON: &str = "managed-run";
 
 /// The inputs to the diagnosis.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Facts<'a> {
+pub(super) struct HealthInput<'a> {
     /// The last status written; `None` if the agent has never run.
-    pub(super) status: Option<&'a Status>,
+    pub(super) status: Option<&'a AgentStatus>,
     /// Whether the status is from this boot's `/run` rather than the persistent copy.
-    pub(super) hot: bool,
+    pub(super) from_this_boot: bool,
     /// The subcommand that has locked the state directory, if any.
-    pub(super) holder: Option<&'a str>,
+    pub(super) lock_owner: Option<&'a str>,
     pub(super) boot: Option<&'a BootId>,
     pub(super) since_boot: Duration,
     /// The time by this machine's clock.
@@ -75,7 +75,8 @@ pub(super) enum Cause {
     /// Renewal of a still valid certificate is refused.
     Renewal,
     /// Something else was refused or failed.
-    HeldUp,
+    #[serde(rename = "held-up")]
+    Blocked,
     /// Waiting for something that needs no intervention.
     Waiting,
     /// The directory failed.
@@ -101,58 +102,59 @@ pub(super) struct Health {
     pub(super) message: String,
     /// The suggested fix, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) cure: Option<String>,
+    #[serde(rename = "cure")]
+    pub(super) hint: Option<String>,
     /// Age of the last accepted heartbeat.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) heartbeat_age_seconds: Option<u64>,
 }
 
 /// Returns the cause with the highest precedence.
-pub(super) fn first(causes: &[Cause]) -> Cause {
+pub(super) fn primary_cause(causes: &[Cause]) -> Cause {
     causes.iter().copied().min().unwrap_or(Cause::Healthy)
 }
 
 /// Returns the refusals that matter. Heartbeat refusals are ignored once the certificate has expired.
-pub(super) fn refusals(status: &Status, ended: bool) -> Vec<&Refusal> {
+pub(super) fn relevant_refusals(status: &AgentStatus, ended: bool) -> Vec<&CallRefusal> {
     let mut all: Vec<_> = status.refusals.iter().filter(|last| !(ended && last.call == "heartbeat")).collect();
-    all.sort_by_key(|last| of_refusal(last, ended));
+    all.sort_by_key(|last| refusal_cause(last, ended));
     all
 }
 
-fn of_refusal(refusal: &Refusal, ended: bool) -> Cause {
+fn refusal_cause(refusal: &CallRefusal, ended: bool) -> Cause {
     match (refusal.reason, refusal.call.as_str()) {
-        (Some(Reason::Clock), _) => Cause::Clock,
+        (Some(RefusalReason::Clock), _) => Cause::Clock,
         (_, "renew") if ended => Cause::CertificateEnded,
         (_, "renew") => Cause::Renewal,
         (_, "enroll") => Cause::Enrollment,
         (_, "heartbeat") => Cause::Heartbeat,
-        _ => Cause::HeldUp,
+        _ => Cause::Blocked,
     }
 }
 
-impl<'a> Facts<'a> {
-    fn runs(&self) -> bool {
-        self.holder == Some(DAEMON)
+impl<'a> HealthInput<'a> {
+    fn is_running(&self) -> bool {
+        self.lock_owner == Some(DAEMON)
     }
 
     /// Returns the run that wrote the status, if it was in this boot.
-    fn run(&self) -> Option<&'a Run> {
+    fn current_run(&self) -> Option<&'a DaemonRun> {
         self.status?.run.as_ref().filter(|run| Some(&run.boot_id) == self.boot)
     }
 
     /// Returns whether it is too early for the first heartbeats to have fetched what they request.
-    fn just_began(&self) -> bool {
-        self.run().is_some_and(|run| self.since_boot < Duration::from_secs(run.began) + ASKING)
+    fn just_started(&self) -> bool {
+        self.current_run().is_some_and(|run| self.since_boot < Duration::from_secs(run.began) + WORKER_TIME_GRACE)
     }
 
     /// Returns how the last run ended, if it was in this boot.
-    fn ended(&self) -> Option<&'a End> {
+    fn last_exit(&self) -> Option<&'a RunExit> {
         let end = self.status?.ended.as_ref().filter(|end| Some(&end.boot_id) == self.boot);
-        end.filter(|end| self.runs() || self.run().is_none_or(|run| run.began <= end.began))
+        end.filter(|end| self.is_running() || self.current_run().is_none_or(|run| run.began <= end.began))
     }
 
     /// Returns the current time by the controller's clock, if known. The local clock may be off by years.
-    pub(super) fn controllers_now(&self) -> UnixTime {
+    pub(super) fn controller_time(&self) -> UnixTime {
         let offset = self.status.and_then(|status| status.clock_offset_seconds).unwrap_or_default();
         let ahead = Duration::from_secs(offset.unsigned_abs());
         if offset < 0 { self.now.minus(ahead) } else { self.now.plus(ahead) }
@@ -160,15 +162,16 @@ impl<'a> Facts<'a> {
 
     /// Returns the age of the last accepted heartbeat, by time since boot or else by the controller's clock.
     fn heartbeat_age(&self) -> Option<Duration> {
-        match self.run().and_then(|run| run.heartbeat) {
+        match self.current_run().and_then(|run| run.heartbeat) {
             Some(at) => Some(self.since_boot.saturating_sub(Duration::from_secs(at))),
-            None => self.status?.last_heartbeat.map(|at| self.controllers_now().since(at)),
+            None => self.status?.last_heartbeat.map(|at| self.controller_time().since(at)),
         }
     }
 
-    pub(super) fn certificate_ended(&self) -> bool {
+    pub(super) fn certificate_expired(&self) -> bool {
         let Some(status) = self.status else { return false };
-        status.doing == Doing::Lapsed || status.certificate_until.is_some_and(|until| until < self.controllers_now())
+        status.doing == AgentPhase::Lapsed
+            || status.certificate_until.is_some_and(|until| until < self.controller_time())
     }
 
     /// Returns every cause that applies.
@@ -177,49 +180,53 @@ impl<'a> Facts<'a> {
             CertificateEnded, ClockSkew, Directory, Frozen, NeverStarted, NotRunning, Onboarding, Removed, Restarting,
             Silent, Stopped, Waiting, WorkerTime,
         };
-        let Some(status) = self.status else { return vec![if self.runs() { Waiting } else { NeverStarted }] };
+        let Some(status) = self.status else { return vec![if self.is_running() { Waiting } else { NeverStarted }] };
         let mut all = Vec::new();
-        if !self.runs() {
+        if !self.is_running() {
             all.push(match status.doing {
-                Doing::Removed => Removed,
-                Doing::Stopped => Stopped,
-                Doing::AwaitingApproval | Doing::Granted | Doing::Staged | Doing::Rekeyed => Onboarding,
+                AgentPhase::Removed => Removed,
+                AgentPhase::Stopped => Stopped,
+                AgentPhase::AwaitingApproval | AgentPhase::Granted | AgentPhase::Staged | AgentPhase::Rekeyed => {
+                    Onboarding
+                }
                 _ => NotRunning,
             });
-        } else if let (Some(run), Some(end)) = (self.run(), self.ended())
+        } else if let (Some(run), Some(end)) = (self.current_run(), self.last_exit())
             && end.is_failure()
             && end.began < run.began
             && self.since_boot.saturating_sub(Duration::from_secs(run.began)) < RESTARTING
         {
             all.push(Restarting);
         }
-        let ended = self.certificate_ended();
+        let ended = self.certificate_expired();
         all.extend(ended.then_some(CertificateEnded));
-        all.extend(refusals(status, ended).into_iter().map(|last| of_refusal(last, ended)));
-        let beats = status.doing == Doing::Heartbeating;
+        all.extend(relevant_refusals(status, ended).into_iter().map(|last| refusal_cause(last, ended)));
+        let beats = status.doing == AgentPhase::Heartbeating;
         if beats {
-            all.extend(self.heartbeat_age().is_none_or(|age| age > SILENT).then_some(Silent));
+            all.extend(self.heartbeat_age().is_none_or(|age| age > HEARTBEAT_OVERDUE).then_some(Silent));
             all.extend(status.frozen.then_some(Frozen));
             all.extend(status.other_name.is_some().then_some(Cause::OtherName));
-            all.extend(self.untimely().filter(|_| !self.just_began()).map(|_| WorkerTime));
+            all.extend(self.worker_time_problem().filter(|_| !self.just_started()).map(|_| WorkerTime));
         } else {
             all.push(Waiting);
         }
         let failed = status.directory.as_ref().is_some_and(|report| report.state == DirectoryState::Failed);
         all.extend(failed.then_some(Directory));
-        all.extend(status.clock_offset_seconds.is_some_and(|secs| secs.unsigned_abs() > SKEW).then_some(ClockSkew));
+        all.extend(
+            status.clock_offset_seconds.is_some_and(|secs| secs.unsigned_abs() > SKEW_MAX_SECS).then_some(ClockSkew),
+        );
         all
     }
 
     /// Explains why orders are refused for lack of worker time. Returns `None` if it is fresh or there is no roster.
-    pub(super) fn untimely(&self) -> Option<&'static str> {
+    pub(super) fn worker_time_problem(&self) -> Option<&'static str> {
         let owners = self.status?.owners.as_ref().filter(|owners| owners.roster_version != 0)?;
         match (owners.answered_at, owners.taken_until) {
             (None, _) => Some(
                 "missing since the agent started, so orders are refused. Run `lucia-enrollment-worker status` \
                  on the worker's host to check that it is running",
             ),
-            (Some(_), Some(until)) if until <= self.controllers_now() => Some(
+            (Some(_), Some(until)) if until <= self.controller_time() => Some(
                 "too old, so orders are refused. Run `lucia-enrollment-worker status` on the worker's host; if it is \
                  running, the controller is withholding its answers",
             ),
@@ -228,132 +235,142 @@ impl<'a> Facts<'a> {
     }
 
     /// Describes the cause with the highest precedence.
-    pub(super) fn health(&self) -> Health {
-        let cause = first(&self.causes());
-        let (message, cure) = self.words(cause);
+    pub(super) fn diagnose(&self) -> Health {
+        let cause = primary_cause(&self.causes());
+        let (message, hint) = self.describe(cause);
         Health {
             healthy: cause == Cause::Healthy,
-            running: self.runs(),
+            running: self.is_running(),
             cause,
             message,
-            cure,
+            hint,
             heartbeat_age_seconds: self.heartbeat_age().map(|age| age.as_secs()),
         }
     }
 
-    fn words(&self, cause: Cause) -> (String, Option<String>) {
-        let nothing = Status::default();
+    fn describe(&self, cause: Cause) -> (String, Option<String>) {
+        let nothing = AgentStatus::default();
         let status = self.status.unwrap_or(&nothing);
-        let cure = |text: &str| Some(text.to_owned());
-        let ended = self.certificate_ended();
-        let counts = || refusals(status, ended).into_iter().find(|last| of_refusal(last, ended) == cause);
+        let hint = |text: &str| Some(text.to_owned());
+        let ended = self.certificate_expired();
+        let counts = || relevant_refusals(status, ended).into_iter().find(|last| refusal_cause(last, ended) == cause);
         match cause {
             Cause::NeverStarted => (
                 "The agent has not run on this machine yet".to_owned(),
-                cure("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
+                hint("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
             ),
-            Cause::NotRunning => self.not_running(),
-            Cause::Restarting => self.restarting(),
-            Cause::Clock => (self.clock(counts()), cure(CLOCK_CURE)),
-            Cause::CertificateEnded => self.certificate(status, counts()),
-            Cause::Enrollment | Cause::Heartbeat | Cause::Renewal | Cause::HeldUp => {
-                counts().map_or_else(Default::default, |last| (self.held_up(last), Some(last.cure.clone())))
+            Cause::NotRunning => self.describe_not_running(),
+            Cause::Restarting => self.describe_restarting(),
+            Cause::Clock => (self.describe_clock_failure(counts()), hint(CLOCK_HINT)),
+            Cause::CertificateEnded => self.describe_expired_certificate(status, counts()),
+            Cause::Enrollment | Cause::Heartbeat | Cause::Renewal | Cause::Blocked => {
+                counts().map_or_else(Default::default, |last| (self.describe_refusal(last), Some(last.hint.clone())))
             }
             Cause::Silent => (
-                format!("The agent is running but stalled: {}", self.last_heartbeat()),
-                cure("check `journalctl -u lucia-node-agent`, then run `systemctl restart lucia-node-agent`"),
+                format!("The agent is running but stalled: {}", self.describe_last_heartbeat()),
+                hint("check `journalctl -u lucia-node-agent`, then run `systemctl restart lucia-node-agent`"),
             ),
-            Cause::Frozen => (upper(status.frozen_words()), None),
-            Cause::OtherName => (upper(&status.other_name.as_ref().map(OtherName::sentence).unwrap_or_default()), None),
+            Cause::Frozen => (capitalize(status.describe_frozen()), None),
+            Cause::OtherName => {
+                (capitalize(&status.other_name.as_ref().map(NameMismatch::describe).unwrap_or_default()), None)
+            }
             Cause::WorkerTime => {
-                let why = self.untimely().unwrap_or_default();
+                let why = self.worker_time_problem().unwrap_or_default();
                 (format!("Heartbeats are accepted, but worker time is {why}"), None)
             }
-            Cause::ClockSkew => (format!("Clock skew: {}", self.skew().unwrap_or_default()), cure(SET_CLOCK)),
+            Cause::ClockSkew => (format!("Clock skew: {}", self.describe_skew().unwrap_or_default()), hint(SET_CLOCK)),
             Cause::Directory => {
                 let what = status.directory.as_ref().and_then(|report| report.message.as_ref());
                 let what = what.map(|what| format!(": {what}")).unwrap_or_default();
                 (format!("The fleet's directory failed on this node{what}"), None)
             }
-            Cause::Removed | Cause::Stopped | Cause::Onboarding | Cause::Waiting => (upper(&status.line()), None),
-            Cause::Healthy => (format!("Healthy: {}", self.last_heartbeat()), None),
+            Cause::Removed | Cause::Stopped | Cause::Onboarding | Cause::Waiting => {
+                (capitalize(&status.summary()), None)
+            }
+            Cause::Healthy => (format!("Healthy: {}", self.describe_last_heartbeat()), None),
         }
     }
 
-    fn last_heartbeat(&self) -> String {
-        let age = self.heartbeat_age().map(|age| format!("last heartbeat accepted {} ago", span(age)));
+    fn describe_last_heartbeat(&self) -> String {
+        let age = self.heartbeat_age().map(|age| format!("last heartbeat accepted {} ago", format_duration(age)));
         age.unwrap_or_else(|| "no heartbeat accepted yet".to_owned())
     }
 
-    fn not_running(&self) -> (String, Option<String>) {
+    fn describe_not_running(&self) -> (String, Option<String>) {
         let begin = "systemctl start lucia-node-agent";
-        let known = self.status.is_some_and(|status| !self.hot || status.run.is_some() || status.ended.is_some());
-        let (how, cure) = match (self.ended(), self.run()) {
+        let known =
+            self.status.is_some_and(|status| !self.from_this_boot || status.run.is_some() || status.ended.is_some());
+        let (how, hint) = match (self.last_exit(), self.current_run()) {
             (Some(end), _) => match (end.exit, end.at) {
-                (Some(0), at) => (format!(": it was stopped{}", self.ago(at)), begin.to_owned()),
+                (Some(0), at) => (format!(": it was stopped{}", self.format_age(at)), begin.to_owned()),
                 (Some(exit), at) => {
                     let what = end.what.trim_end_matches('.');
-                    let how = format!(": it exited{} with status {exit}{}: {what}", self.ago(at), times(end));
+                    let how =
+                        format!(": it exited{} with status {exit}{}: {what}", self.format_age(at), repeat_suffix(end));
                     let again = "systemd will restart it; see `journalctl -u lucia-node-agent`";
                     (
                         how,
-                        if FINAL.contains(&exit) {
+                        if NO_RESTART_CODES.contains(&exit) {
                             format!("correct that, then run {begin}")
                         } else {
                             again.to_owned()
                         },
                     )
                 }
-                (None, _) => (format!(": {}{}", end.what, times(end)), format!("{WORDS}; {begin}")),
+                (None, _) => (format!(": {}{}", end.what, repeat_suffix(end)), format!("{JOURNAL_HINT}; {begin}")),
             },
-            (None, Some(_)) => (": it was killed or crashed".to_owned(), format!("{WORDS}; {begin}")),
+            (None, Some(_)) => (": it was killed or crashed".to_owned(), format!("{JOURNAL_HINT}; {begin}")),
             (None, None) if known => (", and has not run since this machine booted".to_owned(), begin.to_owned()),
             (None, None) => (String::new(), begin.to_owned()),
         };
-        let last = self.heartbeat_age().map(|_| format!("; {}", self.last_heartbeat())).unwrap_or_default();
-        (format!("The agent is not running{how}{last}"), Some(cure))
+        let last = self.heartbeat_age().map(|_| format!("; {}", self.describe_last_heartbeat())).unwrap_or_default();
+        (format!("The agent is not running{how}{last}"), Some(hint))
     }
 
-    fn restarting(&self) -> (String, Option<String>) {
-        let end = self.ended();
+    fn describe_restarting(&self) -> (String, Option<String>) {
+        let end = self.last_exit();
         let exit = end.and_then(|end| end.exit).map(|exit| format!(" with status {exit}")).unwrap_or_default();
-        let (what, times) = end.map(|end| (end.what.trim_end_matches('.'), times(end))).unwrap_or_default();
-        (format!("The agent keeps restarting. It last exited{exit}{times}: {what}"), Some(WORDS.to_owned()))
+        let (what, times) = end.map(|end| (end.what.trim_end_matches('.'), repeat_suffix(end))).unwrap_or_default();
+        (format!("The agent keeps restarting. It last exited{exit}{times}: {what}"), Some(JOURNAL_HINT.to_owned()))
     }
 
-    fn ago(&self, at: Option<u64>) -> String {
+    fn format_age(&self, at: Option<u64>) -> String {
         let age = at.map(|at| self.since_boot.saturating_sub(Duration::from_secs(at)));
-        age.map(|age| format!(" {} ago", span(age))).unwrap_or_default()
+        age.map(|age| format!(" {} ago", format_duration(age))).unwrap_or_default()
     }
 
-    fn held_up(&self, last: &Refusal) -> String {
+    fn describe_refusal(&self, last: &CallRefusal) -> String {
         // If the clock has since been set back, the time is in the future and meaningless.
         let since = last.since.filter(|at| *at <= self.now).map(|at| format!(" since {at}")).unwrap_or_default();
         format!("Problem with {}{since}: {}", last.call, last.what.trim_end_matches('.'))
     }
 
     /// Describes this machine's clock skew, if it is worth mentioning.
-    pub(super) fn skew(&self) -> Option<String> {
-        let secs = self.status?.clock_offset_seconds.filter(|secs| secs.unsigned_abs() > SKEW)?;
+    pub(super) fn describe_skew(&self) -> Option<String> {
+        let secs = self.status?.clock_offset_seconds.filter(|secs| secs.unsigned_abs() > SKEW_MAX_SECS)?;
         let side = if secs > 0 { "behind" } else { "ahead of" };
-        let skew = span(Duration::from_secs(secs.unsigned_abs()));
+        let skew = format_duration(Duration::from_secs(secs.unsigned_abs()));
         Some(format!("this machine's clock is {skew} {side} the controller's"))
     }
 
-    fn clock(&self, last: Option<&Refusal>) -> String {
-        let what = last.map(|last| self.held_up(last)).unwrap_or_default();
-        let skew = self.skew().unwrap_or_else(|| format!("this machine's clock reads {}", self.now));
+    fn describe_clock_failure(&self, last: Option<&CallRefusal>) -> String {
+        let what = last.map(|last| self.describe_refusal(last)).unwrap_or_default();
+        let skew = self.describe_skew().unwrap_or_else(|| format!("this machine's clock reads {}", self.now));
         format!("Clock skew: {skew}. {what}")
     }
 
-    fn certificate(&self, status: &Status, refused: Option<&Refusal>) -> (String, Option<String>) {
+    fn describe_expired_certificate(
+        &self,
+        status: &AgentStatus,
+        refused: Option<&CallRefusal>,
+    ) -> (String, Option<String>) {
         let at = status.certificate_until.map(|until| format!(" at {until}")).unwrap_or_default();
         let message = match refused {
-            Some(last) => format!("The certificate expired{at}. {}", self.held_up(last)),
+            Some(last) => format!("The certificate expired{at}. {}", self.describe_refusal(last)),
             None => format!("The certificate expired{at}; waiting for a new one"),
         };
-        let cure = match refused {
-            Some(last) if last.reason != Some(Reason::Worker) => last.cure.clone(),
+        let hint = match refused {
+            Some(last) if last.reason != Some(RefusalReason::Worker) => last.hint.clone(),
             _ => {
                 let name = status.hostname.as_ref().map_or("NAME", |name| name.as_str());
                 format!(
@@ -364,21 +381,21 @@ impl<'a> Facts<'a> {
                 )
             }
         };
-        (message, Some(cure))
+        (message, Some(hint))
     }
 }
 
-const WORDS: &str = "check `journalctl -u lucia-node-agent`";
+const JOURNAL_HINT: &str = "check `journalctl -u lucia-node-agent`";
 const SET_CLOCK: &str = "set the clock and keep it in sync: `timedatectl set-ntp true`";
-const CLOCK_CURE: &str = "set the clock and keep it in sync: `timedatectl set-ntp true`. If the clock is correct, the controller's \
+const CLOCK_HINT: &str = "set the clock and keep it in sync: `timedatectl set-ntp true`. If the clock is correct, the controller's \
      certificate has expired. Key and certificate are kept";
 
-fn times(end: &End) -> String {
-    if end.times > 1 { format!(" ({} in a row)", counted(end.times.into(), "time")) } else { String::new() }
+fn repeat_suffix(end: &RunExit) -> String {
+    if end.times > 1 { format!(" ({} in a row)", pluralize(end.times.into(), "time")) } else { String::new() }
 }
 
 /// Capitalizes the first letter.
-pub(super) fn upper(text: &str) -> String {
+pub(super) fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     let first = chars.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();
     format!("{first}{}", chars.as_str())

@@ -8,8 +8,8 @@ use lucia_daemon::exit::Exit;
 
 use super::installer::{self, block_on, require_root};
 use crate::host::root::Root;
-use crate::host::state::State;
-use crate::identity::running::is_running;
+use crate::host::state::StateDir;
+use crate::identity::system_marker::is_installed_system;
 use crate::install::Installation;
 use crate::join::trust::FleetAddress;
 
@@ -47,20 +47,20 @@ pub(super) fn run(
     if !target.is_absolute() || target.parent().is_none() {
         return Err(Exit::usage("--root must be an absolute path other than /"));
     }
-    installer::given_policy(root, policy.as_deref())?;
-    let state = State::open(root).ok();
+    installer::load_policy_text(root, policy.as_deref())?;
+    let state = StateDir::open(root).ok();
     let mounts = std::fs::read_to_string(root.join("proc/self/mounts"))?;
-    if !is_live(&mounts) || state.as_ref().map_or(Ok(false), is_running)? {
-        return Err(Exit::refused("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
+    if !is_live_system(&mounts) || state.as_ref().map_or(Ok(false), is_installed_system)? {
+        return Err(Exit::failed("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
     }
-    block_on(fleet.pin(root))??;
+    block_on(fleet.pin_root(root))??;
     let has_grant = state.as_ref().map_or(Ok(None), Installation::read)?.is_some();
     // A retry reuses the first approval while it is still valid.
     if !has_grant || installer::wait_install(root, false, None).is_err() {
         installer::discover(root, false, Duration::MAX)?;
         installer::wait_install(root, false, None)?;
     }
-    let (hostname, disk) = installer::guard(root)?;
+    let (hostname, disk) = installer::check_guard(root)?;
     #[expect(
         clippy::disallowed_methods,
         reason = "root typed this command in an installer; the daemon never gets here"
@@ -72,14 +72,14 @@ pub(super) fn run(
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    Err(Exit::refused(format!(
+    Err(Exit::failed(format!(
         "{} failed ({failure}), so the agent was not staged. Fix it and run this again",
         program.display()
     )))
 }
 
 /// Returns whether `/` is in memory or on the network, so that no local disk holds the running system.
-fn is_live(mounts: &str) -> bool {
+fn is_live_system(mounts: &str) -> bool {
     let kind = mounts.lines().rev().find_map(|line| line.split_once(' ')?.1.strip_prefix("/ ")?.split(' ').next());
     matches!(kind, Some("overlay" | "tmpfs" | "rootfs" | "ramfs" | "squashfs" | "nfs" | "nfs4"))
 }
@@ -88,14 +88,14 @@ fn is_live(mounts: &str) -> bool {
 mod tests {
     // spec: JN-630
     #[test]
-    fn a_system_on_a_disk_is_no_live_system() {
+    fn disk_root_is_not_a_live_system() {
         for (mounts, live) in [
             ("overlay / overlay rw 0 0\n/dev/sda1 /mnt ext4 rw 0 0", true),
             ("rootfs / rootfs rw 0 0\n/dev/sda1 / ext4 rw 0 0\ntmpfs /run tmpfs rw 0 0", false),
             ("rpool/ROOT / zfs rw 0 0", false),
             ("", false),
         ] {
-            assert_eq!(super::is_live(mounts), live, "{mounts}");
+            assert_eq!(super::is_live_system(mounts), live, "{mounts}");
         }
     }
 }

@@ -6,78 +6,78 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::{CONFIG, Exit};
-use lucia_daemon::process::protect;
+use lucia_daemon::process::harden;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock;
 use lucia_proto::node::inventory::DevicePath;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use serde_json::json;
 
 use super::managed::runtime;
 use super::show::{print, print_json};
 use crate::client::clock::ServerClock;
-use crate::client::config::Trust;
-use crate::client::retry::{Backoff, Pace};
+use crate::client::config::TrustConfig;
+use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::tls::{self, TlsTransport};
-use crate::client::{CallError, Client, cure};
+use crate::client::{CallError, Client, hint};
 use crate::host::boot::{self, BootId};
 use crate::host::failed::Failed;
 use crate::host::root::Root;
-use crate::host::state::State;
-use crate::host::status::{self, Doing, Status, StatusFile};
-use crate::host::{chain, random, read_bytes};
-use crate::identity::{key, rekey, running};
+use crate::host::state::StateDir;
+use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
+use crate::host::{error_chain, random, read_bytes};
+use crate::identity::{key, rekey, system_marker};
 use crate::install::discover::{console_box, discover as discover_once};
-use crate::install::stage::{self, Staged};
-use crate::install::target::{InstallTarget, MAX, TargetError};
+use crate::install::stage::{self, StageInputs};
+use crate::install::target::{InstallTarget, TARGET_FILE_MAX, TargetError};
 use crate::install::wait::{WaitError, wait_install as wait};
-use crate::install::{Installation, device_state, guard as guard_rules};
+use crate::install::{Installation, fetch_machine_state, guard as guard_rules};
 use crate::inventory;
 use crate::owners::policy;
 
 /// State shared by these subcommands.
-pub(super) struct Session {
+pub(super) struct InstallerSession {
     root: Root,
-    pub(super) state: State,
-    pub(super) trust: Trust,
-    pub(super) key: Arc<NodeKey>,
+    pub(super) state: StateDir,
+    pub(super) trust: TrustConfig,
+    pub(super) key: Arc<PrivateKey>,
     pub(super) client: Client<TlsTransport>,
     backoff: Backoff,
 }
 
-impl Session {
+impl InstallerSession {
     pub(super) fn open(root: &Root, verb: &str, make_key: bool) -> Result<Self, Exit> {
-        protect()?;
-        let trust = Trust::load(root).map_err(Failed::config)?;
-        let mut state = State::hold(root, verb)?;
+        harden()?;
+        let trust = TrustConfig::load(root).map_err(Failed::into_config_exit)?;
+        let mut state = StateDir::lock(root, verb)?;
         if make_key && status::was_removed(&state) {
             // An older agent removed the identity without writing this marker, and the next status will erase the only
             // evidence.
-            running::note(&state)?;
+            system_marker::mark_installed(&state)?;
         }
-        let key = if make_key { key::load_or_make(&mut state) } else { key::load(&state) };
+        let key = if make_key { key::load_or_generate(&mut state) } else { key::load(&state) };
         let key = Arc::new(key?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let tls = tls::settings(&trust.root).map_err(Failed::config)?;
-        let transport = TlsTransport::new(&trust.config, &tls).map_err(Failed::config)?;
+        let tls = tls::client_config(&trust.root).map_err(Failed::into_config_exit)?;
+        let transport = TlsTransport::new(&trust.config, &tls).map_err(Failed::into_config_exit)?;
         let client = Client::new(transport, Arc::clone(&key), clock, Arc::new(ServerClock::new()));
         let seed = u64::from_be_bytes(*random::bytes()?);
         Ok(Self { root: root.clone(), state, trust, key, client, backoff: Backoff::new(seed) })
     }
 
-    fn boot(&self) -> Result<BootId, Exit> {
+    fn boot_id(&self) -> Result<BootId, Exit> {
         boot::boot_id(&self.root).map_err(Exit::from)
     }
 
-    pub(super) fn tell(&self, doing: Doing) {
+    pub(super) fn write_status(&self, phase: AgentPhase) {
         let fingerprint = self.key.public().fingerprint();
-        let status = Status {
-            doing,
+        let status = AgentStatus {
+            doing: phase,
             node_id: Some(fingerprint.node_id()),
             verification_code: Some(fingerprint.verification_code()),
-            controller: Some(self.trust.config.controller()),
-            ..Status::default()
+            controller: Some(self.trust.config.describe_controller()),
+            ..AgentStatus::default()
         };
         StatusFile::new(&self.root).write(&self.state, &status);
     }
@@ -87,7 +87,7 @@ pub(super) fn require_root(verb: &str) -> Result<(), Exit> {
     if nix::unistd::geteuid().is_root() {
         Ok(())
     } else {
-        Err(Exit::refused(format!("{verb} needs root. Run it with sudo")))
+        Err(Exit::failed(format!("{verb} needs root. Run it with sudo")))
     }
 }
 
@@ -96,13 +96,13 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Exit> {
 }
 
 fn call_failed(error: &CallError) -> Exit {
-    Exit::refused(format!("{}; {}", chain(error), cure::of(error)))
+    Exit::failed(format!("{}; {}", error_chain(error), hint::for_error(error)))
 }
 
 pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(), Exit> {
-    let mut session = Session::open(root, "discover", true)?;
+    let mut session = InstallerSession::open(root, "discover", true)?;
     let inventory = inventory::gather(root)?;
-    let mut running = running::is_running(&session.state)?;
+    let mut running = system_marker::is_installed_system(&session.state)?;
     let fingerprint = session.key.public().fingerprint();
     let node_id = fingerprint.node_id();
     if !json {
@@ -122,18 +122,18 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
                 }
                 Err(error) => error,
             };
-            let pause = session.backoff.next(Pace::after(&error), error.retry_after());
+            let pause = session.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
             if clock.since_boot().saturating_add(pause) >= end {
                 return Err(error);
             }
-            eprintln!("{}; {}", chain(&error), cure::of(&error));
+            eprintln!("{}; {}", error_chain(&error), hint::for_error(&error));
             tokio::time::sleep(pause).await;
         }
     })?
     .map_err(|error| call_failed(&error))?;
-    session.tell(Doing::AwaitingApproval);
-    if found.device_id != node_id || found.verification_code != fingerprint.verification_code() {
-        return Err(Exit::refused(
+    session.write_status(AgentPhase::AwaitingApproval);
+    if found.machine_id != node_id || found.verification_code != fingerprint.verification_code() {
+        return Err(Exit::failed(
             "the controller answered for a different machine; nothing was approved. Check what is answering at \
              controller-url",
         ));
@@ -147,7 +147,7 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
         }))?;
     } else {
         print(&format!("The controller has discovered this machine. It can be approved until {}.", found.expires_at));
-        if running::is_running(&session.state)? {
+        if system_marker::is_installed_system(&session.state)? {
             print("This is a running system, so nothing will be erased. Next: lucia-node-agent join");
         }
     }
@@ -155,12 +155,12 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
 }
 
 pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -> Result<(), Exit> {
-    let mut session = Session::open(root, "wait-install", false)?;
-    let boot = session.boot()?;
-    session.tell(Doing::AwaitingApproval);
+    let mut session = InstallerSession::open(root, "wait-install", false)?;
+    let boot = session.boot_id()?;
+    session.write_status(AgentPhase::AwaitingApproval);
     let code = session.key.public().fingerprint().verification_code();
     eprintln!("waiting for approval of {code}");
-    let Session { client, state, backoff, .. } = &mut session;
+    let InstallerSession { client, state, backoff, .. } = &mut session;
     let granted = block_on(async {
         let waiting = wait(client, state, &boot, backoff, |line| eprintln!("{line}"));
         match timeout {
@@ -169,16 +169,16 @@ pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -
         }
     })?;
     let grant = granted
-        .ok_or_else(|| Exit::said(30, format!("timed out waiting for approval; approve {code} and run this again")))?
+        .ok_or_else(|| Exit::new(30, format!("timed out waiting for approval; approve {code} and run this again")))?
         .map_err(|error| {
             let code = match &error {
                 WaitError::Rejected => 31,
                 WaitError::Ended { .. } | WaitError::Refused { .. } => 32,
                 _ => 1,
             };
-            Exit::with(code, &error)
+            Exit::from_error(code, &error)
         })?;
-    session.tell(if grant.disk_id.is_some() { Doing::Granted } else { Doing::Joining });
+    session.write_status(if grant.disk_id.is_some() { AgentPhase::Granted } else { AgentPhase::Joining });
     if json {
         print_json(&json!({
             "taskId": grant.task_id,
@@ -197,62 +197,62 @@ pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -
 }
 
 /// Returns the approved name and the disk that may be erased now.
-pub(super) fn guard(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
-    let mut session = Session::open(root, "installation-guard", false)?;
-    let boot = session.boot()?;
+pub(super) fn check_guard(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
+    let mut session = InstallerSession::open(root, "installation-guard", false)?;
+    let boot = session.boot_id()?;
     let installation = Installation::read(&session.state)?;
     let inventory = inventory::gather(root)?;
-    let device = block_on(device_state(&mut session.client))?.map_err(|error| call_failed(&error))?;
-    let now = session.client.server_now().ok_or_else(|| Exit::refused("the controller's time is unknown"))?;
-    let running = running::is_running(&session.state)?;
-    let grant = guard_rules::check(running, installation.as_ref(), &boot, &inventory, &device, now)
-        .map_err(|refusal| Exit::with(refusal.exit_code(), &refusal))?;
+    let machine = block_on(fetch_machine_state(&mut session.client))?.map_err(|error| call_failed(&error))?;
+    let now = session.client.server_now().ok_or_else(|| Exit::failed("the controller's time is unknown"))?;
+    let running = system_marker::is_installed_system(&session.state)?;
+    let grant = guard_rules::check_may_erase(running, installation.as_ref(), &boot, &inventory, &machine, now)
+        .map_err(|refusal| Exit::from_error(refusal.exit_code(), &refusal))?;
     let disk = inventory.disks.iter().find(|disk| grant.disk_id.as_ref() == Some(&disk.id));
-    let disk = disk.ok_or_else(|| Exit::refused("no disk was approved"))?;
+    let disk = disk.ok_or_else(|| Exit::failed("no disk was approved"))?;
     print(&format!("disk {} may be erased for {}", disk.id, grant.hostname));
     Ok((grant.hostname.clone(), disk.path.clone()))
 }
 
 pub(super) fn stage_managed(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
     let target = InstallTarget::open(target).map_err(|error| match &error {
-        TargetError::Root { .. } => Exit::usage(chain(&error)),
+        TargetError::Root { .. } => Exit::usage(error_chain(&error)),
         _ => Exit::from(error),
     })?;
-    let policy = given_policy(root, policy_file)?;
-    let mut session = Session::open(root, "stage-managed", false)?;
-    let boot = session.boot()?;
-    let grant = stage::granted(&session.state, &boot)?;
-    let program = program(root)?;
-    stage::lay_policy(&target, policy.as_deref())?;
-    let Session { client, trust, key, .. } = &mut session;
-    let staged = Staged { trust, key, boot: &boot, program: &program };
+    let policy = load_policy_text(root, policy_file)?;
+    let mut session = InstallerSession::open(root, "stage-managed", false)?;
+    let boot = session.boot_id()?;
+    let grant = stage::current_grant(&session.state, &boot)?;
+    let program = read_own_binary(root)?;
+    stage::install_policy(&target, policy.as_deref())?;
+    let InstallerSession { client, trust, key, .. } = &mut session;
+    let staged = StageInputs { trust, key, boot: &boot, program: &program };
     let facts = block_on(stage::stage_and_report(client, &target, &grant, staged))??;
-    session.tell(Doing::Staged);
+    session.write_status(AgentPhase::Staged);
     print(&format!("{} is staged as node {}; reboot into it", facts.hostname, facts.node_id));
     Ok(())
 }
 
 /// Returns the given policy, or else the install medium's: a stricter policy there is meant for the systems it
 /// installs.
-pub(super) fn given_policy(root: &Root, file: Option<&Path>) -> Result<Option<String>, Exit> {
+pub(super) fn load_policy_text(root: &Root, file: Option<&Path>) -> Result<Option<String>, Exit> {
     let failed = |path: &Path, error: &dyn std::error::Error| {
-        Exit::said(CONFIG, format!("--policy {}: {}; nothing was staged", path.display(), chain(error)))
+        Exit::new(CONFIG, format!("--policy {}: {}; nothing was staged", path.display(), error_chain(error)))
     };
     let Some(path) = file else {
-        let text = policy::text(root).map_err(Exit::config)?;
-        text.as_deref().map_or(Ok(()), policy::edit::check).map_err(Exit::config)?;
+        let text = policy::read_text(root).map_err(Exit::config)?;
+        text.as_deref().map_or(Ok(()), policy::edit::validate).map_err(Exit::config)?;
         return Ok(text);
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(path, &error))?;
-    policy::edit::check(&text).map_err(|error| failed(path, &error))?;
+    policy::edit::validate(&text).map_err(|error| failed(path, &error))?;
     Ok(Some(text))
 }
 
 /// `rekey --finish`: the equivalent of `stage-managed` for an existing system with a new key.
 pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
-    let mut session = Session::open(root, "rekey", false)?;
-    let boot = session.boot()?;
-    let grant = stage::granted(&session.state, &boot)?;
+    let mut session = InstallerSession::open(root, "rekey", false)?;
+    let boot = session.boot_id()?;
+    let grant = stage::current_grant(&session.state, &boot)?;
     let found = boot::hostname(root)?;
     if found != grant.hostname.as_str() {
         let name = &grant.hostname;
@@ -260,30 +260,30 @@ pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
             "/etc/hostname says {found:?}, but this machine was approved as {name:?}; run `hostnamectl set-hostname \
              {name}` and try again"
         );
-        return Err(Exit::refused(text));
+        return Err(Exit::failed(text));
     }
     let machine_id = boot::machine_id(root)?;
-    policy::edit::lay(root)?;
-    let Session { client, state, key, .. } = &mut session;
-    let facts = rekey::finished(state, key, &grant, &machine_id)?;
-    let kept = || Ok(facts.write(state).map(|()| facts.clone()).map_err(Failed::from)?);
-    let facts = block_on(stage::reporting(client, kept))??;
-    session.tell(Doing::AwaitingCertificate);
+    policy::edit::install_default(root)?;
+    let InstallerSession { client, state, key, .. } = &mut session;
+    let facts = rekey::facts_after_rekey(state, key, &grant, &machine_id)?;
+    let persist = || Ok(facts.write(state).map(|()| facts.clone()).map_err(Failed::from)?);
+    let facts = block_on(stage::with_progress_reports(client, persist))??;
+    session.write_status(AgentPhase::AwaitingCertificate);
     print(&format!("{} is now node {}; run `systemctl start lucia-node-agent`", facts.hostname, facts.node_id));
     Ok(())
 }
 
-fn program(root: &Root) -> Result<Vec<u8>, Exit> {
-    let failed = |error: std::io::Error| Exit::refused(format!("cannot read the agent's binary: {error}"));
+fn read_own_binary(root: &Root) -> Result<Vec<u8>, Exit> {
+    let failed = |error: std::io::Error| Exit::failed(format!("cannot read the agent's binary: {error}"));
     // Read one byte over the limit, so that an oversized file is detected rather than truncated.
-    let program = read_bytes(&root.running_binary(), MAX.saturating_add(1)).map_err(failed)?;
-    if u64::try_from(program.len()).unwrap_or(u64::MAX) > MAX {
-        let mib = MAX >> 20;
+    let program = read_bytes(&root.running_binary(), TARGET_FILE_MAX.saturating_add(1)).map_err(failed)?;
+    if u64::try_from(program.len()).unwrap_or(u64::MAX) > TARGET_FILE_MAX {
+        let mib = TARGET_FILE_MAX >> 20;
         let text = format!(
             "the agent's binary is larger than {mib} MiB; nothing was staged. Put a stripped release build \
              (--release) on the installation medium"
         );
-        return Err(Exit::refused(text));
+        return Err(Exit::failed(text));
     }
     Ok(program)
 }
@@ -295,25 +295,25 @@ mod tests {
 
     // spec: AG-32
     #[test]
-    fn a_program_that_no_target_takes_is_refused_and_not_cut() {
+    fn oversized_binary_is_refused_not_truncated() {
         let scratch = Scratch::new();
         let root = scratch.root();
         let path = root.running_binary();
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         let file = std::fs::File::create(&path).unwrap();
-        file.set_len(MAX).unwrap();
-        assert_eq!(u64::try_from(program(&root).unwrap().len()).unwrap(), MAX);
-        file.set_len(MAX + 1).unwrap();
-        let refused = program(&root).unwrap_err();
+        file.set_len(TARGET_FILE_MAX).unwrap();
+        assert_eq!(u64::try_from(read_own_binary(&root).unwrap().len()).unwrap(), TARGET_FILE_MAX);
+        file.set_len(TARGET_FILE_MAX + 1).unwrap();
+        let refused = read_own_binary(&root).unwrap_err();
         assert!(refused.code == 1 && refused.message.contains("64 MiB"), "{refused:?}");
     }
 
     // spec: AG-441
     #[test]
-    fn a_policy_that_is_invalid_is_refused_before_anything_is_staged() {
+    fn invalid_policy_is_refused_before_staging() {
         let scratch = Scratch::new();
         let (root, file) = (scratch.root(), scratch.root().join("mine.toml"));
-        let code = |file: Option<&Path>| given_policy(&root, file).map_err(|exit| exit.code);
+        let code = |file: Option<&Path>| load_policy_text(&root, file).map_err(|exit| exit.code);
         assert_eq!(code(None), Ok(None));
         assert_eq!(code(Some(&file)), Err(CONFIG));
         scratch.put("mine.toml", "later = \"allow\"\n");

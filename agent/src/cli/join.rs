@@ -7,28 +7,28 @@ use lucia_daemon::exit::Exit;
 use lucia_proto::node::heartbeat::DirectoryState;
 use nix::sys::signal::{SigSet, Signal};
 
-use super::installer::{Session, block_on, require_root};
+use super::installer::{InstallerSession, block_on, require_root};
 use super::show::print;
 use crate::client::tls;
-use crate::directory::change::{ChangeError, Ground, needs_drop_in};
+use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
 use crate::directory::ldap::Ldaps;
 use crate::directory::{files, sshd};
-use crate::host::chain;
+use crate::host::error_chain;
 use crate::host::failed::Failed;
 use crate::host::root::Root;
-use crate::host::state::{State, StateFile};
-use crate::host::status::{self, Doing, Status};
+use crate::host::state::{StateDir, StateFile};
+use crate::host::status::{self, AgentPhase, AgentStatus};
 use crate::identity::installed::InstalledFacts;
-use crate::join::admission::Joining;
+use crate::join::admission::JoinRun;
 use crate::join::leave;
 use crate::join::plan::{JoinChoices, JoinPlan};
 use crate::join::trust::FleetAddress;
-use crate::managed::start::installed_facts;
+use crate::managed::start::read_installed_facts;
 use crate::orders::remove_identity;
 use crate::owners::policy;
-use crate::units::pid1::Pid1;
-use crate::units::program::SSHD_CONFIG;
-use crate::units::{Runner as _, ServiceAct};
+use crate::systemd::dbus::Systemd;
+use crate::systemd::program::SSHD_CONFIG;
+use crate::systemd::{Runner as _, ServiceAction};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,7 +37,7 @@ Examples:
 
 Nothing is erased and no reboot is needed. After Ctrl-C, run the same command
 again to continue. `lucia-node-agent leave` undoes it.";
-const NOT_IN_TIME: u8 = 30;
+const EXIT_TIMED_OUT: u8 = 30;
 /// Long enough for sssd to start and answer.
 const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
 const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/lucia-node-agent.service";
@@ -56,46 +56,48 @@ pub(super) struct JoinArguments {
 
 pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinArguments) -> Result<(), Exit> {
     require_root("join")?;
-    let is_leaving = remove_identity::is_under_way(root);
-    let former = installed_facts(root)?.filter(|_| !is_leaving);
+    let is_leaving = remove_identity::is_in_progress(root);
+    let former = read_installed_facts(root)?.filter(|_| !is_leaving);
     let plan = JoinPlan::new(root, choices, former.as_ref())?;
     check_machine(root, &plan, choices)?;
-    block_on(fleet.pin(root))??;
+    block_on(fleet.pin_root(root))??;
 
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
-    let is_node = former.is_some() && State::holder(root)?.is_some();
+    let is_node = former.is_some() && StateDir::lock_owner(root)?.is_some();
     let deferred = is_node.then(defer_interrupts).transpose()?;
-    service(ServiceAct::StopAgent)?;
+    control_service(ServiceAction::StopAgent)?;
     if is_leaving {
-        block_on(leave::wipe(root, &State::hold(root, "join")?, &Pid1))??;
+        block_on(leave::wipe(root, &StateDir::lock(root, "join")?, &Systemd))??;
     }
-    let admitted = admit(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
+    let admitted =
+        wait_for_admission(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
     // Start it even after a failure, so that an existing node keeps running. Without installed.json the unit does
     // nothing.
-    let started = service(ServiceAct::StartAgent);
+    let started = control_service(ServiceAction::StartAgent);
     deferred.map_or(Ok(()), |signals| signals.thread_unblock())?;
     let facts = admitted?;
     started?;
     eprintln!("The agent is running. Waiting for its first heartbeat.");
-    let status = block_on(async { tokio::time::timeout(FIRST_HEARTBEAT, first_heartbeat(root)).await.ok().flatten() })?;
     let status =
-        status.ok_or_else(|| Exit::refused("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
-    summarize(root, &facts, &status, choices);
+        block_on(async { tokio::time::timeout(FIRST_HEARTBEAT, wait_for_first_heartbeat(root)).await.ok().flatten() })?;
+    let status =
+        status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
+    print_summary(root, &facts, &status, choices);
     Ok(())
 }
 
 /// Detects problems now that would otherwise surface only after an owner has signed.
 fn check_machine(root: &Root, plan: &JoinPlan, choices: &JoinChoices) -> Result<(), Exit> {
-    policy::text(root)
-        .and_then(|text| text.as_deref().map_or(Ok(()), policy::edit::check))
-        .map_err(|error| Exit::said(lucia_daemon::exit::CONFIG, format!("{}; {}", chain(&error), policy::CURE)))?;
+    policy::read_text(root).and_then(|text| text.as_deref().map_or(Ok(()), policy::edit::validate)).map_err(
+        |error| Exit::new(lucia_daemon::exit::CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT)),
+    )?;
     let with_sssd = choices.directory && plan.joined.directory;
     if with_sssd || !plan.accounts.is_empty() {
-        let checked = block_on(needs_drop_in(&Pid1, with_sssd))?.and_then(|needed| {
+        let checked = block_on(needs_drop_in(&Systemd, with_sssd))?.and_then(|needed| {
             let config = std::fs::read_to_string(root.join(SSHD_CONFIG)).unwrap_or_default();
             if needed && !sshd::includes_drop_ins(&config) { Err(ChangeError::NotInForce) } else { Ok(()) }
         });
-        checked.map_err(|error| Exit::refused(format!("{}; {}", chain(&error), error.cure())))?;
+        checked.map_err(|error| Exit::failed(format!("{}; {}", error_chain(&error), error.hint())))?;
     }
     Ok(())
 }
@@ -106,16 +108,16 @@ pub(super) fn defer_interrupts() -> nix::Result<SigSet> {
     signals.thread_block().map(|()| signals)
 }
 
-pub(super) fn service(act: ServiceAct) -> Result<(), Exit> {
-    let cure = "See `systemctl status dbus lucia-node-agent`; both must be installed, and not masked";
-    block_on(Pid1.act(act))?.map_err(|error| Exit::refused(format!("{}. {cure}", chain(&error))))
+pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
+    let hint = "See `systemctl status dbus lucia-node-agent`; both must be installed, and not masked";
+    block_on(Systemd.control_service(action))?.map_err(|error| Exit::failed(format!("{}. {hint}", error_chain(&error))))
 }
 
-fn admit(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts, Exit> {
-    let mut session = Session::open(root, "join", true)?;
+fn wait_for_admission(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts, Exit> {
+    let mut session = InstallerSession::open(root, "join", true)?;
     if !session.state.exists(StateFile::Certificate)? {
         let fingerprint = session.key.public().fingerprint();
-        let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.rows());
+        let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.display_rows());
         // No frame, so that both rows can be copied at once.
         print(&format!(
             "Joining as {}. The owner who approves needs the fingerprint from this screen.\n  \
@@ -125,34 +127,36 @@ fn admit(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts
         for account in policy::read(root).local_accounts.difference(&plan.accounts) {
             print(&format!("/etc/lucia/agent-policy.toml already lets owners give SSH keys to {account}."));
         }
-        session.tell(Doing::AwaitingApproval);
+        session.write_status(AgentPhase::AwaitingApproval);
     }
-    let Session { state, client, trust, .. } = &mut session;
-    let joining = Joining { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
+    let InstallerSession { state, client, trust, .. } = &mut session;
+    let joining = JoinRun { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
     let joined = block_on(async { tokio::time::timeout(limit, joining).await })?;
     let facts = joined
-        .map_err(|_| Exit::said(NOT_IN_TIME, "not admitted in time. Run the same command again to continue"))??;
+        .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))??;
     // The daemon would remove the settings only after `join` has returned, and would leave the cached accounts.
-    if !facts.uses_directory() && files::kept(state).is_some_and(|had| had.sssd.is_some()) {
-        block_on(remove_identity::withdraw_directory(root, state, &Pid1))??;
+    if !facts.uses_directory() && files::load_last_working(state).is_some_and(|had| had.sssd.is_some()) {
+        block_on(remove_identity::withdraw_directory(root, state, &Systemd))??;
     }
     // The daemon's first heartbeat does not wait for sshd, so a login right after `join` would be denied.
     if !policy::read(root).local_accounts.is_empty() {
-        let directory = Ldaps::new(&*tls::settings(&trust.root).map_err(Failed::config)?);
-        if let Err(error) = block_on(Ground { root, state, runner: &Pid1, directory: &directory }.set_up_sshd())? {
-            eprintln!("SSH keys do not work yet: {}; {}", chain(&error), error.cure());
+        let directory = Ldaps::new(&*tls::client_config(&trust.root).map_err(Failed::into_config_exit)?);
+        if let Err(error) =
+            block_on(ChangeContext { root, state, runner: &Systemd, directory: &directory }.set_up_sshd())?
+        {
+            eprintln!("SSH keys do not work yet: {}; {}", error_chain(&error), error.hint());
         }
     }
     Ok(facts)
 }
 
 /// Returns the daemon's status once a heartbeat is accepted, or `None` if the daemon exits first.
-async fn first_heartbeat(root: &Root) -> Option<Status> {
+async fn wait_for_first_heartbeat(root: &Root) -> Option<AgentStatus> {
     let mut shown = BTreeSet::new();
-    while State::holder(root).is_ok_and(|holder| holder.is_some()) {
+    while StateDir::lock_owner(root).is_ok_and(|lock_owner| lock_owner.is_some()) {
         let status = status::read(root).ok().flatten().unwrap_or_default();
         for refusal in status.refusals.iter().filter(|refusal| shown.insert(refusal.call.clone())) {
-            eprintln!("{}: {}; {}", refusal.call, refusal.what, refusal.cure);
+            eprintln!("{}: {}; {}", refusal.call, refusal.what, refusal.hint);
         }
         let settled = status.directory.as_ref().is_none_or(|report| report.state != DirectoryState::Waiting);
         if status.heartbeats > 0 && settled {
@@ -163,7 +167,7 @@ async fn first_heartbeat(root: &Root) -> Option<Status> {
     None
 }
 
-fn summarize(root: &Root, facts: &InstalledFacts, status: &Status, choices: &JoinChoices) {
+fn print_summary(root: &Root, facts: &InstalledFacts, status: &AgentStatus, choices: &JoinChoices) {
     print(match (facts.uses_directory(), status.directory.as_ref().map(|report| report.state), choices.directory) {
         (true, Some(DirectoryState::Ready), _) => "Directory: in use.",
         (true, Some(_), _) => "Directory: not working yet; the agent keeps trying. See `lucia-node-agent why`.",

@@ -5,57 +5,57 @@ use std::io::IsTerminal as _;
 use lucia_daemon::exit::Exit;
 use nix::unistd::{Uid, User};
 
-use super::installer::{Session, block_on, require_root};
-use super::join::{defer_interrupts, service};
-use super::rekey::confirmed;
+use super::installer::{InstallerSession, block_on, require_root};
+use super::join::{control_service, defer_interrupts};
+use super::rekey::read_confirmation;
 use super::show::print;
-use crate::directory::files::{self, Found, SetUpFile};
+use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::etc::EtcDir;
 use crate::host::read_text;
 use crate::host::root::Root;
-use crate::host::state::{State, StateFile};
+use crate::host::state::{StateDir, StateFile};
 use crate::join::leave;
 use crate::keys::passwd;
 use crate::orders::remove_identity;
-use crate::units::ServiceAct;
-use crate::units::pid1::Pid1;
+use crate::systemd::ServiceAction;
+use crate::systemd::dbus::Systemd;
 
 pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
     require_root("leave")?;
-    let is_under_way = remove_identity::is_under_way(root);
+    let is_under_way = remove_identity::is_in_progress(root);
     let has = |file: StateFile| root.state().join(file.as_str()).exists();
     if !is_under_way && !has(StateFile::Key) && !has(StateFile::Installed) {
         print("This machine is not part of a fleet.");
         return Ok(());
     }
-    warn(root);
+    warn_about_lost_access(root);
     if !yes && !is_under_way {
         if !std::io::stdin().is_terminal() {
             return Err(Exit::usage("there is no terminal to confirm on. Add --yes"));
         }
         eprint!("This destroys the node's key. Joining again needs an owner's approval.\nType leave to continue: ");
-        confirmed("leave", &mut std::io::stdin().lock())?;
+        read_confirmation("leave", &mut std::io::stdin().lock())?;
     }
-    let holder = State::holder(root)?;
-    if let Some(verb) = holder.as_ref().filter(|verb| *verb != "managed-run") {
-        return Err(Exit::refused(format!("`lucia-node-agent {verb}` is still running. Stop it first")));
+    let lock_owner = StateDir::lock_owner(root)?;
+    if let Some(verb) = lock_owner.as_ref().filter(|verb| *verb != "managed-run") {
+        return Err(Exit::failed(format!("`lucia-node-agent {verb}` is still running. Stop it first")));
     }
     defer_interrupts()?;
     // With no daemon to stop, leaving must work even if systemd does not respond.
-    let was_running = holder.is_some();
-    service(ServiceAct::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
-    let announced = match if is_under_way { Ok(false) } else { announce(root) } {
+    let was_running = lock_owner.is_some();
+    control_service(ServiceAction::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
+    let announced = match if is_under_way { Ok(false) } else { notify_controller(root) } {
         Err(Exit { message, .. }) if !force => {
             if was_running {
-                service(ServiceAct::StartAgent)?;
+                control_service(ServiceAction::StartAgent)?;
             }
-            return Err(Exit::refused(format!(
+            return Err(Exit::failed(format!(
                 "{message}. Nothing was removed. To leave without telling the controller, add --force"
             )));
         }
         announced => announced.unwrap_or(false),
     };
-    block_on(leave::wipe(root, &State::hold(root, "leave")?, &Pid1))??;
+    block_on(leave::wipe(root, &StateDir::lock(root, "leave")?, &Systemd))??;
     if !announced {
         print("The controller may still list this machine; an owner can check with `luciactl nodes`.");
     }
@@ -63,13 +63,13 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
     Ok(())
 }
 
-fn announce(root: &Root) -> Result<bool, Exit> {
-    let mut session = Session::open(root, "leave", false)?;
+fn notify_controller(root: &Root) -> Result<bool, Exit> {
+    let mut session = InstallerSession::open(root, "leave", false)?;
     Ok(block_on(leave::announce(&mut session.client, &session.state))??)
 }
 
 /// Lists the accounts that lose SSH keys, and warns if the caller's is among them.
-fn warn(root: &Root) {
+fn warn_about_lost_access(root: &Root) {
     let files = std::fs::read_dir(root.join(EtcDir::AuthorizedKeys.path())).into_iter().flatten().flatten();
     let mut accounts: Vec<_> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     accounts.sort();
@@ -79,8 +79,8 @@ fn warn(root: &Root) {
     // The login uid survives sudo and su, but a kernel without auditing has none.
     let uid = read_text(&root.join("proc/self/loginuid"), 16).ok().and_then(|uid| uid.trim().parse().ok());
     let login = uid.and_then(|uid| User::from_uid(Uid::from_raw(uid)).ok()?).map(|user| user.name);
-    let has_directory = matches!(files::find(root, SetUpFile::Sssd), Ok(Found::Ours(_)));
-    let local = passwd::local(root, &[].into()).unwrap_or_default();
+    let has_directory = matches!(files::read_existing(root, ConfigFile::Sssd), Ok(ExistingFile::Ours(_)));
+    let local = passwd::read_local_accounts(root, &[].into()).unwrap_or_default();
     let is_from_directory = |name: &String| has_directory && !local.names.contains(name);
     let sudo = std::env::var_os("SUDO_USER").and_then(|name| name.into_string().ok());
     if let Some(caller) =
@@ -94,9 +94,9 @@ fn warn(root: &Root) {
 
 pub(super) fn withdraw_access(root: &Root) -> Result<(), Exit> {
     require_root("withdraw-access")?;
-    warn(root);
+    warn_about_lost_access(root);
     if remove_identity::withdraw_ssh(root)? {
-        block_on(remove_identity::notify(&Pid1, ServiceAct::ReloadSshd))?;
+        block_on(remove_identity::reload_service(&Systemd, ServiceAction::ReloadSshd))?;
         print("Removed the fleet's SSH keys and sshd drop-in, because they cannot be revoked without the agent.");
     }
     leave::remove_key_directory(root);

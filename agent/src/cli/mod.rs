@@ -71,7 +71,7 @@ Exit codes:
 /// Node agent for Lucia Nodes: joins a fleet, reports status and runs signed orders.
 #[derive(Debug, Parser)]
 #[command(name = "lucia-node-agent", version, after_help = AFTER_HELP, max_term_width = 100)]
-struct Arguments {
+struct Cli {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -144,7 +144,7 @@ enum Verb {
     /// Show or change what owners may order this node to do
     Policy {
         #[command(subcommand)]
-        verb: policy::Verb,
+        verb: policy::PolicyVerb,
     },
     /// Replace this machine's key, for example after cloning; it must then be approved again
     Rekey {
@@ -196,19 +196,19 @@ enum Verb {
 /// Returns the command-line definition, for man pages and completions.
 #[must_use]
 pub fn command() -> clap::Command {
-    Arguments::command()
+    Cli::command()
 }
 
 /// Runs the subcommand in `arguments`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let parsed = Arguments::command().try_get_matches_from(arguments);
-    let arguments = match parsed.and_then(|matches| Arguments::from_arg_matches(&matches)) {
+    let parsed = Cli::command().try_get_matches_from(arguments);
+    let arguments = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => return exit::unparsed(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
     // The journal adds time and priority itself.
-    lucia_daemon::log::text(tracing::Level::INFO);
+    lucia_daemon::log::init_text(tracing::Level::INFO);
     match run(arguments.verb, &Root::system()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => exit::report("lucia-node-agent", &exit),
@@ -226,14 +226,14 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Why { json } => show::why(root, json),
         Verb::Discover { json, timeout } => installer::discover(root, json, Duration::from_secs(timeout)),
         Verb::WaitInstall { timeout, json } => installer::wait_install(root, json, timeout.map(Duration::from_secs)),
-        Verb::InstallationGuard => installer::guard(root).map(drop),
+        Verb::InstallationGuard => installer::check_guard(root).map(drop),
         Verb::StageManaged { root: target, policy } => installer::stage_managed(root, &target, policy.as_deref()),
         Verb::Policy { verb } => policy::run(root, verb),
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
         Verb::Rekey { yes, .. } => rekey::run(root, yes),
         Verb::Adopt { package } => releases::adopt(root, &package),
         Verb::DescribeRelease { package_version } => releases::describe(root, &package_version),
-        Verb::Man { into } => lucia_manual::run(command(), into.as_deref()).map_err(Exit::from),
+        Verb::Man { into } => lucia_manual::run_man_command(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
         Verb::CheckUpdates { refresh } => {
             show::print_json(&managed::runtime()?.block_on(crate::apt::check::run(root, refresh)))
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_holds_together() {
+    fn command_definition_is_valid() {
         command().debug_assert();
         let managed_run = command().find_subcommand("managed-run").unwrap().get_arguments().count();
         assert_eq!(managed_run, 0, "managed-run takes no flags");
@@ -262,7 +262,7 @@ mod tests {
 
     // spec: AO-102
     #[test]
-    fn no_line_of_the_help_that_stands_as_it_is_is_wrapped_at_80_columns() {
+    fn help_text_fits_in_80_columns() {
         let long: Vec<_> = AFTER_HELP.lines().filter(|line| line.chars().count() > 80).collect();
         assert!(long.is_empty(), "{long:?}");
     }

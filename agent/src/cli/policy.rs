@@ -4,13 +4,13 @@ use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use lucia_daemon::exit::{CONFIG, Exit, USAGE};
 use lucia_proto::base::json;
-use lucia_proto::node::agent::carried;
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::agent::node_kinds;
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::{OrderKind, Rule};
 use serde::Serialize;
 
-use super::show::{print, rows};
-use crate::host::chain;
+use super::show::{format_rows, print};
+use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::owners::policy::{self, PolicyError, RuleInForce, RuleSource, edit};
 
@@ -26,7 +26,7 @@ fleet-wide policy; the stricter of the two applies.";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub(super) enum Verb {
+pub(super) enum PolicyVerb {
     /// Show the rule for each kind of order and its source; exit 78 if the policy file is invalid
     Show {
         /// Print JSON
@@ -46,17 +46,19 @@ pub(super) enum Verb {
 #[derive(Debug, clap::Args)]
 pub(super) struct Kind {
     /// Kinds of order, or reads
-    #[arg(value_name = "KIND", value_parser = kinds(), required = true)]
+    #[arg(value_name = "KIND", value_parser = kind_parser(), required = true)]
     words: Vec<String>,
 }
 
-fn kinds() -> PossibleValuesParser {
-    PossibleValuesParser::new(carried().map(OrderKind::as_str).chain(AskKind::ALL.iter().map(|ask| ask.as_str())))
+fn kind_parser() -> PossibleValuesParser {
+    PossibleValuesParser::new(
+        node_kinds().map(OrderKind::as_str).chain(QueryKind::ALL.iter().map(|query| query.as_str())),
+    )
 }
 
 /// The rules as `--json` shows them.
 #[derive(Serialize)]
-struct Shown {
+struct PolicyJson {
     rules: Vec<RuleInForce>,
     #[serde(rename = "localAccounts")]
     accounts: Vec<String>,
@@ -65,13 +67,13 @@ struct Shown {
     refused: Option<String>,
 }
 
-pub(super) fn run(root: &Root, verb: Verb) -> Result<(), Exit> {
+pub(super) fn run(root: &Root, verb: PolicyVerb) -> Result<(), Exit> {
     match verb {
-        Verb::Show { json } => show(root, json),
-        Verb::Allow(Kind { words }) => set(root, &words, Rule::Allow),
-        Verb::TwoOwners(Kind { words }) => set(root, &words, Rule::TwoOwners),
-        Verb::Forbid(Kind { words }) => set(root, &words, Rule::Forbid),
-        Verb::Default => {
+        PolicyVerb::Show { json } => show(root, json),
+        PolicyVerb::Allow(Kind { words }) => set_rules(root, &words, Rule::Allow),
+        PolicyVerb::TwoOwners(Kind { words }) => set_rules(root, &words, Rule::TwoOwners),
+        PolicyVerb::Forbid(Kind { words }) => set_rules(root, &words, Rule::Forbid),
+        PolicyVerb::Default => {
             print(&edit::default_text());
             Ok(())
         }
@@ -84,22 +86,23 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     if let Some(error @ PolicyError::Untrusted(_)) = &policy.refused
         && !nix::unistd::geteuid().is_root()
     {
-        return Err(Exit::refused(format!("run this as root: {}", chain(error))));
+        return Err(Exit::failed(format!("run this as root: {}", error_chain(error))));
     }
     let rules: Vec<_> = policy.in_force().collect();
-    let refused = policy.refused.as_ref().map(|error| chain(error));
+    let refused = policy.refused.as_ref().map(|error| error_chain(error));
     let accounts: Vec<_> = policy.local_accounts.iter().map(ToString::to_string).collect();
     let logs = policy.logs.iter().map(|source| format!("logs of {source}"));
-    let asks: Vec<_> = policy.asks.iter().map(|ask| ask.as_str().to_owned()).chain(logs).collect();
+    let queries: Vec<_> = policy.queries.iter().map(|query| query.as_str().to_owned()).chain(logs).collect();
     if json {
-        print(&json::to_string(&Shown { rules, accounts, asks, refused })?);
+        print(&json::to_string(&PolicyJson { rules, accounts, asks: queries, refused })?);
     } else {
-        let line =
-            |one: &RuleInForce| (one.kind.as_str(), Some(format!("{:<10}  {}", one.rule.as_str(), from(one.from))));
-        print(&rows(&rules.iter().map(line).collect::<Vec<_>>()));
+        let line = |one: &RuleInForce| {
+            (one.kind.as_str(), Some(format!("{:<10}  {}", one.rule.as_str(), describe_source(one.from))))
+        };
+        print(&format_rows(&rules.iter().map(line).collect::<Vec<_>>()));
         print(&format!(
             "Reads that this node allows: {}",
-            if asks.is_empty() { "none".to_owned() } else { asks.join(", ") }
+            if queries.is_empty() { "none".to_owned() } else { queries.join(", ") }
         ));
         if !accounts.is_empty() {
             print(&format!("Local accounts that may get SSH keys: {}", accounts.join(", ")));
@@ -107,15 +110,15 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     }
     match policy.refused {
         None => Ok(()),
-        Some(error @ PolicyError::Later { .. }) => {
+        Some(error @ PolicyError::UnknownKinds { .. }) => {
             eprintln!("lucia-node-agent: {error}");
             Ok(())
         }
-        Some(error) => Err(Exit::said(CONFIG, format!("{}; {}", chain(&error), policy::CURE))),
+        Some(error) => Err(Exit::new(CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT))),
     }
 }
 
-const fn from(source: RuleSource) -> &'static str {
+const fn describe_source(source: RuleSource) -> &'static str {
     match source {
         RuleSource::File => "/etc/lucia/agent-policy.toml",
         RuleSource::Default => "the default of /etc/lucia/agent-policy.toml",
@@ -124,15 +127,17 @@ const fn from(source: RuleSource) -> &'static str {
     }
 }
 
-fn set(root: &Root, words: &[String], rule: Rule) -> Result<(), Exit> {
-    if let Some(ask) = words.iter().find(|word| rule == Rule::TwoOwners && AskKind::of_word(word).is_some()) {
-        return Err(Exit::said(USAGE, format!("{ask} is an unsigned read; it can only be allowed or forbidden")));
+fn set_rules(root: &Root, words: &[String], rule: Rule) -> Result<(), Exit> {
+    if let Some(query) = words.iter().find(|word| rule == Rule::TwoOwners && QueryKind::from_name(word).is_some()) {
+        return Err(Exit::new(USAGE, format!("{query} is an unsigned read; it can only be allowed or forbidden")));
     }
     for word in words {
-        let as_order = OrderKind::of_word(word).map(|kind| edit::set(root, kind, rule));
-        let edited = as_order.or_else(|| Some(edit::set_ask(root, AskKind::of_word(word)?, rule == Rule::Allow)));
+        let as_order = OrderKind::from_name(word).map(|kind| edit::set_rule(root, kind, rule));
+        let edited = as_order.or_else(|| Some(edit::set_query(root, QueryKind::from_name(word)?, rule == Rule::Allow)));
         edited.transpose().map_err(|error| match error {
-            edit::EditError::Policy(_) => Exit::said(CONFIG, format!("{}; {}", chain(&error), policy::CURE)),
+            edit::EditError::Policy(_) => {
+                Exit::new(CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT))
+            }
             error => Exit::from(error),
         })?;
         print(&format!("{word} = {}, effective now", rule.as_str()));
@@ -147,33 +152,33 @@ mod tests {
 
     // spec: AG-443
     #[test]
-    fn the_verbs_change_the_policy_and_refuse_with_78_where_it_cannot_be_used() {
+    fn subcommands_edit_policy_or_exit_78_if_invalid() {
         let scratch = Scratch::new();
         let root = scratch.root();
         let code = |verb| run(&root, verb).map_err(|exit| exit.code);
         let kind = || Kind { words: vec!["ssh-key".to_owned()] };
-        assert_eq!(code(Verb::Show { json: true }), Ok(()));
+        assert_eq!(code(PolicyVerb::Show { json: true }), Ok(()));
         scratch.put("etc/lucia/agent-policy.toml", &edit::default_text());
         for (verb, rule) in [
-            (Verb::Forbid(kind()), Rule::Forbid),
-            (Verb::TwoOwners(kind()), Rule::TwoOwners),
-            (Verb::Allow(kind()), Rule::Allow),
+            (PolicyVerb::Forbid(kind()), Rule::Forbid),
+            (PolicyVerb::TwoOwners(kind()), Rule::TwoOwners),
+            (PolicyVerb::Allow(kind()), Rule::Allow),
         ] {
             assert_eq!(code(verb), Ok(()));
             assert_eq!(policy::read(&root).rules.rule(OrderKind::SshKey), rule);
         }
         scratch.put("etc/lucia/agent-policy.toml", "later = \"allow\"\n");
-        assert_eq!(code(Verb::Show { json: false }), Ok(()), "a later kind is forbidden, and the rest counts");
+        assert_eq!(code(PolicyVerb::Show { json: false }), Ok(()), "a later kind is forbidden, and the rest counts");
         scratch.put("etc/lucia/agent-policy.toml", "exec: allow\n");
-        assert_eq!(code(Verb::Show { json: false }), Err(CONFIG));
-        assert_eq!(code(Verb::Allow(kind())), Err(CONFIG));
+        assert_eq!(code(PolicyVerb::Show { json: false }), Err(CONFIG));
+        assert_eq!(code(PolicyVerb::Allow(kind())), Err(CONFIG));
     }
 
     // spec: AG-443
     #[test]
-    fn what_json_shows_names_each_kind_with_its_rule_and_where_that_is_from() {
+    fn json_lists_each_kind_with_rule_and_source() {
         let rule = RuleInForce { kind: OrderKind::SshKey, rule: Rule::TwoOwners, from: RuleSource::BuiltIn };
-        let shown = json::to_string(&Shown {
+        let shown = json::to_string(&PolicyJson {
             asks: Vec::new(),
             rules: vec![rule],
             accounts: vec!["admin".into()],

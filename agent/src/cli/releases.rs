@@ -11,7 +11,7 @@ use crate::install::releases::{self, Adoption, Release};
 
 pub(super) fn adopt(root: &Root, package: &Path) -> Result<(), Exit> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(Exit::refused("cannot change /usr/lib/lucia: permission denied. Run this as root."));
+        return Err(Exit::failed("cannot change /usr/lib/lucia: permission denied. Run this as root."));
     }
     print(&match releases::adopt(root, package)? {
         Adoption::Current(release) => format!("lucia-node-agent {} is the current release.", release.version),
@@ -25,6 +25,6 @@ pub(super) fn adopt(root: &Root, package: &Path) -> Result<(), Exit> {
 }
 
 pub(super) fn describe(root: &Root, version: &str) -> Result<(), Exit> {
-    print(&serde_json::to_string(&Release::of(&fs::read(root.running_binary())?, version)?)?);
+    print(&serde_json::to_string(&Release::from_program(&fs::read(root.running_binary())?, version)?)?);
     Ok(())
 }

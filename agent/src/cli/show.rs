@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::Exit;
-use lucia_proto::base::text::{counted, shown, span};
+use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::orders::Rule;
 
-use super::health::{self, Cause, Facts, Health};
+use super::health::{self, Cause, Health, HealthInput};
 use crate::host::boot::{self};
 use crate::host::root::Root;
-use crate::host::state::State;
-use crate::host::status::{self, OrderSeen, OtherName, OwnersStatus, Status};
+use crate::host::state::StateDir;
+use crate::host::status::{self, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
 use crate::inventory;
-use crate::managed::keys::UNORDERED_CURE;
+use crate::managed::keys::UNORDERED_HINT;
 
 pub(super) fn print(text: &str) {
     // A closed pipe only means that the reader has seen enough.
@@ -31,41 +31,41 @@ pub(super) fn print_json<T: serde::Serialize>(value: &T) -> Result<(), Exit> {
 
 /// The status as `--json` shows it.
 #[derive(serde::Serialize)]
-struct Shown<'a> {
+struct StatusJson<'a> {
     #[serde(flatten)]
-    status: Option<&'a Status>,
+    status: Option<&'a AgentStatus>,
     health: &'a Health,
 }
 
 /// Prints the status, and exits with 1 unless the agent is healthy.
-fn show(root: &Root, json: bool, text: impl FnOnce(&Facts<'_>, &Health) -> String) -> Result<(), Exit> {
+fn print_health(root: &Root, json: bool, text: impl FnOnce(&HealthInput<'_>, &Health) -> String) -> Result<(), Exit> {
     // Check the lock first: a daemon that exits in between has already recorded why.
-    let holder = State::holder(root)?;
-    let (status, hot) = status::find(root).map_err(Exit::refused)?.unzip();
+    let lock_owner = StateDir::lock_owner(root)?;
+    let (status, hot) = status::read_with_source(root).map_err(Exit::failed)?.unzip();
     let boot = boot::boot_id(root).ok();
-    let facts = Facts {
+    let input = HealthInput {
         status: status.as_ref(),
-        hot: hot == Some(true),
-        holder: holder.as_deref(),
+        from_this_boot: hot == Some(true),
+        lock_owner: lock_owner.as_deref(),
         boot: boot.as_ref(),
         since_boot: SystemClock.since_boot(),
         now: SystemClock.now(),
     };
-    let health = facts.health();
+    let health = input.diagnose();
     if json {
-        print_json(&Shown { status: facts.status, health: &health })?;
+        print_json(&StatusJson { status: input.status, health: &health })?;
     } else {
-        print(&text(&facts, &health));
+        print(&text(&input, &health));
     }
     if health.healthy { Ok(()) } else { Err(Exit::silent(1)) }
 }
 
 pub(super) fn status(root: &Root, json: bool) -> Result<(), Exit> {
-    show(root, json, table)
+    print_health(root, json, status_table)
 }
 
 pub(super) fn why(root: &Root, json: bool) -> Result<(), Exit> {
-    show(root, json, sentence)
+    print_health(root, json, why_sentence)
 }
 
 pub(super) fn inspect(root: &Root, json: bool) -> Result<(), Exit> {
@@ -73,65 +73,65 @@ pub(super) fn inspect(root: &Root, json: bool) -> Result<(), Exit> {
     if json {
         return print_json(&inventory);
     }
-    print(&machine(&inventory));
+    print(&format_inventory(&inventory));
     Ok(())
 }
 
 /// Formats one line per field.
-pub(super) fn rows(rows: &[(&str, Option<String>)]) -> String {
+pub(super) fn format_rows(rows: &[(&str, Option<String>)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let row = |(name, value): &(&str, Option<String>)| {
-        value.as_ref().map(|value| format!("{name:width$}  {}\n", shown(value)))
+        value.as_ref().map(|value| format!("{name:width$}  {}\n", escape(value)))
     };
     rows.iter().filter_map(row).collect()
 }
 
-fn text<T: ToString>(value: Option<&T>) -> Option<String> {
+fn optional_text<T: ToString>(value: Option<&T>) -> Option<String> {
     value.map(ToString::to_string)
 }
 
-fn table(facts: &Facts<'_>, health: &Health) -> String {
-    let mut all = vec![("health", Some(health.message.clone())), ("fix", health.cure.clone())];
-    let Some(status) = facts.status else { return rows(&all) };
+fn status_table(input: &HealthInput<'_>, health: &Health) -> String {
+    let mut all = vec![("health", Some(health.message.clone())), ("fix", health.hint.clone())];
+    let Some(status) = input.status else { return format_rows(&all) };
     all.extend([
-        ("state", Some(status.line())),
-        ("node", text(status.node_id.as_ref())),
-        ("code", text(status.verification_code.as_ref())),
-        ("hostname", text(status.hostname.as_ref())),
-        ("name", status.other_name.as_ref().map(OtherName::sentence)),
+        ("state", Some(status.summary())),
+        ("node", optional_text(status.node_id.as_ref())),
+        ("code", optional_text(status.verification_code.as_ref())),
+        ("hostname", optional_text(status.hostname.as_ref())),
+        ("name", status.other_name.as_ref().map(NameMismatch::describe)),
         ("controller", status.controller.clone()),
-        ("certificate until", text(status.certificate_until.as_ref())),
-        ("last heartbeat", last_heartbeat(status, health)),
-        ("instance", text(status.start_id.as_ref())),
-        ("directory", status.directory.as_ref().map(directory)),
-        ("SSH keys", status.ssh_accounts.map(|count| format!("for {}", counted(count, "account")))),
-        ("other keys", (status.ssh_unsigned > 0).then(|| unnamed(status.ssh_unsigned))),
-        ("removed keys", removed(status)),
-        ("frozen", status.frozen.then(|| status.frozen_words().to_owned())),
+        ("certificate until", optional_text(status.certificate_until.as_ref())),
+        ("last heartbeat", describe_last_heartbeat(status, health)),
+        ("instance", optional_text(status.start_id.as_ref())),
+        ("directory", status.directory.as_ref().map(describe_directory)),
+        ("SSH keys", status.ssh_accounts.map(|count| format!("for {}", pluralize(count, "account")))),
+        ("other keys", (status.ssh_unsigned > 0).then(|| describe_unsigned_keys(status.ssh_unsigned))),
+        ("removed keys", describe_removed_keys(status)),
+        ("frozen", status.frozen.then(|| status.describe_frozen().to_owned())),
         ("clock skew", status.clock_offset_seconds.map(|secs| format!("{secs} s"))),
     ]);
     if let Some(owners) = &status.owners {
-        all.extend(owners_rows(owners, facts));
+        all.extend(owners_rows(owners, input));
         // Recent orders, newest first.
         all.extend(owners.orders.iter().rev().map(|order| ("order", Some(order_line(order)))));
     }
-    for last in health::refusals(status, facts.certificate_ended()) {
+    for last in health::relevant_refusals(status, input.certificate_expired()) {
         let refused = format!("{}: {} (at {})", last.call, last.what, last.at);
-        all.extend([("problem", Some(refused)), ("fix", Some(last.cure.clone()))]);
+        all.extend([("problem", Some(refused)), ("fix", Some(last.hint.clone()))]);
     }
-    rows(&all)
+    format_rows(&all)
 }
 
-fn last_heartbeat(status: &Status, health: &Health) -> Option<String> {
-    let age = health.heartbeat_age_seconds.map(|secs| format!("{} ago", span(Duration::from_secs(secs))));
+fn describe_last_heartbeat(status: &AgentStatus, health: &Health) -> Option<String> {
+    let age = health.heartbeat_age_seconds.map(|secs| format!("{} ago", format_duration(Duration::from_secs(secs))));
     match (status.last_heartbeat, age) {
         (Some(at), Some(age)) => Some(format!("{at}, {age}")),
         (at, age) => at.map(|at| at.to_string()).or(age),
     }
 }
 
-fn unnamed(count: u64) -> String {
-    let accounts = counted(count, "account");
+fn describe_unsigned_keys(count: u64) -> String {
+    let accounts = pluralize(count, "account");
     format!(
         "for {accounts}: this node lost their orders; they stay until an owner signs each account's keys again \
          (`luciactl keys`)"
@@ -139,13 +139,13 @@ fn unnamed(count: u64) -> String {
 }
 
 /// Describes the accounts whose keys were removed because no owner had ordered them.
-fn removed(status: &Status) -> Option<String> {
+fn describe_removed_keys(status: &AgentStatus) -> Option<String> {
     let names: Vec<_> = status.ssh_removed.iter().map(String::as_str).collect();
-    (!names.is_empty()).then(|| format!("for {}: no owner had ordered them; {UNORDERED_CURE}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("for {}: no owner had ordered them; {UNORDERED_HINT}", names.join(", ")))
 }
 
 /// Returns the rows for the owners, the worker time and the policy.
-fn owners_rows(owners: &OwnersStatus, facts: &Facts<'_>) -> Vec<(&'static str, Option<String>)> {
+fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static str, Option<String>)> {
     let names: Vec<_> = owners.owners.iter().map(ToString::to_string).collect();
     let roster = match (owners.roster_version, owners.believed) {
         (0, _) => "none, so orders are refused".to_owned(),
@@ -155,37 +155,37 @@ fn owners_rows(owners: &OwnersStatus, facts: &Facts<'_>) -> Vec<(&'static str, O
         (version, true) if names.is_empty() => format!("{version}, no owners"),
         (version, true) => format!("{version}; owners {}", names.join(", ")),
     };
-    let now = facts.controllers_now();
-    let answered = owners.answered_at.map(|at| format!("received at {at}, {} ago", span(now.since(at))));
-    let taken = answered.map(|answered| match (facts.untimely(), owners.taken_until) {
+    let now = input.controller_time();
+    let answered = owners.answered_at.map(|at| format!("received at {at}, {} ago", format_duration(now.since(at))));
+    let taken = answered.map(|answered| match (input.worker_time_problem(), owners.taken_until) {
         (Some(why), _) => format!("{answered}; {why}"),
         (None, Some(until)) => format!("{answered}; orders are accepted until {until}"),
         (None, None) => answered,
     });
-    let unknown = || facts.untimely().map(str::to_owned);
+    let unknown = || input.worker_time_problem().map(str::to_owned);
     let rules: Vec<_> =
         owners.rules.iter().map(|(kind, rule)| format!("{} {}", kind.as_str(), rule.as_str())).collect();
     let some = owners.rules.iter().any(|(_, rule)| *rule != Rule::Forbid);
     let policy = match &owners.policy_refused {
         Some(what) if some => format!("{}; {what}", rules.join(", ")),
-        Some(what) => format!("everything is forbidden: {what}; {}", crate::owners::policy::CURE),
+        Some(what) => format!("everything is forbidden: {what}; {}", crate::owners::policy::POLICY_HINT),
         None => rules.join(", "),
     };
     vec![("roster", Some(roster)), ("worker time", taken.or_else(unknown)), ("policy", Some(policy))]
 }
 
-fn order_line(order: &OrderSeen) -> String {
+fn order_line(order: &RecentOrder) -> String {
     let kind = order.kind.map_or("unreadable", lucia_proto::orders::OrderKind::as_str);
     let became = match order.refused {
         None if order.kind.is_some_and(|kind| kind.is_job()) => "accepted as a job".to_owned(),
         None => "done".to_owned(),
-        Some(code) => format!("refused ({}). Fix: {}", code.as_str(), code.cure()),
+        Some(code) => format!("refused ({}). Fix: {}", code.as_str(), code.hint()),
     };
     format!("{} {kind} at {}: {became}", order.code, order.at)
 }
 
 /// Describes the directory's state, including what is pending or has failed.
-fn directory(report: &DirectoryReport) -> String {
+fn describe_directory(report: &DirectoryReport) -> String {
     let state = match report.state {
         DirectoryState::Waiting => "waiting",
         DirectoryState::Ready => "ready",
@@ -195,34 +195,34 @@ fn directory(report: &DirectoryReport) -> String {
 }
 
 /// Describes the main cause and its fix, along with the last order and the clock.
-fn sentence(facts: &Facts<'_>, health: &Health) -> String {
+fn why_sentence(input: &HealthInput<'_>, health: &Health) -> String {
     let mut sentence = health.message.clone();
-    if let Some(cure) = &health.cure {
-        sentence.push_str(&format!(". Fix: {cure}"));
+    if let Some(hint) = &health.hint {
+        sentence.push_str(&format!(". Fix: {hint}"));
     }
-    let newest = facts.status.and_then(|status| status.owners.as_ref()?.orders.last());
+    let newest = input.status.and_then(|status| status.owners.as_ref()?.orders.last());
     if let Some(order) = newest.filter(|order| order.refused.is_some()) {
         sentence.push_str(&format!(". Last order: {}", order_line(order)));
     }
-    if let Some(removed) = facts.status.and_then(removed) {
+    if let Some(removed) = input.status.and_then(describe_removed_keys) {
         sentence.push_str(&format!(". SSH keys were removed {removed}"));
     }
-    if let Some(skew) = facts.skew().filter(|_| !matches!(health.cause, Cause::Clock | Cause::ClockSkew)) {
+    if let Some(skew) = input.describe_skew().filter(|_| !matches!(health.cause, Cause::Clock | Cause::ClockSkew)) {
         sentence.push_str(&format!(". Also, {skew} (set it with timedatectl)"));
     }
-    shown(&format!("{}.", sentence.trim_end_matches('.')))
+    escape(&format!("{}.", sentence.trim_end_matches('.')))
 }
 
-fn machine(inventory: &HardwareInventory) -> String {
-    let mut out = rows(&[
+fn format_inventory(inventory: &HardwareInventory) -> String {
+    let mut out = format_rows(&[
         ("architecture", Some(inventory.architecture.to_string())),
         ("boot", Some(format!("{:?}", inventory.boot_mode))),
-        ("secure boot", text(inventory.secure_boot.as_ref())),
-        ("manufacturer", text(inventory.manufacturer.as_ref())),
-        ("model", text(inventory.model.as_ref())),
-        ("serial number", text(inventory.serial_number.as_ref())),
-        ("hardware UUID", text(inventory.hardware_uuid.as_ref())),
-        ("processor", text(inventory.cpu_model.as_ref())),
+        ("secure boot", optional_text(inventory.secure_boot.as_ref())),
+        ("manufacturer", optional_text(inventory.manufacturer.as_ref())),
+        ("model", optional_text(inventory.model.as_ref())),
+        ("serial number", optional_text(inventory.serial_number.as_ref())),
+        ("hardware UUID", optional_text(inventory.hardware_uuid.as_ref())),
+        ("processor", optional_text(inventory.cpu_model.as_ref())),
         ("logical processors", Some(inventory.logical_cpu_count.to_string())),
         ("memory", Some(format!("{} MiB", inventory.memory_bytes >> 20))),
     ]);
@@ -236,7 +236,7 @@ fn machine(inventory: &HardwareInventory) -> String {
             (true, _) => "  removable",
             (false, true) => "  read-only",
         };
-        let model = disk.model.as_ref().map(|model| shown(model.as_str())).unwrap_or_default();
+        let model = disk.model.as_ref().map(|model| escape(model.as_str())).unwrap_or_default();
         out.push_str(&format!("disk  {}  {}  {} MiB  {model}{kind}\n", disk.id, disk.path, disk.size_bytes >> 20));
     }
     out

@@ -9,14 +9,14 @@ use std::time::Duration;
 use lucia_proto::base::time::{Clock, UnixTime};
 
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct ClockSample {
     server: UnixTime,
     since_boot: Duration,
 }
 
 /// The controller's clock, shared and updated by all loops.
 #[derive(Debug, Default)]
-pub struct ServerClock(Mutex<Option<Measured>>);
+pub struct ServerClock(Mutex<Option<ClockSample>>);
 
 impl ServerClock {
     /// Creates a clock with no measurement yet.
@@ -28,7 +28,7 @@ impl ServerClock {
     /// Records the time that the controller reported.
     pub fn measure(&self, server: UnixTime, clock: &dyn Clock) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Measured { server, since_boot: clock.since_boot() });
+            Some(ClockSample { server, since_boot: clock.since_boot() });
     }
 
     /// Returns the controller's time, if it has been measured since the agent started.
@@ -54,7 +54,7 @@ mod tests {
 
     // spec: AG-7
     #[test]
-    fn a_jump_of_the_own_clock_does_not_move_the_controllers() {
+    fn local_clock_jump_does_not_move_controller_time() {
         let start = UnixTime::from_secs(1_800_000_000);
         let clock = ManualClock::at(start);
         let server = ServerClock::new();

@@ -8,13 +8,13 @@ use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
 use serde::Deserialize;
 
-use super::proxy::{Proxy, ProxyCa, authority, certificates};
+use super::proxy::{Proxy, ProxyCa, authority, parse_certificates};
 use crate::host;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// Maximum size of the settings file and of the root certificate file.
-const MAX: u64 = 64 * 1024;
+const FILE_SIZE_MAX: u64 = 64 * 1024;
 /// Installed as `/usr/share/lucia/agent.toml`.
 const TEMPLATE: &str = include_str!("../../agent.toml");
 /// Default path of the root certificate.
@@ -24,7 +24,7 @@ pub const STAGED_PROXY_CA: &str = "/etc/lucia/proxy-ca.pem";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct Raw {
+struct RawConfig {
     controller_url: String,
     controller_name: String,
     root_file: Option<PathBuf>,
@@ -40,7 +40,7 @@ struct RawProxy {
 
 impl RawProxy {
     /// Returns the proxy, or the invalid setting and its requirement.
-    fn checked(self) -> Result<Proxy, (&'static str, &'static str)> {
+    fn validate(self) -> Result<Proxy, (&'static str, &'static str)> {
         let Self { url, ca_file } = self;
         if url.contains('@') {
             return Err((
@@ -82,7 +82,7 @@ pub struct Config {
 
 /// The loaded settings and root certificate.
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub struct TrustConfig {
     /// The settings.
     pub config: Config,
     /// The fleet's root certificate, the anchor for everything the agent trusts.
@@ -96,11 +96,11 @@ impl Config {
     /// [`Failed`], naming the file and the fix.
     pub fn load(root: &Root) -> Result<Self, Failed> {
         let path = root.config();
-        let mut config = Self::parse(&read(&path)?, &path)?;
+        let mut config = Self::parse(&read_file(&path)?, &path)?;
         if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
             let path = root.join(&ca.file.to_string_lossy());
-            ca.pem = read(&path)?;
-            certificates(&ca.pem).map_err(|rule| refused(&path, "proxy.ca-file", rule))?;
+            ca.pem = read_file(&path)?;
+            parse_certificates(&ca.pem).map_err(|rule| invalid_setting(&path, "proxy.ca-file", rule))?;
         }
         Ok(config)
     }
@@ -110,18 +110,18 @@ impl Config {
     /// # Errors
     /// [`Failed`], naming the file, the setting and its requirement.
     pub fn parse(text: &str, path: &Path) -> Result<Self, Failed> {
-        let raw: Raw = toml::from_str(text)
+        let raw: RawConfig = toml::from_str(text)
             .map_err(|error| Failed::new(format!("{}: {}", path.display(), error.to_string().trim())))?;
         let (host, port) = split_url(&raw.controller_url, "https://")
-            .ok_or_else(|| refused(path, "controller-url", "https://HOST:PORT without a path"))?;
+            .ok_or_else(|| invalid_setting(path, "controller-url", "https://HOST:PORT without a path"))?;
         let name = raw.controller_name.parse::<DnsName>();
-        let name = name.map_err(|rule| refused(path, "controller-name", rule))?;
+        let name = name.map_err(|rule| invalid_setting(path, "controller-name", rule))?;
         let root_file = raw.root_file.unwrap_or_else(|| DEFAULT_ROOT_FILE.into());
         if !root_file.is_absolute() {
-            return Err(refused(path, "root-file", "an absolute path"));
+            return Err(invalid_setting(path, "root-file", "an absolute path"));
         }
-        let proxy = raw.proxy.map(RawProxy::checked).transpose();
-        let proxy = proxy.map_err(|(setting, rule)| refused(path, setting, rule))?;
+        let proxy = raw.proxy.map(RawProxy::validate).transpose();
+        let proxy = proxy.map_err(|(setting, rule)| invalid_setting(path, setting, rule))?;
         Ok(Self { host, port, name, root_file, proxy })
     }
 
@@ -147,13 +147,13 @@ impl Config {
 
     /// Returns the controller's address, for messages.
     #[must_use]
-    pub fn controller(&self) -> String {
+    pub fn describe_controller(&self) -> String {
         let way = self.proxy.as_ref().map(|proxy| format!(" through the proxy {}", proxy.url())).unwrap_or_default();
         format!("{} port {} as {}{way}", self.host, self.port, self.name)
     }
 }
 
-impl Trust {
+impl TrustConfig {
     /// Reads this machine's settings and root certificate.
     ///
     /// # Errors
@@ -161,7 +161,7 @@ impl Trust {
     pub fn load(root: &Root) -> Result<Self, Failed> {
         let config = Config::load(root)?;
         let path = root.join(&config.root_file.to_string_lossy());
-        let pem = read(&path)?;
+        let pem = read_file(&path)?;
         let root = chain::Root::from_pem(&pem).or_failed(format!(
             "{} is not a valid root certificate; copy `root.pem` from the worker, not from the controller",
             path.display()
@@ -170,13 +170,13 @@ impl Trust {
     }
 }
 
-fn read(path: &Path) -> Result<String, Failed> {
+fn read_file(path: &Path) -> Result<String, Failed> {
     let what = format!("cannot read {}; `lucia-node-agent join URL --root-sha256 HEX` creates it", path.display());
-    host::read_text(path, MAX).or_failed(what)
+    host::read_text(path, FILE_SIZE_MAX).or_failed(what)
 }
 
 /// Builds the error for an invalid value: its location and its requirement.
-fn refused(path: &Path, setting: &str, rule: impl Display) -> Failed {
+fn invalid_setting(path: &Path, setting: &str, rule: impl Display) -> Failed {
     Failed::new(format!("{}: {setting}: {rule}", path.display()))
 }
 
@@ -204,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_file_is_a_right_one() {
+    fn shipped_config_is_valid() {
         let config = parse(include_str!("../../agent.toml")).unwrap();
         assert_eq!(config.root_file, Path::new(DEFAULT_ROOT_FILE));
         assert_eq!(parse(&config.to_text()), Ok(config));
     }
 
     #[test]
-    fn urls() {
+    fn urls_split_into_host_and_port() {
         for (url, want) in [
             ("https://10.0.0.1:8443", Some(("10.0.0.1", 8443))),
             ("https://controller.lucia.home.arpa:443/", Some(("controller.lucia.home.arpa", 443))),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_settings_are_refused_by_name() {
+    fn invalid_settings_are_refused_by_name() {
         let good = "controller-url = \"https://c:1\"\ncontroller-name = \"c\"\n";
         assert!(parse(good).is_ok());
         for (text, word) in [
@@ -246,7 +246,7 @@ mod tests {
 
     // spec: AG-80
     #[test]
-    fn a_proxy_is_named_with_its_ca_and_without_any_password() {
+    fn proxy_setting_takes_a_ca_but_no_password() {
         let good = "controller-url = \"https://[fd00::1]:1\"\ncontroller-name = \"c\"\n[proxy]\n";
         for (text, url, ca) in [
             ("url = \"http://proxy:3128\"", "http://proxy:3128", None),
@@ -258,7 +258,7 @@ mod tests {
             let proxy = config.proxy.as_ref().unwrap();
             assert_eq!((proxy.url().as_str(), proxy.ca.as_ref().and_then(|ca| ca.file.to_str())), (url, ca));
             assert_eq!(parse(&config.to_text()), Ok(config.clone()), "as it is staged");
-            assert!(config.controller().ends_with(&format!(" {url}")));
+            assert!(config.describe_controller().ends_with(&format!(" {url}")));
         }
         for (text, word) in [
             ("", "url"),

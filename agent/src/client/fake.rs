@@ -13,8 +13,8 @@ use lucia_proto::base::limits::CHALLENGE_LIFETIME;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::node::challenge::{Challenge, ChallengeId, NextChallenge, Nonce, signed_text};
-use lucia_proto::node::report::{DeviceCall, DiscoverCall, HeaderProof, NodeCall, Proof};
-use lucia_proto::pki::key::{NodeKey, Signature};
+use lucia_proto::node::report::{DiscoverCall, HeaderProof, MachineCall, NodeCall, Proof};
+use lucia_proto::pki::key::{PrivateKey, Signature};
 use tokio::time::Instant;
 
 use super::Client;
@@ -59,7 +59,7 @@ pub(crate) struct SeenCall {
 }
 
 /// A scripted response.
-pub(crate) enum Reply {
+pub(crate) enum FakeReply {
     /// Serve a challenge. Valid only for challenge calls.
     Challenge,
     /// 200 with this JSON.
@@ -79,24 +79,24 @@ pub(crate) enum Reply {
     Down,
 }
 
-type Decide = Box<dyn FnMut(&SeenCall) -> Reply>;
+type Responder = Box<dyn FnMut(&SeenCall) -> FakeReply>;
 
-struct Inner {
+struct FakeState {
     begun: Instant,
-    key: Arc<NodeKey>,
+    key: Arc<PrivateKey>,
     challenges: BTreeMap<ChallengeId, Nonce>,
     made: u64,
-    decide: Decide,
+    decide: Responder,
     seen: Vec<SeenCall>,
 }
 
 /// Clones share one controller.
 #[derive(Clone)]
-pub(crate) struct Fake(Rc<RefCell<Inner>>);
+pub(crate) struct FakeController(Rc<RefCell<FakeState>>);
 
-impl Fake {
-    pub(crate) fn new(key: &Arc<NodeKey>, decide: impl FnMut(&SeenCall) -> Reply + 'static) -> Self {
-        Self(Rc::new(RefCell::new(Inner {
+impl FakeController {
+    pub(crate) fn new(key: &Arc<PrivateKey>, decide: impl FnMut(&SeenCall) -> FakeReply + 'static) -> Self {
+        Self(Rc::new(RefCell::new(FakeState {
             begun: Instant::now(),
             key: Arc::clone(key),
             challenges: BTreeMap::new(),
@@ -133,7 +133,7 @@ impl Fake {
     }
 }
 
-impl Inner {
+impl FakeState {
     fn challenge(&mut self, now: UnixTime) -> Challenge {
         self.made += 1;
         let id = ChallengeId::from_parts(now.secs() * 1000, u128::from(self.made));
@@ -148,7 +148,7 @@ impl Inner {
     }
 
     /// Returns the nonce of the proof's challenge if it is ours and unused. A bad signature is a bug in the agent.
-    fn believe(&mut self, proof: &Proof) -> Option<Nonce> {
+    fn verify_proof(&mut self, proof: &Proof) -> Option<Nonce> {
         let nonce = self.challenges.remove(&proof.challenge_id)?;
         let text = signed_text(&proof.challenge_id, &nonce, &proof.report_json);
         let signature = Signature::from_text(&proof.signature).unwrap();
@@ -168,7 +168,7 @@ impl Inner {
     }
 }
 
-fn which(request: &Request, id: &lucia_proto::base::ids::NodeId) -> Endpoint {
+fn endpoint_of(request: &Request, id: &lucia_proto::base::ids::NodeId) -> Endpoint {
     let same = |call: &&Endpoint| call.method() == request.method && call.path_for(id) == request.path;
     *Endpoint::ALL.iter().find(same).unwrap_or_else(|| panic!("no such endpoint: {request:?}"))
 }
@@ -187,8 +187,8 @@ fn proof_of(call: Endpoint, request: &Request) -> Option<(Proof, Option<String>)
             let NodeCall { certificate_pem, proof } = read(body);
             (proof, Some(certificate_pem))
         }
-        (_, Caller::Device) if call.method() == "POST" => (read::<DeviceCall>(body).proof, None),
-        (_, Caller::Device) => {
+        (_, Caller::Machine) if call.method() == "POST" => (read::<MachineCall>(body).proof, None),
+        (_, Caller::Machine) => {
             let header = HeaderProof::from_header(request.proof.as_deref().unwrap().as_bytes()).unwrap();
             (header.proof, header.certificate_pem)
         }
@@ -196,14 +196,14 @@ fn proof_of(call: Endpoint, request: &Request) -> Option<(Proof, Option<String>)
     })
 }
 
-impl Transport for Fake {
+impl Transport for FakeController {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         let now = self.now();
         let inner = &mut *self.0.borrow_mut();
-        let call = which(request, &inner.key.public().fingerprint().node_id());
+        let call = endpoint_of(request, &inner.key.public().fingerprint().node_id());
         let proof = proof_of(call, request);
-        let down = || TransportError::Cut("the test cut it".into());
-        let used = proof.as_ref().map(|(proof, _)| (proof.challenge_id.clone(), inner.believe(proof)));
+        let down = || TransportError::ConnectionLost("the test cut it".into());
+        let used = proof.as_ref().map(|(proof, _)| (proof.challenge_id.clone(), inner.verify_proof(proof)));
         let (report, certificate) =
             proof.map(|(proof, certificate)| (proof.report_json, certificate)).unwrap_or_default();
         let seen = SeenCall { call, report, certificate, now };
@@ -212,26 +212,26 @@ impl Transport for Fake {
             return Ok(inner.refuse(Code::ChallengeRefused, now));
         }
         Ok(match (inner.decide)(&seen) {
-            Reply::Challenge => {
+            FakeReply::Challenge => {
                 let challenge = inner.challenge(now);
                 inner.respond(200, json::to_string(&challenge).unwrap(), false, now)
             }
-            Reply::Ok(body) => inner.respond(200, body, true, now),
-            Reply::Pending => inner.respond(202, r#"{"state":"Pending"}"#.into(), true, now),
-            Reply::Refuse(code) => inner.refuse(code, now),
-            Reply::RefuseFor(code, secs) => {
+            FakeReply::Ok(body) => inner.respond(200, body, true, now),
+            FakeReply::Pending => inner.respond(202, r#"{"state":"Pending"}"#.into(), true, now),
+            FakeReply::Refuse(code) => inner.refuse(code, now),
+            FakeReply::RefuseFor(code, secs) => {
                 Response { retry_after: Some(Duration::from_secs(secs)), ..inner.refuse(code, now) }
             }
-            Reply::Html(status) => Response {
+            FakeReply::Html(status) => Response {
                 status,
                 json: false,
                 next_challenge: Some(inner.header(now)),
                 retry_after: None,
                 body: b"<html>log in</html>".to_vec(),
             },
-            Reply::OtherJson(status) => inner.respond(status, r#"{"error":"denied"}"#.into(), true, now),
-            Reply::Lost => return Err(down()),
-            Reply::Down => {
+            FakeReply::OtherJson(status) => inner.respond(status, r#"{"error":"denied"}"#.into(), true, now),
+            FakeReply::Lost => return Err(down()),
+            FakeReply::Down => {
                 // The request never arrived, so its challenge is still valid.
                 if let Some((id, Some(nonce))) = used {
                     inner.challenges.insert(id, nonce);
@@ -244,10 +244,10 @@ impl Transport for Fake {
 
 /// Serves challenges and passes all other calls to `decide`.
 pub(crate) fn with_challenges(
-    mut decide: impl FnMut(&SeenCall) -> Reply + 'static,
-) -> impl FnMut(&SeenCall) -> Reply + 'static {
+    mut decide: impl FnMut(&SeenCall) -> FakeReply + 'static,
+) -> impl FnMut(&SeenCall) -> FakeReply + 'static {
     move |seen| match seen.call {
-        Endpoint::BootChallenge | Endpoint::DeviceChallenge | Endpoint::NodeChallenge => Reply::Challenge,
+        Endpoint::BootChallenge | Endpoint::MachineChallenge | Endpoint::NodeChallenge => FakeReply::Challenge,
         _ => decide(seen),
     }
 }

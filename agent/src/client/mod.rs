@@ -2,11 +2,11 @@
 //!
 //! Each loop has its own [`Client`] with its own connection and next challenge. An unanswered GET is tried three times;
 //! a POST is never retried blindly. If the challenge is refused, the call is signed once more with the fresh challenge
-//! from the refusal. The caller handles all other retries ([`retry::Pace`]).
+//! from the refusal. The caller handles all other retries ([`retry::RetryPolicy`]).
 
 pub mod clock;
 pub mod config;
-pub mod cure;
+pub mod hint;
 pub mod proxy;
 pub mod retry;
 pub mod tls;
@@ -24,9 +24,9 @@ use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::{Caller, Delivery, Endpoint};
 use lucia_proto::node::challenge::{Challenge, NextChallenge};
 use lucia_proto::node::report::{
-    BodyCall, BodyProof, DeviceCall, DiscoverCall, HeaderProof, NodeCall, Proof, ProofError, Purpose, Report,
+    BodyCall, BodyProof, DiscoverCall, HeaderProof, MachineCall, NodeCall, Proof, ProofError, Purpose, Report,
 };
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -51,7 +51,7 @@ pub enum CallError {
     Unreachable(#[source] TransportError),
     /// The response is not one that the controller would send.
     #[error("something other than the controller answered (HTTP {status})")]
-    Stranger {
+    NotController {
         /// The HTTP status.
         status: u16,
         /// The requested retry delay.
@@ -83,7 +83,7 @@ impl CallError {
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Refused { retry_after, .. } | Self::Stranger { retry_after, .. } => *retry_after,
+            Self::Refused { retry_after, .. } | Self::NotController { retry_after, .. } => *retry_after,
             _ => None,
         }
     }
@@ -134,19 +134,19 @@ struct UnusedChallenge {
 /// A client for the controller.
 pub struct Client<T> {
     transport: T,
-    key: Arc<NodeKey>,
+    key: Arc<PrivateKey>,
     node_id: NodeId,
     clock: Arc<dyn Clock>,
     server: Arc<ServerClock>,
-    held: Option<UnusedChallenge>,
+    next_challenge: Option<UnusedChallenge>,
 }
 
 impl<T: Transport> Client<T> {
     /// Creates a client for the node identified by `key`.
     #[must_use]
-    pub fn new(transport: T, key: Arc<NodeKey>, clock: Arc<dyn Clock>, server: Arc<ServerClock>) -> Self {
+    pub fn new(transport: T, key: Arc<PrivateKey>, clock: Arc<dyn Clock>, server: Arc<ServerClock>) -> Self {
         let node_id = key.public().fingerprint().node_id();
-        Self { transport, key, node_id, clock, server, held: None }
+        Self { transport, key, node_id, clock, server, next_challenge: None }
     }
 
     /// Returns this node's id.
@@ -157,7 +157,7 @@ impl<T: Transport> Client<T> {
 
     /// Returns this node's key.
     #[must_use]
-    pub fn key(&self) -> Arc<NodeKey> {
+    pub fn key(&self) -> Arc<PrivateKey> {
         Arc::clone(&self.key)
     }
 
@@ -173,8 +173,8 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// As [`Client::call`].
     pub async fn prepare(&mut self, call: Endpoint) -> Result<UnixTime, CallError> {
-        let fresh = self.take_or_fetch(call).await?;
-        self.held = Some(fresh);
+        let fresh = self.take_or_fetch_challenge(call).await?;
+        self.next_challenge = Some(fresh);
         Ok(self.server_now().unwrap_or_else(|| self.clock.now()))
     }
 
@@ -189,7 +189,7 @@ impl<T: Transport> Client<T> {
         report: &R,
         certificate: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
-        self.call_beside(call, report, certificate, None).await
+        self.call_with_body(call, report, certificate, None).await
     }
 
     /// Sends a body that is too large to sign, along with its signed hash.
@@ -205,10 +205,10 @@ impl<T: Transport> Client<T> {
     ) -> Result<ControllerAnswer, CallError> {
         let body = json::to_string(body).map_err(|error| CallError::Unsigned(ProofError::Report(error)))?;
         let report = BodyProof { node_id: self.node_id.clone(), purpose, body_sha256: Digest::of(body.as_bytes()) };
-        self.call_beside(call, &report, Some(certificate), Some(&body)).await
+        self.call_with_body(call, &report, Some(certificate), Some(&body)).await
     }
 
-    async fn call_beside<R: Report>(
+    async fn call_with_body<R: Report>(
         &mut self,
         call: Endpoint,
         report: &R,
@@ -217,9 +217,9 @@ impl<T: Transport> Client<T> {
     ) -> Result<ControllerAnswer, CallError> {
         let mut is_first = true;
         loop {
-            let held = self.take_or_fetch(call).await?;
-            let proof = Proof::sign(report, &held.challenge, &self.key).map_err(CallError::Unsigned)?;
-            let request = self.request(call, proof, certificate, body)?;
+            let unused = self.take_or_fetch_challenge(call).await?;
+            let proof = Proof::sign(report, &unused.challenge, &self.key).map_err(CallError::Unsigned)?;
+            let request = self.build_request(call, proof, certificate, body)?;
             match self.send(call, &request).await {
                 // The refusal carried a new challenge. Retry once with it, on the same connection.
                 Err(CallError::Refused { code: Code::ChallengeRefused, .. }) if is_first => is_first = false,
@@ -228,14 +228,14 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    fn request(
+    fn build_request(
         &self,
         call: Endpoint,
         proof: Proof,
         certificate: Option<&str>,
         body: Option<&str>,
     ) -> Result<Request, CallError> {
-        let held = if let Delivery::Held(span) = call.row().answer { span } else { Duration::ZERO };
+        let long_poll = if let Delivery::LongPoll(span) = call.row().delivery { span } else { Duration::ZERO };
         let path = call.path_for(&self.node_id);
         let certificate_pem = match (call.caller(), certificate) {
             (Caller::Node, None) => return Err(CallError::NoCertificate),
@@ -244,7 +244,7 @@ impl<T: Transport> Client<T> {
         };
         if call.method() == "GET" {
             let proof = HeaderProof { certificate_pem, proof }.to_header();
-            return Ok(Request { method: call.method(), path, proof: Some(proof), body: None, held });
+            return Ok(Request { method: call.method(), path, proof: Some(proof), body: None, long_poll });
         }
         let text = match certificate_pem {
             Some(certificate_pem) => match body {
@@ -257,35 +257,35 @@ impl<T: Transport> Client<T> {
                 report_json: proof.report_json,
                 signature: proof.signature,
             }),
-            None => json::to_string(&DeviceCall { proof }),
+            None => json::to_string(&MachineCall { proof }),
         };
         let text = text.map_err(|source| CallError::BadAnswer(call, source))?;
-        Ok(Request { method: call.method(), path, proof: None, body: Some(text.into_bytes()), held })
+        Ok(Request { method: call.method(), path, proof: None, body: Some(text.into_bytes()), long_poll })
     }
 
-    async fn take_or_fetch(&mut self, call: Endpoint) -> Result<UnusedChallenge, CallError> {
+    async fn take_or_fetch_challenge(&mut self, call: Endpoint) -> Result<UnusedChallenge, CallError> {
         let boot = call.caller() == Caller::WindowOpen;
         let now = self.clock.since_boot();
         let young = CHALLENGE_LIFETIME - CHALLENGE_MARGIN;
-        if let Some(held) = self.held.take()
-            && held.boot == boot
-            && now.saturating_sub(held.since) < young
+        if let Some(unused) = self.next_challenge.take()
+            && unused.boot == boot
+            && now.saturating_sub(unused.since) < young
         {
-            return Ok(held);
+            return Ok(unused);
         }
-        let ask = match call.caller() {
+        let challenge_endpoint = match call.caller() {
             Caller::WindowOpen => Endpoint::BootChallenge,
             Caller::Node => Endpoint::NodeChallenge,
-            _ => Endpoint::DeviceChallenge,
+            _ => Endpoint::MachineChallenge,
         };
         let request = Request {
-            method: ask.method(),
-            path: ask.path_for(&self.node_id),
+            method: challenge_endpoint.method(),
+            path: challenge_endpoint.path_for(&self.node_id),
             proof: None,
             body: None,
-            held: Duration::ZERO,
+            long_poll: Duration::ZERO,
         };
-        let challenge: Challenge = self.send(ask, &request).await?.json()?;
+        let challenge: Challenge = self.send(challenge_endpoint, &request).await?.json()?;
         // The challenge was just issued, so its expiry gives the controller's time.
         self.server.measure(challenge.expires_at.minus(CHALLENGE_LIFETIME), self.clock.as_ref());
         Ok(UnusedChallenge { challenge, boot, since: self.clock.since_boot() })
@@ -296,9 +296,9 @@ impl<T: Transport> Client<T> {
         loop {
             tried += 1;
             match self.transport.send(request).await {
-                Ok(response) => return self.understand(call, response),
+                Ok(response) => return self.parse_response(call, response),
                 Err(error) if call.method() == "GET" && tried < GET_TRIES => {
-                    tracing::debug!("{call:?}: {}", crate::host::chain(&error));
+                    tracing::debug!("{call:?}: {}", crate::host::error_chain(&error));
                     tokio::time::sleep(GET_STEP * tried).await;
                 }
                 Err(error) => return Err(CallError::Unreachable(error)),
@@ -307,17 +307,17 @@ impl<T: Transport> Client<T> {
     }
 
     /// Distinguishes the controller's responses from those of any other server.
-    fn understand(&mut self, call: Endpoint, response: Response) -> Result<ControllerAnswer, CallError> {
+    fn parse_response(&mut self, call: Endpoint, response: Response) -> Result<ControllerAnswer, CallError> {
         let Response { status, json, next_challenge, retry_after, body } = response;
         let ours = matches!(status, 200 | 202);
         let refusal = (!ours).then(|| json::from_slice::<ErrorBody>(&body, ANSWER_MAX, JSON_DEPTH_MAX).ok()).flatten();
         let refusal = refusal.filter(|body| body.error.code.status() == status);
         if !json || (!ours && refusal.is_none()) {
-            return Err(CallError::Stranger { status, retry_after });
+            return Err(CallError::NotController { status, retry_after });
         }
         if let Some(next) = next_challenge.and_then(|value| NextChallenge::from_header(&value).ok()) {
             self.server.measure(next.server_time, self.clock.as_ref());
-            self.held = Some(UnusedChallenge {
+            self.next_challenge = Some(UnusedChallenge {
                 challenge: next.challenge(),
                 boot: call.caller() == Caller::WindowOpen,
                 since: self.clock.since_boot(),
@@ -327,7 +327,7 @@ impl<T: Transport> Client<T> {
             None => Ok(ControllerAnswer { call, status, body }),
             Some(ErrorBody { error }) => Err(CallError::Refused {
                 code: error.code,
-                message: lucia_proto::base::text::shown(&error.message).chars().take(REFUSAL_MAX).collect(),
+                message: lucia_proto::base::text::escape(&error.message).chars().take(REFUSAL_MAX).collect(),
                 retry_after,
             }),
         }

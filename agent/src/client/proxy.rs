@@ -17,7 +17,7 @@ use hyper::client::conn::http1::Builder;
 use hyper::header::HOST;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use lucia_daemon::tls::{Failure, failure, trusting_these};
+use lucia_daemon::tls::{TlsFailure, classify_error, client_config_with_roots};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -85,7 +85,7 @@ pub enum ProxyError {
     Connect(#[source] io::Error),
     /// The server's certificate does not identify it as the proxy.
     #[error("its ca-file does not verify it as {name}")]
-    Stranger {
+    Unverified {
         /// The name in the proxy's URL.
         name: String,
         /// What is wrong with its certificate.
@@ -100,7 +100,7 @@ pub enum ProxyError {
     Tls(#[source] io::Error),
     /// The connection broke.
     #[error("the connection was lost")]
-    Cut(#[source] io::Error),
+    ConnectionLost(#[source] io::Error),
     /// The proxy closed the connection without responding.
     #[error("it closed the connection before its response was complete")]
     Closed,
@@ -109,7 +109,7 @@ pub enum ProxyError {
     Refused(u16),
     /// The proxy sent an invalid response to CONNECT.
     #[error("invalid response to CONNECT: {0}")]
-    Strange(BadHead),
+    InvalidResponse(BadHead),
 }
 
 /// What is wrong with a CONNECT response.
@@ -129,14 +129,14 @@ pub enum BadHead {
 impl ProxyError {
     /// Returns a one-line fix.
     #[must_use]
-    pub const fn cure(&self) -> &'static str {
+    pub const fn hint(&self) -> &'static str {
         match self {
             Self::Name(_) => "check DNS, and url under [proxy] in /etc/lucia/agent.toml; the agent retries",
             Self::Connect(_) => {
                 "check that the proxy is running at the url under [proxy] in /etc/lucia/agent.toml; the agent \
                  retries"
             }
-            Self::Stranger { .. } => {
+            Self::Unverified { .. } => {
                 "check url and ca-file under [proxy] in /etc/lucia/agent.toml, and what is answering there"
             }
             Self::Clock(_) => {
@@ -146,7 +146,7 @@ impl ProxyError {
                 "check that the proxy speaks TLS 1.2 or 1.3 on that port and requires no client certificate; for a \
                  plain HTTP proxy, use an http:// url and no ca-file under [proxy] in /etc/lucia/agent.toml"
             }
-            Self::Cut(_) => "check the network between this machine and the proxy; the agent retries",
+            Self::ConnectionLost(_) => "check the network between this machine and the proxy; the agent retries",
             Self::Closed => "check the proxy's log; the agent retries",
             Self::Refused(407) => {
                 "configure the proxy to allow this machine by address; the agent has no proxy password"
@@ -157,7 +157,7 @@ impl ProxyError {
             }
             Self::Refused(502..=504) => "check that the proxy can reach controller-url; the agent retries",
             Self::Refused { .. } => "check the proxy's log for why it refuses CONNECT; the agent retries",
-            Self::Strange(_) => "check that the url under [proxy] in /etc/lucia/agent.toml is an HTTP proxy",
+            Self::InvalidResponse(_) => "check that the url under [proxy] in /etc/lucia/agent.toml is an HTTP proxy",
         }
     }
 }
@@ -168,13 +168,13 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A proxy and everything needed to connect through it.
-pub(super) struct Way {
+pub(super) struct ProxyConnector {
     pub(super) proxy: Proxy,
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
 /// Parses the certificates in a CA file.
-pub(super) fn certificates(pem: &str) -> Result<RootCertStore, BadCa> {
+pub(super) fn parse_certificates(pem: &str) -> Result<RootCertStore, BadCa> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).take(CERTIFICATES_MAX + 1) {
         certificate.map_err(|_| BadCa).and_then(|der| roots.add(der).map_err(|_| BadCa))?;
@@ -182,14 +182,14 @@ pub(super) fn certificates(pem: &str) -> Result<RootCertStore, BadCa> {
     if roots.is_empty() || roots.len() > CERTIFICATES_MAX { Err(BadCa) } else { Ok(roots) }
 }
 
-impl Way {
+impl ProxyConnector {
     /// # Errors
     /// If TLS rejects the CA or the name, which cannot happen with validated settings.
     pub(super) fn new(proxy: &Proxy) -> Result<Self, Failed> {
         let tls = match &proxy.ca {
             None => None,
             Some(ca) => {
-                let mut config = trusting_these(certificates(&ca.pem)?)?;
+                let mut config = client_config_with_roots(parse_certificates(&ca.pem)?)?;
                 config.alpn_protocols = vec![b"http/1.1".to_vec()];
                 Some((TlsConnector::from(Arc::new(config)), ServerName::try_from(proxy.host.clone())?))
             }
@@ -204,40 +204,42 @@ impl Way {
             None => Box::new(tcp),
             Some((tls, server)) => {
                 let connected = tls.connect(server.clone(), tcp).await;
-                Box::new(connected.map_err(|error| broke(failure(&error), error.kind(), error, name))?)
+                Box::new(
+                    connected.map_err(|error| classify_io_error(classify_error(&error), error.kind(), error, name))?,
+                )
             }
         };
-        ask(stream, to, name).await
+        send_connect(stream, to, name).await
     }
 }
 
 /// Classifies a broken proxy connection, with or without TLS.
-fn broke(why: Failure, kind: io::ErrorKind, source: io::Error, name: &str) -> ProxyError {
+fn classify_io_error(why: TlsFailure, kind: io::ErrorKind, source: io::Error, name: &str) -> ProxyError {
     match why {
-        Failure::Certificate => ProxyError::Stranger { name: name.to_owned(), source },
-        Failure::Time => ProxyError::Clock(source),
-        Failure::Protocol => ProxyError::Tls(source),
+        TlsFailure::Certificate => ProxyError::Unverified { name: name.to_owned(), source },
+        TlsFailure::Time => ProxyError::Clock(source),
+        TlsFailure::Protocol => ProxyError::Tls(source),
         // Over TLS: closed without `close_notify`.
-        Failure::Connection if kind == io::ErrorKind::UnexpectedEof => ProxyError::Closed,
-        Failure::Connection => ProxyError::Cut(source),
+        TlsFailure::Connection if kind == io::ErrorKind::UnexpectedEof => ProxyError::Closed,
+        TlsFailure::Connection => ProxyError::ConnectionLost(source),
     }
 }
 
-fn refused(error: hyper::Error, name: &str) -> ProxyError {
+fn classify_http_error(error: hyper::Error, name: &str) -> ProxyError {
     match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
-        Some(io) => broke(failure(io), io.kind(), io::Error::other(error), name),
-        None if error.is_parse_too_large() => ProxyError::Strange(BadHead::TooLong),
+        Some(io) => classify_io_error(classify_error(io), io.kind(), io::Error::other(error), name),
+        None if error.is_parse_too_large() => ProxyError::InvalidResponse(BadHead::TooLong),
         // Without a source error, the proxy closed the connection. With one, it sent data before the request.
         None if !error.is_parse() && error.source().is_none() => ProxyError::Closed,
-        None => ProxyError::Strange(BadHead::NotHttp),
+        None => ProxyError::InvalidResponse(BadHead::NotHttp),
     }
 }
 
 /// Sends one CONNECT. We send first in the tunnel, so any earlier data from the proxy is unsolicited.
-async fn ask(stream: Box<dyn Stream>, to: &str, name: &str) -> Result<Box<dyn Stream>, ProxyError> {
+async fn send_connect(stream: Box<dyn Stream>, to: &str, name: &str) -> Result<Box<dyn Stream>, ProxyError> {
     let request = Request::connect(to).header(HOST, to).body(Full::<Bytes>::default());
-    let request = request.map_err(|error| ProxyError::Cut(io::Error::other(error)))?;
-    let refused = |error| refused(error, name);
+    let request = request.map_err(|error| ProxyError::ConnectionLost(io::Error::other(error)))?;
+    let refused = |error| classify_http_error(error, name);
     let mut how = Builder::new();
     how.max_headers(LINES_MAX).max_buf_size(HEAD_MAX).title_case_headers(true);
     let connected = how.handshake(TokioIo::new(stream)).await;
@@ -254,7 +256,11 @@ async fn ask(stream: Box<dyn Stream>, to: &str, name: &str) -> Result<Box<dyn St
         status => return Err(ProxyError::Refused(status.as_u16())),
     }
     let parts = connection.into_parts();
-    if parts.read_buf.is_empty() { Ok(parts.io.into_inner()) } else { Err(ProxyError::Strange(BadHead::BytesAfter)) }
+    if parts.read_buf.is_empty() {
+        Ok(parts.io.into_inner())
+    } else {
+        Err(ProxyError::InvalidResponse(BadHead::BytesAfter))
+    }
 }
 
 #[cfg(test)]
@@ -265,17 +271,17 @@ mod tests {
 
     /// How tests distinguish refusals.
     #[derive(Debug, PartialEq)]
-    enum Refusal {
+    enum ConnectFailure {
         Status(u16),
         Head(BadHead),
         Closed,
     }
 
-    impl Refusal {
-        fn of(error: &ProxyError) -> Self {
+    impl ConnectFailure {
+        fn from_error(error: &ProxyError) -> Self {
             match error {
                 ProxyError::Refused(status) => Self::Status(*status),
-                ProxyError::Strange(head) => Self::Head(*head),
+                ProxyError::InvalidResponse(head) => Self::Head(*head),
                 ProxyError::Closed => Self::Closed,
                 error => panic!("{error:?}"),
             }
@@ -283,13 +289,13 @@ mod tests {
     }
 
     /// Returns the result of a response that arrives in chunks of `size`.
-    fn answered(answer: &[u8], size: usize) -> Result<(), Refusal> {
+    fn connect_with_response(answer: &[u8], size: usize) -> Result<(), ConnectFailure> {
         let rt = tokio::runtime::Builder::new_current_thread().build().unwrap();
         rt.block_on(async {
             let (ours, mut theirs) = tokio::io::duplex(64 * 1024);
             let pieces = async {
-                let mut asked = [0; 256];
-                let count = theirs.read(&mut asked).await.unwrap_or(0);
+                let mut request = [0; 256];
+                let count = theirs.read(&mut request).await.unwrap_or(0);
                 for piece in answer.chunks(size) {
                     if theirs.write_all(piece).await.is_err() {
                         break;
@@ -297,30 +303,30 @@ mod tests {
                     tokio::task::yield_now().await;
                 }
                 drop(theirs);
-                String::from_utf8_lossy(&asked[..count]).into_owned()
+                String::from_utf8_lossy(&request[..count]).into_owned()
             };
             // The peer closes the connection once it has nothing more to read.
-            let (asked, result) =
-                tokio::join!(pieces, async { ask(Box::new(ours), "c.example:8443", "p").await.map(drop) });
-            assert_eq!(asked, "CONNECT c.example:8443 HTTP/1.1\r\nHost: c.example:8443\r\n\r\n");
-            result.map_err(|error| Refusal::of(&error))
+            let (request, result) =
+                tokio::join!(pieces, async { send_connect(Box::new(ours), "c.example:8443", "p").await.map(drop) });
+            assert_eq!(request, "CONNECT c.example:8443 HTTP/1.1\r\nHost: c.example:8443\r\n\r\n");
+            result.map_err(|error| ConnectFailure::from_error(&error))
         })
     }
 
     // spec: AG-81
     #[test]
-    fn only_a_plain_200_and_nothing_behind_it_opens_the_tunnel() {
+    fn only_a_bare_200_opens_the_tunnel() {
         for answer in [
             "HTTP/1.1 200 Connection established\r\n\r\n",
             "HTTP/1.0 200\r\n\r\n",
             "HTTP/1.1 200 OK\r\nVia: 1.1 proxy\r\nContent-Length: 0\r\nX:\r\n\r\n",
         ] {
             for size in [1, 7, 4096] {
-                assert_eq!(answered(answer.as_bytes(), size), Ok(()), "{answer:?}");
+                assert_eq!(connect_with_response(answer.as_bytes(), size), Ok(()), "{answer:?}");
             }
         }
         use BadHead::{BytesAfter, NotHttp};
-        use Refusal::{Closed, Head, Status};
+        use ConnectFailure::{Closed, Head, Status};
         for (answer, why) in [
             ("HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 2\r\n\r\nno", Status(407)),
             ("HTTP/1.1 403 Forbidden\r\n\r\n<html>", Status(403)),
@@ -345,81 +351,81 @@ mod tests {
             ("", Closed),
         ] {
             // In one chunk, the bytes after the head are read along with it.
-            assert_eq!(answered(answer.as_bytes(), 4096), Err(why), "{answer:?}");
+            assert_eq!(connect_with_response(answer.as_bytes(), 4096), Err(why), "{answer:?}");
         }
     }
 
     // spec: AG-81
     #[tokio::test]
-    async fn who_speaks_first_is_no_proxy() {
+    async fn peer_that_sends_first_is_not_a_proxy() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         theirs.write_all(b"SSH-2.0-OpenSSH_9.9\r\n").await.unwrap();
-        let refused = ask(Box::new(ours), "c.example:8443", "p").await.map(drop);
-        assert_eq!(Refusal::of(&refused.unwrap_err()), Refusal::Head(BadHead::NotHttp));
+        let refused = send_connect(Box::new(ours), "c.example:8443", "p").await.map(drop);
+        assert_eq!(ConnectFailure::from_error(&refused.unwrap_err()), ConnectFailure::Head(BadHead::NotHttp));
     }
 
     // spec: AG-81
     #[test]
     fn an_endless_head_ends_at_eight_kilobytes() {
         let endless = format!("HTTP/1.1 200 OK\r\n{}", "X: aaaaaaaaaaaaaaaaaaaaaaaaaaa\r\n".repeat(2000));
-        assert_eq!(answered(endless.as_bytes(), 1000), Err(Refusal::Head(BadHead::TooLong)));
+        assert_eq!(connect_with_response(endless.as_bytes(), 1000), Err(ConnectFailure::Head(BadHead::TooLong)));
         let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: a\r\n".repeat(64));
-        assert_eq!(answered(many.as_bytes(), 4096), Err(Refusal::Head(BadHead::TooLong)));
+        assert_eq!(connect_with_response(many.as_bytes(), 4096), Err(ConnectFailure::Head(BadHead::TooLong)));
         let most = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: a\r\n".repeat(63));
-        assert_eq!(answered(most.as_bytes(), 4096), Ok(()));
+        assert_eq!(connect_with_response(most.as_bytes(), 4096), Ok(()));
     }
 
     // spec: AG-81
     #[test]
-    fn no_changed_byte_opens_a_tunnel_that_was_refused_or_panics() {
+    fn mutated_response_never_opens_a_tunnel_or_panics() {
         let answer = b"HTTP/1.1 200 OK\r\nVia: 1.1 p\r\n\r\n".to_vec();
         for at in 0..answer.len() {
             for byte in 0..=u8::MAX {
                 let mut changed = answer.clone();
                 changed[at] = byte;
                 let is_200 = changed.starts_with(b"HTTP/1.1 200") || changed.starts_with(b"HTTP/1.0 200");
-                assert!(is_200 || answered(&changed, 4096).is_err(), "{at} {byte}");
+                assert!(is_200 || connect_with_response(&changed, 4096).is_err(), "{at} {byte}");
             }
-            assert!(answered(&answer[..at], 4096).is_err(), "cut at {at}");
+            assert!(connect_with_response(&answer[..at], 4096).is_err(), "cut at {at}");
         }
     }
 
     // spec: AG-82
     #[test]
-    fn every_failure_has_its_own_cure() {
+    fn every_failure_has_its_own_hint() {
         let io = || io::Error::from(io::ErrorKind::Other);
-        let mut cures = std::collections::BTreeSet::new();
+        let mut hints = std::collections::BTreeSet::new();
         // A new variant fails to compile here; a variant without a test case is caught below.
         let place = |error: &ProxyError| match error {
             ProxyError::Name(_) => 0,
             ProxyError::Connect(_) => 1,
-            ProxyError::Stranger { .. } => 2,
+            ProxyError::Unverified { .. } => 2,
             ProxyError::Clock(_) => 3,
             ProxyError::Tls(_) => 4,
-            ProxyError::Cut(_) => 5,
+            ProxyError::ConnectionLost(_) => 5,
             ProxyError::Closed => 6,
             ProxyError::Refused { .. } => 7,
-            ProxyError::Strange(_) => 8,
+            ProxyError::InvalidResponse(_) => 8,
         };
         let mut places = std::collections::BTreeSet::new();
         // Each error with the setting or command that its fix names, if the fix is on this machine.
         for (error, word) in [
             (ProxyError::Name(io()), "/etc/lucia/agent.toml"),
             (ProxyError::Connect(io()), "/etc/lucia/agent.toml"),
-            (ProxyError::Stranger { name: "p".to_owned(), source: io() }, "ca-file"),
+            (ProxyError::Unverified { name: "p".to_owned(), source: io() }, "ca-file"),
             (ProxyError::Clock(io()), "timedatectl"),
             (ProxyError::Tls(io()), "http://"),
-            (ProxyError::Cut(io()), ""),
+            (ProxyError::ConnectionLost(io()), ""),
             (ProxyError::Closed, ""),
             (ProxyError::Refused(407), ""),
             (ProxyError::Refused(403), "CONNECT"),
             (ProxyError::Refused(502), "controller-url"),
             (ProxyError::Refused(500), "CONNECT"),
-            (ProxyError::Strange(BadHead::NotHttp), "/etc/lucia/agent.toml"),
+            (ProxyError::InvalidResponse(BadHead::NotHttp), "/etc/lucia/agent.toml"),
         ] {
             places.insert(place(&error));
-            let cure = error.cure();
-            assert!(!cure.is_empty() && cure.contains(word) && cures.insert(cure), "{error}: {cure}");
+            let hint = error.hint();
+            assert!(!hint.is_empty() && hint.contains(word) && hints.insert(hint), "{error}: {hint}");
         }
         assert_eq!(places, (0..9).collect());
     }

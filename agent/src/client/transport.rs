@@ -19,7 +19,7 @@ pub struct Request {
     /// JSON body of a POST.
     pub body: Option<Vec<u8>>,
     /// How long the controller may hold the request before responding.
-    pub held: Duration,
+    pub long_poll: Duration,
 }
 
 /// A response, not necessarily from the controller.
@@ -37,7 +37,7 @@ pub struct Response {
     pub body: Vec<u8>,
 }
 
-/// There was no response. Each message says what was attempted; [`TransportError::cure`] gives the fix.
+/// There was no response. Each message says what was attempted; [`TransportError::hint`] gives the fix.
 #[derive(Debug, Error)]
 pub enum TransportError {
     /// None of the controller's addresses accepted the connection.
@@ -45,7 +45,7 @@ pub enum TransportError {
     Connect(String, #[source] std::io::Error),
     /// The server's certificate does not identify it as the controller.
     #[error("cannot verify that {to} is {name}")]
-    Stranger {
+    Unverified {
         /// Host and port.
         to: String,
         /// The expected name.
@@ -63,7 +63,7 @@ pub enum TransportError {
     Proxy(String, #[source] ProxyError),
     /// The connection closed or the response was truncated.
     #[error("the connection to the controller closed before the response was complete")]
-    Cut(#[source] Box<dyn std::error::Error + Send + Sync>),
+    ConnectionLost(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// No complete response arrived in time.
     #[error("timed out after {} s", .0.as_secs())]
     Timeout(Duration),
@@ -75,20 +75,20 @@ pub enum TransportError {
 impl TransportError {
     /// Returns a one-line fix.
     #[must_use]
-    pub const fn cure(&self) -> &'static str {
+    pub const fn hint(&self) -> &'static str {
         match self {
             Self::Connect { .. } => {
                 "check that the controller is running and reachable from this machine; the agent retries"
             }
-            Self::Stranger { .. } => {
+            Self::Unverified { .. } => {
                 "check controller-url, controller-name and root-file in /etc/lucia/agent.toml, and what is answering \
                  at that address; exempt this connection from TLS inspection"
             }
-            Self::Proxy(_, source) => source.cure(),
+            Self::Proxy(_, source) => source.hint(),
             Self::Clock { .. } => {
                 "set the clock (timedatectl); if it is correct, the controller's certificate has expired"
             }
-            Self::Cut(_) | Self::Timeout { .. } => "none needed; the agent retries",
+            Self::ConnectionLost(_) | Self::Timeout { .. } => "none needed; the agent retries",
             Self::TooLarge => "check for a proxy between this machine and the controller",
         }
     }

@@ -21,25 +21,25 @@ use thiserror::Error;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use super::files::{self, FilesError, Found, SetUpFile, Wanted};
-use super::ldap::{Directory, LdapError, Reader};
+use super::files::{self, ConfigContents, ConfigFile, ConfigFileError, ExistingFile};
+use super::ldap::{Directory, LdapError, ReaderAccount};
 use super::sshd;
 use crate::host::root::Root;
-use crate::host::state::{State, StateError};
-use crate::units::{Program, Runner, ServiceAct, UnitError};
+use crate::host::state::{StateDir, StateError};
+use crate::systemd::{Program, Runner, ServiceAction, UnitError};
 
 /// Delays between queries to an sssd that has just started and is still connecting to the directory.
-const PATIENCE: [u64; 6] = [0, 1, 2, 4, 8, 8];
+const LOOKUP_DELAYS_SECS: [u64; 6] = [0, 1, 2, 4, 8, 8];
 /// Maximum length of program output quoted in a message.
-const WORDS_MAX: usize = 200;
+const EXCERPT_MAX: usize = 200;
 
 /// The environment in which a change is applied.
 #[derive(Clone, Copy)]
-pub struct Ground<'a, R, D> {
+pub struct ChangeContext<'a, R, D> {
     /// The file system root.
     pub root: &'a Root,
     /// The agent's state directory.
-    pub state: &'a State,
+    pub state: &'a StateDir,
     /// Runs programs.
     pub runner: &'a R,
     /// Queries the directory.
@@ -51,7 +51,7 @@ pub struct Ground<'a, R, D> {
 pub enum ChangeError {
     /// A file could not be read or written.
     #[error("cannot update the directory's configuration files")]
-    Files(#[from] FilesError),
+    Files(#[from] ConfigFileError),
     /// A program could not be run, or a service could not be restarted or reloaded.
     #[error("cannot run a command needed for the directory")]
     Unit(#[from] UnitError),
@@ -66,28 +66,28 @@ pub enum ChangeError {
     Directory(LdapUri, #[source] LdapError),
     /// The administrator configured other locations for keys.
     #[error("sshd has a custom AuthorizedKeysFile ({0}), which the drop-in would override")]
-    Chosen(String),
+    CustomKeysFile(String),
     /// sshd allows logins without consulting PAM.
     #[error("sshd has UsePAM no, so sssd cannot control which directory users log in")]
     NoPam,
     /// sssd does not know the group.
-    #[error("sssd cannot look up the group {group} ({said})")]
-    Silent {
+    #[error("sssd cannot look up the group {group} ({output})")]
+    GroupLookup {
         /// The group's name.
         group: String,
         /// getent's output.
-        said: String,
+        output: String,
     },
     /// The change works, but could not be recorded.
     #[error("the directory works, but its state cannot be saved")]
-    Keep(#[from] StateError),
+    Persist(#[from] StateError),
     /// The rollback failed too.
     #[error("{why}; rolling back also failed")]
     NotRestored {
         /// The first failure, in one line.
         why: String,
         /// The fix for the first failure.
-        cure: String,
+        hint: String,
         /// The rollback's error.
         #[source]
         source: Box<ChangeError>,
@@ -100,9 +100,9 @@ pub enum ChangeError {
 impl ChangeError {
     /// Returns a one-line fix.
     #[must_use]
-    pub fn cure(&self) -> String {
-        let cure = match self {
-            Self::Files(error) => return error.cure(),
+    pub fn hint(&self) -> String {
+        let hint = match self {
+            Self::Files(error) => return error.hint(),
             Self::Unit(UnitError::Job { .. }) => {
                 "check `systemctl status sssd ssh` and /var/log/sssd on this node; the agent retries"
             }
@@ -126,7 +126,7 @@ impl ChangeError {
                 "check that the directory server is running and reachable, and that its certificate matches its name \
                  and chains to the fleet's root; sssd keeps its current settings, and the agent retries"
             }
-            Self::Chosen { .. } => {
+            Self::CustomKeysFile { .. } => {
                 return format!(
                     "add {} to the end of that line in /etc/ssh, then run `systemctl reload ssh`",
                     sshd::KEYS
@@ -136,81 +136,82 @@ impl ChangeError {
                 "set `UsePAM yes` in /etc/ssh/sshd_config (Debian's default); no access is granted until then, and \
                  the agent retries"
             }
-            Self::Silent { .. } => {
+            Self::GroupLookup { .. } => {
                 "check that this node can reach the directory server, then check /etc/nsswitch.conf and \
                  /var/log/sssd; local accounts still work, and the agent retries"
             }
-            Self::Keep(_) => "free up disk space for /var/lib/lucia; the agent retries",
-            Self::NotRestored { cure, .. } => return cure.clone(),
+            Self::Persist(_) => "free up disk space for /var/lib/lucia; the agent retries",
+            Self::NotRestored { hint, .. } => return hint.clone(),
             Self::Crashed(_) => "nothing",
         };
-        cure.to_owned()
+        hint.to_owned()
     }
 
     /// Returns whether the contents of the state directory are now uncertain.
     #[must_use]
-    pub fn is_doubtful(&self) -> bool {
-        matches!(self, Self::Keep(error) if error.is_doubtful())
+    pub fn disk_state_unknown(&self) -> bool {
+        matches!(self, Self::Persist(error) if error.disk_state_unknown())
     }
 }
 
 /// Which of the two services a step applies to.
 #[derive(Clone, Copy, Default)]
-struct Todo {
+struct ServiceSet {
     sssd: bool,
     sshd: bool,
 }
 
-impl<R: Runner, D: Directory> Ground<'_, R, D> {
+impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
     /// Updates both files and verifies the result: given a reader, that the directory lets it read and that sssd knows
     /// the owners' group. Returns whether anything changed.
     ///
     /// # Errors
     /// [`ChangeError`]. The previous files are restored unless the error says otherwise.
-    pub async fn apply(&self, wanted: &Wanted, reader: Option<&Reader>) -> Result<bool, ChangeError> {
+    pub async fn apply(&self, wanted: &ConfigContents, reader: Option<&ReaderAccount>) -> Result<bool, ChangeError> {
         let owners = reader.map(|reader| &reader.access.owner_group);
-        let kept = files::kept(self.state);
-        let found = [self.find(SetUpFile::Sssd, wanted)?, self.find(SetUpFile::Sshd, wanted)?];
+        let last_working = files::load_last_working(self.state);
+        let found = [self.find_file(ConfigFile::Sssd, wanted)?, self.find_file(ConfigFile::Sshd, wanted)?];
         if let Some(reader) = reader {
-            self.ask(reader).await?;
+            self.probe_directory(reader).await?;
         }
         let mut wanted = wanted.clone();
         if wanted.sshd.is_some()
-            && found[1] == Found::Missing
+            && found[1] == ExistingFile::Missing
             && !needs_drop_in(self.runner, wanted.sssd.is_some()).await?
         {
             wanted.sshd = None;
         }
         let wanted = &wanted;
         // A node that never used sssd may not have it installed, or has one of its own: it must not be restarted.
-        let worked = kept.clone().or_else(|| wanted.sssd.is_none().then(Wanted::default));
+        let worked = last_working.clone().or_else(|| wanted.sssd.is_none().then(ConfigContents::default));
         // The files on disk may be from a run that died before verifying them.
-        let stands = |found: &Found, file| {
-            found.is(wanted.text(file)) && worked.as_ref().is_some_and(|worked| worked.text(file) == wanted.text(file))
+        let stands = |found: &ExistingFile, file| {
+            found.has_contents(wanted.text(file))
+                && worked.as_ref().is_some_and(|worked| worked.text(file) == wanted.text(file))
         };
         let [sssd, sshd] = &found;
-        let todo = Todo { sssd: !stands(sssd, SetUpFile::Sssd), sshd: !stands(sshd, SetUpFile::Sshd) };
+        let todo = ServiceSet { sssd: !stands(sssd, ConfigFile::Sssd), sshd: !stands(sshd, ConfigFile::Sshd) };
         if !todo.sssd && !todo.sshd {
             // Another drop-in or an edited sshd_config may have taken precedence over ours since.
             self.check_in_force(wanted).await?;
-            self.answers(owners).await?;
+            self.check_group_lookup(owners).await?;
             return Ok(false);
         }
         if !todo.sshd && worked.is_none_or(|worked| worked.sssd.is_none()) {
             // The drop-in was written for local accounts, which unlike directory accounts do not depend on PAM.
             self.check_in_force(wanted).await?;
         }
-        let former = kept.unwrap_or_else(|| before(sssd, sshd, wanted));
-        let mut told = Todo::default();
-        let Err(error) = self.forward(wanted, owners, todo, &mut told).await else { return Ok(true) };
-        if matches!(error, ChangeError::Crashed(_) | ChangeError::Keep(_)) {
+        let former = last_working.unwrap_or_else(|| rollback_target(sssd, sshd, wanted));
+        let mut notified = ServiceSet::default();
+        let Err(error) = self.apply_steps(wanted, owners, todo, &mut notified).await else { return Ok(true) };
+        if matches!(error, ChangeError::Crashed(_) | ChangeError::Persist(_)) {
             return Err(error);
         }
-        match self.back(&former, told).await {
+        match self.roll_back(&former, notified).await {
             Ok(()) => Err(error),
             Err(source) => Err(ChangeError::NotRestored {
-                why: crate::host::chain(&error),
-                cure: error.cure(),
+                why: crate::host::error_chain(&error),
+                hint: error.hint(),
                 source: Box::new(source),
             }),
         }
@@ -220,12 +221,12 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
     /// both stay as they are.
     ///
     /// # Errors
-    /// As [`Ground::apply`].
+    /// As [`ChangeContext::apply`].
     pub async fn set_up_sshd(&self) -> Result<(), ChangeError> {
-        let has_sssd = files::kept(self.state).is_some_and(|kept| kept.sssd.is_some())
-            || files::find(self.root, SetUpFile::Sssd).is_ok_and(|found| found.ours().is_some());
+        let has_sssd = files::load_last_working(self.state).is_some_and(|last_working| last_working.sssd.is_some())
+            || files::read_existing(self.root, ConfigFile::Sssd).is_ok_and(|found| found.managed_text().is_some());
         if !has_sssd {
-            self.apply(&Wanted { sssd: None, sshd: Some(sshd::DROP_IN.to_owned()) }, None).await?;
+            self.apply(&ConfigContents { sssd: None, sshd: Some(sshd::DROP_IN.to_owned()) }, None).await?;
         }
         Ok(())
     }
@@ -234,109 +235,109 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
     ///
     /// # Errors
     /// [`ChangeError::Directory`].
-    pub async fn ask(&self, reader: &Reader) -> Result<(), ChangeError> {
-        let read = self.directory.read(reader).await;
+    pub async fn probe_directory(&self, reader: &ReaderAccount) -> Result<(), ChangeError> {
+        let read = self.directory.probe(reader).await;
         read.map_err(|source| ChangeError::Directory(reader.access.uri.clone(), source))
     }
 
     /// Reads a file. If the file is not wanted, one that the agent did not write is ignored.
-    fn find(&self, file: SetUpFile, wanted: &Wanted) -> Result<Found, FilesError> {
-        match files::find(self.root, file) {
-            Ok(Found::Foreign) if wanted.text(file).is_some() => Err(FilesError::Foreign(file)),
-            Ok(Found::Foreign) | Err(_) if wanted.text(file).is_none() => Ok(Found::Missing),
+    fn find_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<ExistingFile, ConfigFileError> {
+        match files::read_existing(self.root, file) {
+            Ok(ExistingFile::Foreign) if wanted.text(file).is_some() => Err(ConfigFileError::Foreign(file)),
+            Ok(ExistingFile::Foreign) | Err(_) if wanted.text(file).is_none() => Ok(ExistingFile::Missing),
             found => found,
         }
     }
 
-    async fn forward(
+    async fn apply_steps(
         &self,
-        wanted: &Wanted,
+        wanted: &ConfigContents,
         owners: Option<&GroupDn>,
-        todo: Todo,
-        told: &mut Todo,
+        todo: ServiceSet,
+        notified: &mut ServiceSet,
     ) -> Result<(), ChangeError> {
         if todo.sshd {
-            self.put(SetUpFile::Sshd, wanted)?;
+            self.write_file(ConfigFile::Sshd, wanted)?;
             crash_point!("agent/directory-sshd", self.state.path())?;
             self.check_sshd(wanted).await?;
         }
         if todo.sssd {
-            self.put(SetUpFile::Sssd, wanted)?;
+            self.write_file(ConfigFile::Sssd, wanted)?;
             crash_point!("agent/directory-sssd", self.state.path())?;
-            told.sssd = true;
-            self.runner.act(ServiceAct::RestartSssd).await?;
+            notified.sssd = true;
+            self.runner.control_service(ServiceAction::RestartSssd).await?;
         }
-        self.answers(owners).await?;
+        self.check_group_lookup(owners).await?;
         if todo.sshd {
-            told.sshd = true;
-            self.runner.act(ServiceAct::ReloadSshd).await?;
+            notified.sshd = true;
+            self.runner.control_service(ServiceAction::ReloadSshd).await?;
         }
         crash_point!("agent/directory-works", self.state.path())?;
-        Ok(files::keep(self.state, wanted)?)
+        Ok(files::save_last_working(self.state, wanted)?)
     }
 
     /// Writes or removes a file unless it is already as wanted.
-    fn put(&self, file: SetUpFile, wanted: &Wanted) -> Result<(), FilesError> {
-        if self.find(file, wanted)?.is(wanted.text(file)) {
+    fn write_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<(), ConfigFileError> {
+        if self.find_file(file, wanted)?.has_contents(wanted.text(file)) {
             return Ok(());
         }
-        files::put(self.root, file, wanted.text(file))
+        files::write_or_remove(self.root, file, wanted.text(file))
     }
 
     /// Rolls back. A service is notified only if it was notified of the change.
-    async fn back(&self, former: &Wanted, told: Todo) -> Result<(), ChangeError> {
-        for file in SetUpFile::ALL {
-            self.put(file, former)?;
+    async fn roll_back(&self, former: &ConfigContents, notified: ServiceSet) -> Result<(), ChangeError> {
+        for file in ConfigFile::ALL {
+            self.write_file(file, former)?;
         }
         crash_point!("agent/directory-back", self.state.path())?;
-        if told.sssd {
-            self.runner.act(ServiceAct::RestartSssd).await?;
+        if notified.sssd {
+            self.runner.control_service(ServiceAction::RestartSssd).await?;
         }
-        if told.sshd {
+        if notified.sshd {
             self.check_sshd(former).await?;
-            self.runner.act(ServiceAct::ReloadSshd).await?;
+            self.runner.control_service(ServiceAction::ReloadSshd).await?;
         }
         Ok(())
     }
 
     /// Checks that sshd would start and would look for keys where the agent puts them.
-    async fn check_sshd(&self, wanted: &Wanted) -> Result<(), ChangeError> {
+    async fn check_sshd(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
         let checked = self.runner.run(&Program::CheckSshd).await?;
         if !checked.succeeded() {
-            return Err(ChangeError::Sshd(words(checked.last_line())));
+            return Err(ChangeError::Sshd(excerpt(checked.last_line())));
         }
         self.check_in_force(wanted).await
     }
 
     /// Checks that sshd uses the drop-in, if one is wanted.
-    async fn check_in_force(&self, wanted: &Wanted) -> Result<(), ChangeError> {
+    async fn check_in_force(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
         if wanted.sshd.is_none() {
             return Ok(());
         }
-        let shown = shown(self.runner).await?;
-        if wanted.sssd.is_some() && !sshd::asks_pam(&shown) {
+        let shown = effective_sshd_config(self.runner).await?;
+        if wanted.sssd.is_some() && !sshd::uses_pam(&shown) {
             return Err(ChangeError::NoPam);
         }
         if sshd::is_in_force(&shown) { Ok(()) } else { Err(ChangeError::NotInForce) }
     }
 
     /// Checks that sssd resolves the group.
-    async fn answers(&self, owners: Option<&GroupDn>) -> Result<(), ChangeError> {
+    async fn check_group_lookup(&self, owners: Option<&GroupDn>) -> Result<(), ChangeError> {
         let Some(owners) = owners else { return Ok(()) };
-        let mut said = String::new();
-        for pause in PATIENCE {
+        let mut output = String::new();
+        for pause in LOOKUP_DELAYS_SECS {
             sleep(Duration::from_secs(pause)).await;
             let ended = self.runner.run(&Program::LookUpGroup(owners.clone())).await?;
             let line = format!("{}:", owners.group_name());
             if ended.succeeded() && ended.output.lines().any(|found| found.starts_with(&line)) {
                 return Ok(());
             }
-            said = match ended.code {
+            output = match ended.code {
                 Some(2) => "no such group".to_owned(),
-                _ => words(ended.last_line()),
+                _ => excerpt(ended.last_line()),
             };
         }
-        Err(ChangeError::Silent { group: owners.group_name().to_owned(), said })
+        Err(ChangeError::GroupLookup { group: owners.group_name().to_owned(), output })
     }
 }
 
@@ -344,31 +345,33 @@ impl<R: Runner, D: Directory> Ground<'_, R, D> {
 /// `AuthorizedKeysFile` lists them.
 ///
 /// # Errors
-/// [`ChangeError::Chosen`] if the drop-in would override that setting. Also fails if sshd cannot be queried.
+/// [`ChangeError::CustomKeysFile`] if the drop-in would override that setting. Also fails if sshd cannot be queried.
 pub async fn needs_drop_in(runner: &impl Runner, with_sssd: bool) -> Result<bool, ChangeError> {
-    let shown = shown(runner).await?;
-    match sshd::chosen(&shown) {
-        _ if with_sssd && !sshd::asks_pam(&shown) => Err(ChangeError::NoPam),
+    let shown = effective_sshd_config(runner).await?;
+    match sshd::custom_keys_file(&shown) {
+        _ if with_sssd && !sshd::uses_pam(&shown) => Err(ChangeError::NoPam),
         None => Ok(true),
-        Some(value) if !sshd::is_in_force(&shown) => Err(ChangeError::Chosen(words(value))),
+        Some(value) if !sshd::is_in_force(&shown) => Err(ChangeError::CustomKeysFile(excerpt(value))),
         Some(_) => Ok(false),
     }
 }
 
 /// Returns sshd's effective configuration.
-async fn shown(runner: &impl Runner) -> Result<String, ChangeError> {
+async fn effective_sshd_config(runner: &impl Runner) -> Result<String, ChangeError> {
     let shown = runner.run(&Program::ShowSshd).await?;
-    if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(words(shown.last_line()))) }
+    if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(excerpt(shown.last_line()))) }
 }
 
 /// Returns the rollback target when nothing has worked yet: the files found, unless an earlier run wrote them and died.
-fn before(sssd: &Found, sshd: &Found, wanted: &Wanted) -> Wanted {
-    let text = |found: &Found, file| found.ours().filter(|text| wanted.text(file) != Some(text)).map(str::to_owned);
-    Wanted { sssd: text(sssd, SetUpFile::Sssd).map(Zeroizing::new), sshd: text(sshd, SetUpFile::Sshd) }
+fn rollback_target(sssd: &ExistingFile, sshd: &ExistingFile, wanted: &ConfigContents) -> ConfigContents {
+    let text = |found: &ExistingFile, file| {
+        found.managed_text().filter(|text| wanted.text(file) != Some(text)).map(str::to_owned)
+    };
+    ConfigContents { sssd: text(sssd, ConfigFile::Sssd).map(Zeroizing::new), sshd: text(sshd, ConfigFile::Sshd) }
 }
 
-fn words(said: &str) -> String {
-    lucia_proto::base::text::shown(&said.chars().take(WORDS_MAX).collect::<String>())
+fn excerpt(output: &str) -> String {
+    lucia_proto::base::text::escape(&output.chars().take(EXCERPT_MAX).collect::<String>())
 }
 
 #[cfg(test)]

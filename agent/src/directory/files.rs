@@ -10,26 +10,26 @@ use zeroize::Zeroizing;
 use super::{sshd, sssd};
 use crate::host::etc::{self, EtcDir};
 use crate::host::root::Root;
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// Maximum size of either file; ours are under 4 KiB.
-const MAX: u64 = 64 * 1024;
+const FILE_SIZE_MAX: u64 = 64 * 1024;
 
 /// One of the two files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SetUpFile {
+pub enum ConfigFile {
     /// `/etc/sssd/sssd.conf`.
     Sssd,
     /// `/etc/ssh/sshd_config.d/10-lucia.conf`.
     Sshd,
 }
 
-impl SetUpFile {
+impl ConfigFile {
     /// Both files.
     pub const ALL: [Self; 2] = [Self::Sssd, Self::Sshd];
 
     /// Returns the file's directory, name and first line.
-    const fn row(self) -> (EtcDir, &'static str, &'static str) {
+    const fn layout(self) -> (EtcDir, &'static str, &'static str) {
         match self {
             Self::Sssd => (EtcDir::Sssd, "sssd.conf", sssd::MARK),
             Self::Sshd => (EtcDir::SshdConfig, sshd::NAME, sshd::MARK),
@@ -47,32 +47,32 @@ impl SetUpFile {
     /// Returns the file's path on a node.
     #[must_use]
     pub fn path(self) -> String {
-        let (dir, name, _) = self.row();
+        let (dir, name, _) = self.layout();
         format!("{}/{name}", dir.path())
     }
 }
 
 /// The contents of both files; `None` means that the file is absent.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ConfigContents {
     /// sssd's configuration.
     pub sssd: Option<Zeroizing<String>>,
     /// sshd's drop-in.
     pub sshd: Option<String>,
 }
 
-impl Wanted {
+impl ConfigContents {
     /// Returns the contents of one file.
     #[must_use]
-    pub fn text(&self, file: SetUpFile) -> Option<&str> {
+    pub fn text(&self, file: ConfigFile) -> Option<&str> {
         match file {
-            SetUpFile::Sssd => self.sssd.as_ref().map(|text| text.as_str()),
-            SetUpFile::Sshd => self.sshd.as_deref(),
+            ConfigFile::Sssd => self.sssd.as_ref().map(|text| text.as_str()),
+            ConfigFile::Sshd => self.sshd.as_deref(),
         }
     }
 }
 
-impl fmt::Debug for Wanted {
+impl fmt::Debug for ConfigContents {
     /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wanted").field("sssd", &self.sssd.is_some()).field("sshd", &self.sshd).finish()
@@ -81,7 +81,7 @@ impl fmt::Debug for Wanted {
 
 /// What exists at a file's path.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum ExistingFile {
     /// Nothing.
     Missing,
     /// A file that the agent wrote.
@@ -90,16 +90,16 @@ pub enum Found {
     Foreign,
 }
 
-impl Found {
+impl ExistingFile {
     /// Returns whether the file matches `text` exactly.
     #[must_use]
-    pub fn is(&self, text: Option<&str>) -> bool {
-        *self != Self::Foreign && self.ours() == text
+    pub fn has_contents(&self, text: Option<&str>) -> bool {
+        *self != Self::Foreign && self.managed_text() == text
     }
 
     /// Returns the contents if the agent wrote the file.
     #[must_use]
-    pub fn ours(&self) -> Option<&str> {
+    pub fn managed_text(&self) -> Option<&str> {
         match self {
             Self::Ours(text) => Some(text),
             _ => None,
@@ -109,27 +109,27 @@ impl Found {
 
 /// A file cannot be read or written.
 #[derive(Debug, Error)]
-pub enum FilesError {
+pub enum ConfigFileError {
     /// The file's directory cannot be used.
     #[error("cannot use the directory containing {}", .0.path())]
-    Dir(SetUpFile, #[source] DirError),
+    Dir(ConfigFile, #[source] DirError),
     /// The path exists but is not a regular file owned by root.
     #[error("{} is not a regular file owned by root, so it was left unchanged", .0.path())]
-    Read(SetUpFile, #[source] ReadError),
+    Read(ConfigFile, #[source] ReadError),
     /// The file holds a configuration that the agent did not write.
     #[error("{} was not written by the agent, so it was left unchanged", .0.path())]
-    Foreign(SetUpFile),
+    Foreign(ConfigFile),
     /// The file cannot be written.
     #[error("cannot write {}", .0.path())]
-    Write(SetUpFile, #[source] WriteError),
+    Write(ConfigFile, #[source] WriteError),
 }
 
-impl FilesError {
+impl ConfigFileError {
     /// Returns a one-line fix.
     #[must_use]
-    pub fn cure(&self) -> String {
-        let cure = match self {
-            Self::Dir(file, DirError::Missing { .. }) => file.row().0.cure(),
+    pub fn hint(&self) -> String {
+        let hint = match self {
+            Self::Dir(file, DirError::Missing { .. }) => file.layout().0.hint(),
             Self::Dir { .. } | Self::Read { .. } => "find out who changed it and correct it; the agent retries",
             Self::Foreign(file) => {
                 return format!(
@@ -142,21 +142,22 @@ impl FilesError {
                  run `systemctl restart lucia-node-agent`"
             }
         };
-        cure.to_owned()
+        hint.to_owned()
     }
 }
 
 /// Returns the file's directory, its name, and what exists there.
-fn look(root: &Root, file: SetUpFile) -> Result<(PrivateDir, FileName, Found), FilesError> {
-    let ((dir, name, mark), (_, widest)) = (file.row(), file.modes());
-    let dir = dir.open(root).map_err(|source| FilesError::Dir(file, source))?;
+fn open_and_read(root: &Root, file: ConfigFile) -> Result<(PrivateDir, FileName, ExistingFile), ConfigFileError> {
+    let ((dir, name, mark), (_, widest)) = (file.layout(), file.modes());
+    let dir = dir.open(root).map_err(|source| ConfigFileError::Dir(file, source))?;
     // Both are constants of this crate and valid file names.
     let name =
-        FileName::new(name).map_err(|_| FilesError::Dir(file, DirError::Missing { path: file.path().into() }))?;
-    let bytes = etc::read(&dir, &name, MAX, widest).map_err(|source| FilesError::Read(file, source))?;
-    let found = bytes.map(Zeroizing::new).map_or(Found::Missing, |bytes| match std::str::from_utf8(&bytes) {
-        Ok(text) if text.lines().next() == Some(mark) => Found::Ours(Zeroizing::new(text.to_owned())),
-        _ => Found::Foreign,
+        FileName::new(name).map_err(|_| ConfigFileError::Dir(file, DirError::Missing { path: file.path().into() }))?;
+    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest)
+        .map_err(|source| ConfigFileError::Read(file, source))?;
+    let found = bytes.map(Zeroizing::new).map_or(ExistingFile::Missing, |bytes| match std::str::from_utf8(&bytes) {
+        Ok(text) if text.lines().next() == Some(mark) => ExistingFile::Ours(Zeroizing::new(text.to_owned())),
+        _ => ExistingFile::Foreign,
     });
     Ok((dir, name, found))
 }
@@ -164,48 +165,49 @@ fn look(root: &Root, file: SetUpFile) -> Result<(PrivateDir, FileName, Found), F
 /// Returns what exists at the file's path.
 ///
 /// # Errors
-/// [`FilesError::Dir`], [`FilesError::Read`].
-pub fn find(root: &Root, file: SetUpFile) -> Result<Found, FilesError> {
-    look(root, file).map(|(_, _, found)| found)
+/// [`ConfigFileError::Dir`], [`ConfigFileError::Read`].
+pub fn read_existing(root: &Root, file: ConfigFile) -> Result<ExistingFile, ConfigFileError> {
+    open_and_read(root, file).map(|(_, _, found)| found)
 }
 
 /// Writes `text`, or removes the file if it is `None`. Never touches a file that the agent did not write.
 ///
 /// # Errors
-/// Any [`FilesError`]. The previous file remains, unless the state of the disk is uncertain.
-pub fn put(root: &Root, file: SetUpFile, text: Option<&str>) -> Result<(), FilesError> {
-    let (dir, name, found) = look(root, file)?;
-    if found == Found::Foreign {
-        return Err(FilesError::Foreign(file));
+/// Any [`ConfigFileError`]. The previous file remains, unless the state of the disk is uncertain.
+pub fn write_or_remove(root: &Root, file: ConfigFile, text: Option<&str>) -> Result<(), ConfigFileError> {
+    let (dir, name, found) = open_and_read(root, file)?;
+    if found == ExistingFile::Foreign {
+        return Err(ConfigFileError::Foreign(file));
     }
     let done = match text {
         Some(text) => dir.replace(&name, text.as_bytes(), file.modes().0),
         None => dir.remove(&name).map(drop),
     };
-    done.map_err(|source| FilesError::Write(file, source))
+    done.map_err(|source| ConfigFileError::Write(file, source))
 }
 
 /// Removes the agent's part of a file, and the file itself if nothing else is left. Returns whether it changed.
 ///
 /// # Errors
-/// Any [`FilesError`].
-pub fn take_back(root: &Root, file: SetUpFile) -> Result<bool, FilesError> {
-    let (dir, name, _) = look(root, file)?;
+/// Any [`ConfigFileError`].
+pub fn remove_managed_part(root: &Root, file: ConfigFile) -> Result<bool, ConfigFileError> {
+    let (dir, name, _) = open_and_read(root, file)?;
     let (mode, widest) = file.modes();
-    let bytes = etc::read(&dir, &name, MAX, widest).map_err(|source| FilesError::Read(file, source))?;
+    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest)
+        .map_err(|source| ConfigFileError::Read(file, source))?;
     let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Zeroizing::new) else {
         return Ok(false);
     };
     let rest = match file {
-        SetUpFile::Sssd => sssd::without_ours(&text),
-        SetUpFile::Sshd => sshd::without_ours(&text),
+        ConfigFile::Sssd => sssd::strip_managed_domain(&text),
+        ConfigFile::Sshd => sshd::strip_managed_lines(&text),
     };
     let done = match rest {
         Some(rest) if rest == *text => return Ok(false),
         Some(rest) => dir.replace(&name, rest.as_bytes(), mode),
         None => dir.remove(&name).map(drop),
     };
-    done.map(|()| true).map_err(|source| FilesError::Write(file, source))
+    done.map(|()| true).map_err(|source| ConfigFileError::Write(file, source))
 }
 
 /// `directory.json`: the last working contents of both files. Like the file it copies, it contains the reader's
@@ -219,16 +221,16 @@ struct StoredFiles {
 
 /// Returns the last working files, if any. An unreadable record counts as absent.
 #[must_use]
-pub fn kept(state: &State) -> Option<Wanted> {
-    let kept: StoredFiles = state.find_json(StateFile::Directory)?;
-    Some(Wanted { sssd: kept.sssd.map(Zeroizing::new), sshd: kept.sshd })
+pub fn load_last_working(state: &StateDir) -> Option<ConfigContents> {
+    let stored: StoredFiles = state.find_json(StateFile::Directory)?;
+    Some(ConfigContents { sssd: stored.sssd.map(Zeroizing::new), sshd: stored.sshd })
 }
 
 /// Records that these files work.
 ///
 /// # Errors
 /// [`StateError`].
-pub fn keep(state: &State, wanted: &Wanted) -> Result<(), StateError> {
-    let kept = StoredFiles { sssd: wanted.sssd.as_ref().map(|text| text.to_string()), sshd: wanted.sshd.clone() };
-    state.replace_json(StateFile::Directory, &kept)
+pub fn save_last_working(state: &StateDir, wanted: &ConfigContents) -> Result<(), StateError> {
+    let stored = StoredFiles { sssd: wanted.sssd.as_ref().map(|text| text.to_string()), sshd: wanted.sshd.clone() };
+    state.replace_json(StateFile::Directory, &stored)
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_daemon::reach::{Reach, Unreached};
+use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_proto::node::directory::DirectoryAccess;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -19,9 +19,9 @@ use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
 /// Timeout for the whole query, from name resolution to the last response.
-const LIMIT: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The part of that allowed for establishing TLS.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size. Members are not requested, so even the entry of a huge group is short.
 const ANSWER_MAX: usize = 64 * 1024;
 /// Maximum responses read for the search; normally there is one entry and the end of the search.
@@ -41,7 +41,7 @@ const ENUMERATED: u8 = 0x0a;
 const SEQUENCE: u8 = 0x30;
 
 /// This node's reader account and its password.
-pub struct Reader {
+pub struct ReaderAccount {
     /// The server and the account to bind as.
     pub access: DirectoryAccess,
     /// Its password.
@@ -55,14 +55,14 @@ pub enum LdapError {
     #[error("it is unreachable")]
     Reach(#[source] io::Error),
     /// No complete response arrived in time.
-    #[error("timed out after {} s", LIMIT.as_secs())]
+    #[error("timed out after {} s", QUERY_TIMEOUT.as_secs())]
     Timeout,
     /// The server's name cannot be matched against a certificate.
     #[error("its name cannot appear in a certificate")]
     Name,
     /// The response is malformed.
     #[error("its response is not LDAP")]
-    Form,
+    Malformed,
     /// The bind failed; result 49 means a wrong password.
     #[error("it rejects this node's reader account (LDAP result {0})")]
     Bind(u8),
@@ -77,7 +77,7 @@ pub trait Directory {
     ///
     /// # Errors
     /// [`LdapError`].
-    fn read(&self, reader: &Reader) -> impl Future<Output = Result<(), LdapError>>;
+    fn probe(&self, reader: &ReaderAccount) -> impl Future<Output = Result<(), LdapError>>;
 }
 
 /// LDAP over TLS, with the URI's host authenticated by the pinned root.
@@ -94,47 +94,54 @@ impl Ldaps {
 }
 
 impl Directory for Ldaps {
-    async fn read(&self, reader: &Reader) -> Result<(), LdapError> {
-        let asked = async {
+    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
+        let query = async {
             let (host, port) = (reader.access.uri.host(), reader.access.uri.port());
             let name = ServerName::try_from(host.to_owned()).map_err(|_| LdapError::Name)?;
             let connect = async |_, tcp| self.0.connect(name.clone(), tcp).await;
-            let stream = Reach::new(host, port).connect(CONNECT, connect).await;
+            let stream = Dialer::new(host, port).connect(CONNECT_TIMEOUT, connect).await;
             let mut stream = stream.map_err(|failure| match failure {
-                Unreached::Late => LdapError::Timeout,
-                Unreached::Name(source) | Unreached::Closed { source, .. } => LdapError::Reach(source),
-                Unreached::Unusable { error, .. } => LdapError::Reach(error),
+                ConnectError::TimedOut => LdapError::Timeout,
+                ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => LdapError::Reach(source),
+                ConnectError::Unusable { error, .. } => LdapError::Reach(error),
             })?;
-            ask(&mut stream, reader).await
+            bind_and_search(&mut stream, reader).await
         };
-        timeout(LIMIT, asked).await.unwrap_or(Err(LdapError::Timeout))
+        timeout(QUERY_TIMEOUT, query).await.unwrap_or(Err(LdapError::Timeout))
     }
 }
 
 /// Binds, reads the group's entry and unbinds.
-async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), reader: &Reader) -> Result<(), LdapError> {
+async fn bind_and_search(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    reader: &ReaderAccount,
+) -> Result<(), LdapError> {
     let access = &reader.access;
     // An empty password would be an anonymous bind that succeeds (RFC 4513 5.1.2).
     if reader.password.is_empty() {
         return Err(LdapError::Bind(53));
     }
-    let bind = [value(INTEGER, &[3]), value(OCTETS, access.bind_dn.as_str().as_bytes()), value(0x80, &reader.password)];
+    let bind = [
+        encode_element(INTEGER, &[3]),
+        encode_element(OCTETS, access.bind_dn.as_str().as_bytes()),
+        encode_element(0x80, &reader.password),
+    ];
     send(stream, 1, BIND_REQUEST, &bind.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
     match receive(stream, 1).await? {
         (BIND_RESPONSE, Some(0)) => {}
         (BIND_RESPONSE, Some(code)) => return Err(LdapError::Bind(code)),
-        _ => return Err(LdapError::Form),
+        _ => return Err(LdapError::Malformed),
     }
     let search = [
-        value(OCTETS, access.owner_group.as_str().as_bytes()),
+        encode_element(OCTETS, access.owner_group.as_str().as_bytes()),
         // Base scope, no alias dereferencing, at most one entry, ten seconds, types only.
-        value(ENUMERATED, &[0]),
-        value(ENUMERATED, &[0]),
-        value(INTEGER, &[1]),
-        value(INTEGER, &[10]),
-        value(0x01, &[0xff]),
-        value(0x87, b"objectClass"),
-        value(SEQUENCE, &value(OCTETS, b"cn")),
+        encode_element(ENUMERATED, &[0]),
+        encode_element(ENUMERATED, &[0]),
+        encode_element(INTEGER, &[1]),
+        encode_element(INTEGER, &[10]),
+        encode_element(0x01, &[0xff]),
+        encode_element(0x87, b"objectClass"),
+        encode_element(SEQUENCE, &encode_element(OCTETS, b"cn")),
     ];
     send(stream, 2, SEARCH_REQUEST, &search.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
     let mut shown = false;
@@ -148,14 +155,14 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), reader: &Reader
                 return if code == 0 && shown { Ok(()) } else { Err(LdapError::Group(code)) };
             }
             // Referrals are never followed (D-2).
-            _ => return Err(LdapError::Form),
+            _ => return Err(LdapError::Malformed),
         }
     }
-    Err(LdapError::Form)
+    Err(LdapError::Malformed)
 }
 
 /// Encodes one element: tag, length, content.
-fn value(tag: u8, content: &[u8]) -> Zeroizing<Vec<u8>> {
+fn encode_element(tag: u8, content: &[u8]) -> Zeroizing<Vec<u8>> {
     let mut out = Zeroizing::new(Vec::with_capacity(content.len() + 6));
     out.push(tag);
     match u8::try_from(content.len()) {
@@ -171,8 +178,9 @@ fn value(tag: u8, content: &[u8]) -> Zeroizing<Vec<u8>> {
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), id: u8, tag: u8, content: &[u8]) -> Result<(), LdapError> {
-    let both = Zeroizing::new([value(INTEGER, &[id]).as_slice(), value(tag, content).as_slice()].concat());
-    stream.write_all(&value(SEQUENCE, &both)).await.map_err(LdapError::Reach)?;
+    let both =
+        Zeroizing::new([encode_element(INTEGER, &[id]).as_slice(), encode_element(tag, content).as_slice()].concat());
+    stream.write_all(&encode_element(SEQUENCE, &both)).await.map_err(LdapError::Reach)?;
     stream.flush().await.map_err(LdapError::Reach)
 }
 
@@ -180,34 +188,36 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), id: u8, tag: u8, content: 
 async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<(u8, Option<u8>), LdapError> {
     let mut head = [0; 2];
     stream.read_exact(&mut head).await.map_err(LdapError::Reach)?;
-    let [SEQUENCE, first] = head else { return Err(LdapError::Form) };
+    let [SEQUENCE, first] = head else { return Err(LdapError::Malformed) };
     let length = match first {
         short @ 0..=0x7f => usize::from(short),
         // One to four length bytes; the indefinite form is rejected.
         long @ 0x81..=0x84 => {
             let mut bytes = [0; 4];
             let from = 4 - usize::from(long - 0x80);
-            let part = bytes.get_mut(from..).ok_or(LdapError::Form)?;
+            let part = bytes.get_mut(from..).ok_or(LdapError::Malformed)?;
             stream.read_exact(part).await.map_err(LdapError::Reach)?;
-            usize::try_from(u32::from_be_bytes(bytes)).map_err(|_| LdapError::Form)?
+            usize::try_from(u32::from_be_bytes(bytes)).map_err(|_| LdapError::Malformed)?
         }
-        _ => return Err(LdapError::Form),
+        _ => return Err(LdapError::Malformed),
     };
     if length > ANSWER_MAX {
-        return Err(LdapError::Form);
+        return Err(LdapError::Malformed);
     }
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await.map_err(LdapError::Reach)?;
-    let (INTEGER, number, rest) = element(&message).ok_or(LdapError::Form)? else { return Err(LdapError::Form) };
+    let (INTEGER, number, rest) = split_element(&message).ok_or(LdapError::Malformed)? else {
+        return Err(LdapError::Malformed);
+    };
     if number != [id] {
-        return Err(LdapError::Form);
+        return Err(LdapError::Malformed);
     }
-    let (tag, content, _controls) = element(rest).ok_or(LdapError::Form)?;
+    let (tag, content, _controls) = split_element(rest).ok_or(LdapError::Malformed)?;
     Ok((tag, if let [ENUMERATED, 1, code, ..] = content { Some(*code) } else { None }))
 }
 
 /// Splits the first element off `bytes`, returning its tag, its content and the rest.
-fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn split_element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     let (first, rest) = rest.split_first()?;
     let (length, rest) = match *first {

@@ -21,53 +21,53 @@ pub mod sssd;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::directory::DirectoryAccess;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 
-use self::files::Wanted;
-use self::ldap::Reader;
+use self::files::ConfigContents;
+use self::ldap::ReaderAccount;
 use crate::host::failed::{Failed, OrFailed as _};
 
 /// The directory settings in the worker's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Orders {
+pub enum DirectorySettings {
     /// No answer is available, so the current setup stays.
     #[default]
     Unknown,
     /// The fleet has no directory.
     None,
     /// The fleet has an LDAP directory.
-    Ldap(Box<Access>),
+    Ldap(Box<LdapSettings>),
 }
 
 /// The directory in an answer, and what its password is bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct LdapSettings {
     /// The server and the account to bind as.
     pub access: DirectoryAccess,
     /// The digest of the CSR that the answer is for.
     pub csr_sha256: Digest,
 }
 
-impl Access {
+impl LdapSettings {
     /// Decrypts the password and returns the reader.
     ///
     /// # Errors
     /// If the password cannot be decrypted.
-    pub fn open(&self, key: &NodeKey, node_id: &NodeId) -> Result<Reader, Failed> {
+    pub fn decrypt_reader(&self, key: &PrivateKey, node_id: &NodeId) -> Result<ReaderAccount, Failed> {
         let password = self.access.bind_password.open(key, node_id, &self.csr_sha256);
         let password = password.or_failed("cannot decrypt the reader password in the enrollment answer")?;
-        Ok(Reader { access: self.access.clone(), password })
+        Ok(ReaderAccount { access: self.access.clone(), password })
     }
 }
 
-impl Reader {
+impl ReaderAccount {
     /// Returns the files that these settings require. `root_file` is the path of the fleet's root certificate.
     ///
     /// # Errors
     /// [`sssd::RenderError`].
-    pub fn wanted(&self, root_file: &str) -> Result<Wanted, Failed> {
+    pub fn render_config(&self, root_file: &str) -> Result<ConfigContents, Failed> {
         let sssd = sssd::render(&self.access, &self.password, root_file);
         let sssd = sssd.or_failed("cannot build sssd's configuration from the enrollment answer")?;
-        Ok(Wanted { sssd: Some(sssd), sshd: Some(sshd::DROP_IN.to_owned()) })
+        Ok(ConfigContents { sssd: Some(sssd), sshd: Some(sshd::DROP_IN.to_owned()) })
     }
 }

@@ -29,33 +29,33 @@ pub fn includes_drop_ins(config: &str) -> bool {
 
 /// Returns what an administrator added to the drop-in, if anything.
 #[must_use]
-pub fn without_ours(text: &str) -> Option<String> {
+pub fn strip_managed_lines(text: &str) -> Option<String> {
     let theirs = text.split_inclusive('\n').filter(|line| !DROP_IN.lines().any(|ours| ours == line.trim_end()));
     Some(theirs.collect::<String>()).filter(|rest| !rest.trim().is_empty())
 }
 
 /// Returns one setting's value from `sshd -T` output.
-fn setting<'a>(shown: &'a str, name: &str) -> Option<&'a str> {
-    shown.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+fn setting<'a>(effective: &'a str, name: &str) -> Option<&'a str> {
+    effective.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
 /// Returns whether `sshd -T` output shows that the drop-in is in effect.
 #[must_use]
-pub fn is_in_force(shown: &str) -> bool {
-    setting(shown, "authorizedkeysfile").is_some_and(|value| value.split(' ').any(|place| place == KEYS))
+pub fn is_in_force(effective: &str) -> bool {
+    setting(effective, "authorizedkeysfile").is_some_and(|value| value.split(' ').any(|place| place == KEYS))
 }
 
 /// Returns whether sshd consults PAM, the only path by which sssd's access rules are enforced.
 #[must_use]
-pub fn asks_pam(shown: &str) -> bool {
-    setting(shown, "usepam") == Some("yes")
+pub fn uses_pam(effective: &str) -> bool {
+    setting(effective, "usepam") == Some("yes")
 }
 
 /// Returns the key locations that an administrator configured, while there is no drop-in yet. The drop-in would
 /// override them and so disable the keys of local accounts.
 #[must_use]
-pub fn chosen(shown: &str) -> Option<&str> {
-    let value = setting(shown, "authorizedkeysfile")?;
+pub fn custom_keys_file(effective: &str) -> Option<&str> {
+    let value = setting(effective, "authorizedkeysfile")?;
     (value != DEFAULT && value.strip_prefix(DEFAULT).and_then(|rest| rest.strip_prefix(' ')) != Some(KEYS))
         .then_some(value)
 }
@@ -66,7 +66,7 @@ mod tests {
 
     // spec: DI-3
     #[test]
-    fn the_drop_in_adds_a_place_and_takes_none_away() {
+    fn drop_in_adds_a_location_and_keeps_defaults() {
         assert!(DROP_IN.starts_with(MARK) && DROP_IN.ends_with('\n'));
         let settings: Vec<_> = DROP_IN.lines().filter(|line| !line.starts_with('#')).collect();
         let [setting] = settings[..] else { panic!("{settings:?}") };
@@ -74,10 +74,11 @@ mod tests {
     }
 
     #[test]
-    fn what_sshd_shows_tells_whether_it_counts() {
-        let shown = "port 22\nauthorizedkeysfile .ssh/authorized_keys /etc/ssh/lucia-authorized-keys/%u\nusepam yes\n";
-        assert!(is_in_force(shown));
-        assert!(asks_pam(shown) && !asks_pam("usepam no\n") && !asks_pam("usepamx yes\n"));
+    fn effective_config_shows_whether_drop_in_applies() {
+        let effective =
+            "port 22\nauthorizedkeysfile .ssh/authorized_keys /etc/ssh/lucia-authorized-keys/%u\nusepam yes\n";
+        assert!(is_in_force(effective));
+        assert!(uses_pam(effective) && !uses_pam("usepam no\n") && !uses_pam("usepamx yes\n"));
         for other in [
             "",
             "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2\n",
@@ -91,17 +92,17 @@ mod tests {
     /// Debian reads drop-ins before its own file, so ours would win over an administrator's line there.
     // spec: DI-13
     #[test]
-    fn places_that_an_administrator_chose_are_told_apart() {
+    fn custom_key_locations_are_detected() {
         for none in [
             "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2\n",
             "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2 /etc/ssh/lucia-authorized-keys/%u\n",
         ] {
-            assert_eq!(chosen(none), None);
+            assert_eq!(custom_keys_file(none), None);
         }
         for own in
             ["/etc/ssh/admin-keys/%u", "none", ".ssh/authorized_keys", "/etc/ssh/lucia-authorized-keys/%u /srv/%u"]
         {
-            assert_eq!(chosen(&format!("port 22\nauthorizedkeysfile {own}\nusepam yes\n")), Some(own));
+            assert_eq!(custom_keys_file(&format!("port 22\nauthorizedkeysfile {own}\nusepam yes\n")), Some(own));
         }
     }
 }

@@ -89,7 +89,7 @@ pub fn render(access: &DirectoryAccess, password: &[u8], root_file: &str) -> Res
         ("fallback_homedir", "/home/%u"),
         ("default_shell", "/bin/bash"),
     ];
-    written(&[
+    render_sections(&[
         ("sssd", &[("domains", "lucia")]),
         ("nss", &[("filter_users", SYSTEM_ACCOUNTS), ("filter_groups", SYSTEM_GROUPS)]),
         (DOMAIN, &domain),
@@ -97,7 +97,7 @@ pub fn render(access: &DirectoryAccess, password: &[u8], root_file: &str) -> Res
 }
 
 /// Renders these sections, provided that the text parses back to exactly the same sections.
-fn written(sections: &[(&'static str, &[(&'static str, &str)])]) -> Result<Zeroizing<String>, RenderError> {
+fn render_sections(sections: &[(&'static str, &[(&'static str, &str)])]) -> Result<Zeroizing<String>, RenderError> {
     let mut text = Zeroizing::new(format!("{MARK}\n"));
     for (section, settings) in sections {
         text.push_str(&format!("\n[{section}]\n"));
@@ -156,7 +156,7 @@ fn parse(text: &str) -> Result<Sections, &'static str> {
 
 /// Returns the configuration without the fleet's domain, or `None` if that was the only one.
 #[must_use]
-pub fn without_ours(text: &str) -> Option<String> {
+pub fn strip_managed_domain(text: &str) -> Option<String> {
     let header = format!("[{DOMAIN}]");
     if !text.lines().any(|line| line.trim() == header || line == MARK) {
         return Some(text.to_owned());

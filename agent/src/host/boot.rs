@@ -9,7 +9,7 @@ use super::failed::{Failed, OrFailed as _};
 use super::root::Root;
 
 /// Maximum size of these files, which hold one line each.
-const MAX: u64 = 4096;
+const FILE_SIZE_MAX: u64 = 4096;
 
 checked_text! {
     /// Identifies one installation (machine-id(5)).
@@ -34,7 +34,7 @@ impl MachineId {
 /// # Errors
 /// If the kernel does not provide one.
 pub fn boot_id(root: &Root) -> Result<BootId, Failed> {
-    parse(&root.boot_id())
+    parse_file(&root.boot_id())
 }
 
 /// Returns the machine id.
@@ -42,7 +42,7 @@ pub fn boot_id(root: &Root) -> Result<BootId, Failed> {
 /// # Errors
 /// If it is missing, empty or `uninitialized`.
 pub fn machine_id(root: &Root) -> Result<MachineId, Failed> {
-    parse(&root.machine_id())
+    parse_file(&root.machine_id())
 }
 
 /// Returns the first line of `/etc/hostname` that is not a comment, unchanged.
@@ -50,21 +50,21 @@ pub fn machine_id(root: &Root) -> Result<MachineId, Failed> {
 /// # Errors
 /// If the file cannot be read.
 pub fn hostname(root: &Root) -> Result<String, Failed> {
-    let text = read(&root.hostname())?;
+    let text = read_file(&root.hostname())?;
     let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(line.unwrap_or_default().to_owned())
 }
 
-fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, Failed> {
-    let text = read(path)?;
+fn parse_file<T: std::str::FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, Failed> {
+    let text = read_file(path)?;
     text.trim().parse().map_err(|expected| {
         let found: String = text.trim().chars().take(64).collect();
         Failed::new(format!("{} contains {found:?}; expected {expected}", path.display()))
     })
 }
 
-fn read(path: &Path) -> Result<String, Failed> {
-    super::read_text(path, MAX).or_failed(format!("cannot read {}", path.display()))
+fn read_file(path: &Path) -> Result<String, Failed> {
+    super::read_text(path, FILE_SIZE_MAX).or_failed(format!("cannot read {}", path.display()))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl EtcDir {
 
     /// Returns how an operator can create the directory if it is missing.
     #[must_use]
-    pub const fn cure(self) -> &'static str {
+    pub const fn hint(self) -> &'static str {
         match self {
             Self::Sssd => "install sssd-ldap, libnss-sss and libpam-sss, then run `systemctl restart lucia-node-agent`",
             Self::SshdConfig => "install openssh-server, then run `systemctl restart lucia-node-agent`",
@@ -48,11 +48,11 @@ impl EtcDir {
     /// # Errors
     /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
     pub fn open(self, root: &Root) -> Result<PrivateDir, DirError> {
-        walk(root, self.path())
+        open_checked(root, self.path())
     }
 }
 
-fn walk(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
+fn open_checked(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
     let mut at = PrivateDir::open(root.path(), RULES)?;
     for part in path.split('/').skip(1) {
         // These are all constants of this file and valid file names.
@@ -66,15 +66,15 @@ fn walk(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
 ///
 /// # Errors
 /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
-pub fn settings(root: &Root) -> Result<PrivateDir, DirError> {
-    walk(root, "/etc/lucia")
+pub fn open_settings_dir(root: &Root) -> Result<PrivateDir, DirError> {
+    open_checked(root, "/etc/lucia")
 }
 
 /// Reads a file that the agent wrote, if it exists. Rejects anything else at that path.
 ///
 /// # Errors
 /// [`ReadError`]: a link, a second name, another user's, too open, too long.
-pub fn read(dir: &PrivateDir, name: &FileName, max: u64, mode: u32) -> Result<Option<Vec<u8>>, ReadError> {
+pub fn read_managed_file(dir: &PrivateDir, name: &FileName, max: u64, mode: u32) -> Result<Option<Vec<u8>>, ReadError> {
     dir.read(name, max, FileRules { mode, owner: Owner::Us }).map(Loaded::found)
 }
 
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    fn made() -> Scratch {
+    fn scratch_with_dirs() -> Scratch {
         let scratch = Scratch::new();
         for dir in EtcDir::ALL {
             fs::create_dir_all(scratch.root().join(dir.path())).unwrap();
@@ -96,12 +96,12 @@ mod tests {
 
     // spec: KF-7 (D-7)
     #[test]
-    fn a_directory_that_others_can_write_to_is_refused_at_every_part_of_the_way() {
+    fn every_path_component_must_be_private() {
         for dir in EtcDir::ALL {
             let path = dir.path();
             let parts: Vec<_> = path.match_indices('/').skip(1).map(|(at, _)| &path[..at]).chain([path]).collect();
             for part in parts {
-                let scratch = made();
+                let scratch = scratch_with_dirs();
                 assert!(dir.open(&scratch.root()).is_ok());
                 let at = scratch.root().join(part);
                 for mode in [0o777, 0o775, 0o1777, 0o2755] {

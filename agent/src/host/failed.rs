@@ -29,21 +29,21 @@ impl Failed {
     }
 
     /// Wraps `error` with what was being attempted.
-    pub fn of(what: impl Into<Cow<'static, str>>, error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub fn with_context(what: impl Into<Cow<'static, str>>, error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         InContext { what: what.into(), source: error.into() }.into()
     }
 
     /// Converts this into the exit status for a configuration error.
     #[must_use]
-    pub fn config(self) -> Exit {
-        Exit::with(exit::CONFIG, &*self)
+    pub fn into_config_exit(self) -> Exit {
+        Exit::from_error(exit::CONFIG, &*self)
     }
 
     /// Returns whether the contents of the state directory are now uncertain.
     #[must_use]
-    pub fn is_doubtful(&self) -> bool {
+    pub fn disk_state_unknown(&self) -> bool {
         let mut causes = std::iter::successors(Some(&**self), |&error| error.source());
-        causes.any(|error| error.is::<Crashed>() || error.downcast_ref().is_some_and(StateError::is_doubtful))
+        causes.any(|error| error.is::<Crashed>() || error.downcast_ref().is_some_and(StateError::disk_state_unknown))
     }
 }
 
@@ -75,7 +75,7 @@ impl From<Failed> for Box<dyn Error + Send + Sync> {
 
 impl From<Failed> for Exit {
     fn from(failed: Failed) -> Self {
-        Self::with(exit::FAILED, &*failed)
+        Self::from_error(exit::FAILED, &*failed)
     }
 }
 
@@ -83,10 +83,10 @@ impl From<Failed> for Exit {
 ///
 /// # Errors
 /// The same error, if the contents of the disk are now uncertain.
-pub fn tolerate(error: impl Into<Failed>) -> Result<(), Failed> {
+pub fn tolerate_write_error(error: impl Into<Failed>) -> Result<(), Failed> {
     let error = error.into();
-    tracing::warn!("{}", super::chain(&*error));
-    if error.is_doubtful() { Err(error) } else { Ok(()) }
+    tracing::warn!("{}", super::error_chain(&*error));
+    if error.disk_state_unknown() { Err(error) } else { Ok(()) }
 }
 
 /// Adds context to an error.
@@ -100,7 +100,7 @@ pub trait OrFailed<T> {
 
 impl<T, E: Into<Box<dyn Error + Send + Sync>>> OrFailed<T> for Result<T, E> {
     fn or_failed(self, what: impl Into<Cow<'static, str>>) -> Result<T, Failed> {
-        self.map_err(|error| Failed::of(what, error))
+        self.map_err(|error| Failed::with_context(what, error))
     }
 }
 
@@ -109,14 +109,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_to_be_done_stands_before_its_cause_and_doubt_is_found_below_it() {
+    fn context_precedes_cause_and_preserves_disk_uncertainty() {
         let unsure = StateError::Crashed(Crashed { step: "s" });
         let failed = Err::<(), _>(unsure).or_failed("first");
         let failed = failed.or_failed("second").unwrap_err();
-        assert!(failed.is_doubtful());
-        let told = crate::host::chain(&*failed);
-        assert!(told.starts_with("second: first: "), "{told}");
-        assert!(!Failed::from(StateError::ReadOnly).is_doubtful());
-        assert!(!Failed::new("nothing below").is_doubtful());
+        assert!(failed.disk_state_unknown());
+        let message = crate::host::error_chain(&*failed);
+        assert!(message.starts_with("second: first: "), "{message}");
+        assert!(!Failed::from(StateError::ReadOnly).disk_state_unknown());
+        assert!(!Failed::new("nothing below").disk_state_unknown());
     }
 }

@@ -16,7 +16,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-pub use lucia_proto::base::text::chain;
+pub use lucia_proto::base::text::error_chain;
 
 /// Reads up to `max` bytes of a file.
 ///

@@ -12,7 +12,7 @@ const SHORT: Duration = Duration::from_secs(60);
 /// One run of the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Run {
+pub struct DaemonRun {
     /// The boot in which it ran.
     pub boot_id: BootId,
     /// When it began, in seconds since boot.
@@ -25,10 +25,10 @@ pub struct Run {
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct End {
+pub struct RunExit {
     /// The boot in which it ran.
     pub boot_id: BootId,
-    /// See [`Run::began`].
+    /// See [`DaemonRun::began`].
     pub began: u64,
     /// When it ended, in seconds since boot; `None` if the daemon could not record that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,10 +42,10 @@ pub struct End {
     pub times: u32,
 }
 
-impl End {
+impl RunExit {
     /// Records that `run` ends now. `before` is the previous end in the status that it left.
     #[must_use]
-    pub fn of(run: &Run, before: Option<&Self>, since_boot: Duration, exit: u8, what: String) -> Self {
+    pub fn new(run: &DaemonRun, before: Option<&Self>, since_boot: Duration, exit: u8, what: String) -> Self {
         let at = since_boot.as_secs();
         let short = at.saturating_sub(run.began) < SHORT.as_secs();
         let times =
@@ -61,17 +61,17 @@ impl End {
 
     /// Returns how the last run in this boot ended, for the next run: as it recorded, or without a record.
     #[must_use]
-    pub fn before(run: Option<&Run>, ended: Option<&Self>, boot: &BootId) -> Option<Self> {
+    pub fn previous(run: Option<&DaemonRun>, ended: Option<&Self>, boot: &BootId) -> Option<Self> {
         let noted = ended.filter(|end| end.boot_id == *boot);
         let run = run.filter(|run| run.boot_id == *boot);
         match (noted, run) {
-            (Some(end), Some(run)) if end.began < run.began => Some(Self::unsaid(run, end.times)),
-            (None, Some(run)) => Some(Self::unsaid(run, 0)),
+            (Some(end), Some(run)) if end.began < run.began => Some(Self::unrecorded(run, end.times)),
+            (None, Some(run)) => Some(Self::unrecorded(run, 0)),
             (noted, _) => noted.cloned(),
         }
     }
 
-    fn unsaid(run: &Run, times: u32) -> Self {
+    fn unrecorded(run: &DaemonRun, times: u32) -> Self {
         let what = "it was killed or crashed".to_owned();
         Self { boot_id: run.boot_id.clone(), began: run.began, at: None, exit: None, what, times: times + 1 }
     }
@@ -85,17 +85,17 @@ mod tests {
         format!("{}-0000-4000-8000-000000000000", digit.to_string().repeat(8)).parse().unwrap()
     }
 
-    fn run(began: u64) -> Run {
-        Run { boot_id: boot('a'), began, heartbeat: None }
+    fn run(began: u64) -> DaemonRun {
+        DaemonRun { boot_id: boot('a'), began, heartbeat: None }
     }
 
-    fn end(began: u64, before: Option<&End>, at: u64, exit: u8) -> End {
-        End::of(&run(began), before, Duration::from_secs(at), exit, "why".into())
+    fn end(began: u64, before: Option<&RunExit>, at: u64, exit: u8) -> RunExit {
+        RunExit::new(&run(began), before, Duration::from_secs(at), exit, "why".into())
     }
 
     // spec: AG-281
     #[test]
-    fn ends_soon_after_the_start_are_counted_until_one_lasts_or_was_wanted() {
+    fn quick_exits_count_until_a_long_or_clean_run() {
         let first = end(100, None, 101, 78);
         let second = end(106, Some(&first), 107, 78);
         assert_eq!((first.times, second.times), (1, 2));
@@ -103,18 +103,19 @@ mod tests {
         assert_eq!(end(112, Some(&second), 112 + 60, 1).times, 1, "it ran for a minute");
         let stopped = end(112, Some(&second), 113, 0);
         assert!(!stopped.is_failure() && end(120, Some(&stopped), 121, 1).times == 1);
-        let other = End { boot_id: boot('b'), ..second };
+        let other = RunExit { boot_id: boot('b'), ..second };
         assert_eq!(end(112, Some(&other), 113, 1).times, 1, "that was before a reboot");
     }
 
     // spec: AG-281
     #[test]
-    fn a_run_that_left_no_word_was_killed() {
-        let before =
-            |began: Option<u64>, ended: Option<&End>, digit| End::before(began.map(run).as_ref(), ended, &boot(digit));
-        let said = end(100, None, 101, 0);
+    fn run_without_exit_record_counts_as_killed() {
+        let before = |began: Option<u64>, ended: Option<&RunExit>, digit| {
+            RunExit::previous(began.map(run).as_ref(), ended, &boot(digit))
+        };
+        let recorded = end(100, None, 101, 0);
         assert_eq!(before(None, None, 'a'), None);
-        assert_eq!(before(Some(100), Some(&said), 'a'), Some(said.clone()));
+        assert_eq!(before(Some(100), Some(&recorded), 'a'), Some(recorded.clone()));
         let killed = before(Some(100), None, 'a').unwrap();
         assert_eq!((killed.exit, killed.times, killed.began), (None, 1, 100));
         // The previous run's end is not attributed to this one.
@@ -123,6 +124,6 @@ mod tests {
         // It ended before it wrote a status.
         let early = end(300, None, 301, 78);
         assert_eq!(before(Some(200), Some(&early), 'a'), Some(early));
-        assert_eq!(before(Some(100), Some(&said), 'b'), None, "another boot tells nothing");
+        assert_eq!(before(Some(100), Some(&recorded), 'b'), None, "another boot tells nothing");
     }
 }

@@ -22,7 +22,7 @@ const LEASE: &str = ".lease";
 /// Mode of every file here.
 const MODE: u32 = 0o600;
 /// Maximum pending files that a crash can leave; any beyond that are not ours.
-const LEFTOVERS: usize = 256;
+const LEFTOVERS_MAX: usize = 256;
 
 /// The table of state files, with each one's name and maximum size.
 macro_rules! state_files {
@@ -42,7 +42,7 @@ macro_rules! state_files {
             }
 
             /// Returns the maximum size in bytes.
-            pub(super) const fn max(self) -> u64 {
+            pub(super) const fn max_size(self) -> u64 {
                 match self { $(Self::$file => $max,)* }
             }
         }
@@ -90,7 +90,7 @@ impl StateFile {
         })
     }
 
-    const fn cure(self) -> &'static str {
+    const fn hint(self) -> &'static str {
         match self {
             Self::Installation => "discover and approve this machine again",
             Self::Installed => "restore it from a backup, or run `lucia-node-agent leave --force` and join again",
@@ -101,9 +101,9 @@ impl StateFile {
     /// Serializes a value for this file.
     ///
     /// # Errors
-    /// [`StateError::Form`], which is a bug in the agent.
-    pub fn text(self, value: &impl Serialize) -> Result<Zeroizing<String>, StateError> {
-        json::to_string(value).map(Zeroizing::new).map_err(|source| StateError::Form(self, source))
+    /// [`StateError::Malformed`], which is a bug in the agent.
+    pub fn to_json(self, value: &impl Serialize) -> Result<Zeroizing<String>, StateError> {
+        json::to_string(value).map(Zeroizing::new).map_err(|source| StateError::Malformed(self, source))
     }
 
     pub(super) fn name(self) -> Result<FileName, StateError> {
@@ -127,8 +127,8 @@ pub enum StateError {
     #[error("cannot write the agent's state")]
     Write(#[source] WriteError),
     /// A file has unexpected contents, or a value cannot be serialized.
-    #[error("{} is damaged; {}", .0.as_str(), .0.cure())]
-    Form(StateFile, #[source] JsonError),
+    #[error("{} is damaged; {}", .0.as_str(), .0.hint())]
+    Malformed(StateFile, #[source] JsonError),
     /// A test simulated a crash between two steps.
     #[error(transparent)]
     Crashed(#[from] Crashed),
@@ -144,12 +144,14 @@ impl StateError {
     /// Returns whether the contents of the disk are now uncertain. If so, the writer exits and the next start reads
     /// what is really there.
     #[must_use]
-    pub fn is_doubtful(&self) -> bool {
+    pub fn disk_state_unknown(&self) -> bool {
         matches!(
             self,
             Self::Crashed(_)
                 | Self::Write(
-                    WriteError::Unsure { .. } | WriteError::Failed { doing: "sync", .. } | WriteError::Crashed { .. }
+                    WriteError::NotDurable { .. }
+                        | WriteError::Failed { doing: "sync", .. }
+                        | WriteError::Crashed { .. }
                 )
         )
     }
@@ -157,23 +159,23 @@ impl StateError {
 
 /// The state directory, opened for reading or locked for writing.
 #[derive(Debug)]
-pub struct State {
+pub struct StateDir {
     dir: PrivateDir,
     lease: Option<Lease>,
 }
 
-impl State {
+impl StateDir {
     /// Opens the existing directory for reading.
     ///
     /// # Errors
     /// [`StateError::Dir`], or [`StateError::Read`] for a file that a newer agent wrote.
     pub fn open(root: &Root) -> Result<Self, StateError> {
         let dir = PrivateDir::open(&root.state(), DirRules::private()).map_err(StateError::Dir)?;
-        Self { dir, lease: None }.known()
+        Self { dir, lease: None }.reject_newer_format()
     }
 
     /// Fails if a newer agent has written to the directory. Unreadable files are left for their readers to report.
-    fn known(self) -> Result<Self, StateError> {
+    fn reject_newer_format(self) -> Result<Self, StateError> {
         for file in StateFile::ALL.iter().copied() {
             if let Err(error @ StateError::Read(ReadError::Newer { .. })) = self.read(file) {
                 return Err(error);
@@ -182,43 +184,43 @@ impl State {
         Ok(self)
     }
 
-    /// Creates the directory if needed and locks it against other agent processes. `who` is shown to any that tries to
+    /// Creates the directory if needed and locks it against other agent processes. `subcommand` is shown to any that tries to
     /// lock it.
     ///
     /// # Errors
     /// [`StateError::Dir`] or [`StateError::Lease`].
-    pub fn hold(root: &Root, who: &str) -> Result<Self, StateError> {
+    pub fn lock(root: &Root, subcommand: &str) -> Result<Self, StateError> {
         if let Some(parent) = root.state().parent() {
             // If this fails, the error is reported below, with the path.
             let _ = std::fs::create_dir_all(parent);
         }
-        Self::take(PrivateDir::create(&root.state(), DirRules::private()).map_err(StateError::Dir)?, who)
+        Self::lock_dir(PrivateDir::create(&root.state(), DirRules::private()).map_err(StateError::Dir)?, subcommand)
     }
 
     /// Locks a directory that is already open.
     ///
     /// # Errors
     /// [`StateError::Lease`], [`StateError::Write`], or [`StateError::Read`] for a file that a newer agent wrote.
-    pub fn take(dir: PrivateDir, who: &str) -> Result<Self, StateError> {
+    pub fn lock_dir(dir: PrivateDir, subcommand: &str) -> Result<Self, StateError> {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        let holder = format!("pid {} lucia-node-agent {who}", std::process::id());
-        let lease = Lease::take(&dir, &name, MARKER, &holder).map_err(StateError::Lease)?;
-        dir.remove_leftovers(LEFTOVERS).map_err(StateError::Write)?;
-        Self { dir, lease: Some(lease) }.known()
+        let owner = format!("pid {} lucia-node-agent {subcommand}", std::process::id());
+        let lease = Lease::take(&dir, &name, MARKER, &owner).map_err(StateError::Lease)?;
+        dir.remove_leftovers(LEFTOVERS_MAX).map_err(StateError::Write)?;
+        Self { dir, lease: Some(lease) }.reject_newer_format()
     }
 
     /// Returns the subcommand that has locked the directory (`managed-run`, `discover`, ...), if any. Takes no lock.
     ///
     /// # Errors
     /// [`StateError::Dir`] or [`StateError::Lease`].
-    pub fn holder(root: &Root) -> Result<Option<String>, StateError> {
+    pub fn lock_owner(root: &Root) -> Result<Option<String>, StateError> {
         let dir = match PrivateDir::open(&root.state(), DirRules::private()) {
             Err(DirError::Missing { .. }) => return Ok(None),
             opened => opened.map_err(StateError::Dir)?,
         };
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        let holder = Lease::holder(&dir, &name, lives).map_err(StateError::Lease)?;
-        Ok(holder.map(|holder| holder.rsplit(' ').next().unwrap_or_default().to_owned()))
+        let owner = Lease::current_process(&dir, &name, process_exists).map_err(StateError::Lease)?;
+        Ok(owner.map(|owner| owner.rsplit(' ').next().unwrap_or_default().to_owned()))
     }
 
     /// Returns whether a key was ever written here.
@@ -254,32 +256,32 @@ impl State {
     /// # Errors
     /// [`StateError::Read`] if something else exists under its name.
     pub fn read(&self, file: StateFile) -> Result<Option<Vec<u8>>, StateError> {
-        let loaded = self.dir.read_as(&file.name()?, file.max(), FileRules::private(), file.format());
+        let loaded = self.dir.read_as(&file.name()?, file.max_size(), FileRules::private(), file.format());
         loaded.map(Loaded::found).map_err(StateError::Read)
     }
 
     /// Reads a JSON file, if it exists.
     ///
     /// # Errors
-    /// [`StateError::Read`], or [`StateError::Form`] for unexpected contents.
+    /// [`StateError::Read`], or [`StateError::Malformed`] for unexpected contents.
     pub fn read_json<T: DeserializeOwned>(&self, file: StateFile) -> Result<Option<T>, StateError> {
         let Some(bytes) = self.read(file)?.map(Zeroizing::new) else { return Ok(None) };
         let value = json::from_slice(&bytes, bytes.len(), JSON_DEPTH_MAX);
-        value.map(Some).map_err(|source| StateError::Form(file, source))
+        value.map(Some).map_err(|source| StateError::Malformed(file, source))
     }
 
     /// Reads a JSON file that can be recovered, treating an unreadable one as absent.
     pub fn find_json<T: DeserializeOwned>(&self, file: StateFile) -> Option<T> {
-        let told = |error: &StateError| tracing::warn!("ignoring {}: {}", file.as_str(), super::chain(error));
-        self.read_json(file).inspect_err(told).ok().flatten()
+        let warn = |error: &StateError| tracing::warn!("ignoring {}: {}", file.as_str(), super::error_chain(error));
+        self.read_json(file).inspect_err(warn).ok().flatten()
     }
 
-    /// Replaces a JSON file as [`State::replace`] does.
+    /// Replaces a JSON file as [`StateDir::replace`] does.
     ///
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace_json(&self, file: StateFile, value: &impl Serialize) -> Result<(), StateError> {
-        self.replace(file, file.text(value)?.as_bytes())
+        self.replace(file, file.to_json(value)?.as_bytes())
     }
 
     /// Replaces a file atomically: a crash leaves either the old or the new contents.
@@ -321,10 +323,10 @@ impl State {
     ///
     /// # Errors
     /// [`StateError::Read`], [`StateError::Write`], [`StateError::ReadOnly`], [`StateError::Name`].
-    pub fn put_aside(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
+    pub fn save_key_backup(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
         let name = FileName::new(name).map_err(|_| StateError::Name)?;
-        match self.writable()?.read(&name, StateFile::Key.max(), FileRules::private()).map_err(StateError::Read)? {
-            Loaded::Found(there) if there == bytes => Ok(()),
+        match self.writable()?.read(&name, StateFile::Key.max_size(), FileRules::private()).map_err(StateError::Read)? {
+            Loaded::Found(existing) if existing == bytes => Ok(()),
             _ => self.dir.create_new(&name, bytes, MODE).map_err(StateError::Write),
         }
     }
@@ -343,13 +345,13 @@ impl State {
         }
     }
 
-    /// Removes every non-hidden file except `kept`, whichever of our programs wrote it.
+    /// Removes every non-hidden file except `except`, whichever of our programs wrote it.
     ///
     /// # Errors
     /// [`StateError::Dir`], [`StateError::Write`], [`StateError::ReadOnly`].
-    pub fn remove_all_but(&self, kept: &[StateFile]) -> Result<(), StateError> {
-        for name in self.writable()?.list(LEFTOVERS).map_err(StateError::Dir)? {
-            if !kept.iter().any(|file| file.as_str() == name.as_str()) {
+    pub fn remove_all_but(&self, except: &[StateFile]) -> Result<(), StateError> {
+        for name in self.writable()?.list(LEFTOVERS_MAX).map_err(StateError::Dir)? {
+            if !except.iter().any(|file| file.as_str() == name.as_str()) {
                 self.dir.remove(&name).map_err(StateError::Write)?;
             }
         }
@@ -371,8 +373,8 @@ impl State {
 }
 
 /// Returns whether the process named in the lease may still exist. A reused process id counts as existing.
-fn lives(holder: &str) -> bool {
-    let pid = holder.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
+fn process_exists(owner: &str) -> bool {
+    let pid = owner.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
     pid.is_none_or(|pid| kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH))
 }
 
@@ -386,26 +388,26 @@ mod tests {
     fn one_process_writes_and_a_reader_cannot() {
         let scratch = Scratch::new();
         let root = scratch.root();
-        let state = State::hold(&root, "managed-run").unwrap();
+        let state = StateDir::lock(&root, "managed-run").unwrap();
         state.replace(StateFile::Csr, b"x").unwrap();
-        let refused = State::hold(&root, "discover").unwrap_err();
-        let text = crate::host::chain(&refused);
+        let refused = StateDir::lock(&root, "discover").unwrap_err();
+        let text = crate::host::error_chain(&refused);
         assert!(text.contains("managed-run"), "{text}");
-        assert_eq!(State::holder(&root).unwrap().as_deref(), Some("managed-run"));
-        let reader = State::open(&root).unwrap();
+        assert_eq!(StateDir::lock_owner(&root).unwrap().as_deref(), Some("managed-run"));
+        let reader = StateDir::open(&root).unwrap();
         assert_eq!(reader.read(StateFile::Csr).unwrap().unwrap(), b"x");
         assert!(matches!(reader.replace(StateFile::Csr, b"y"), Err(StateError::ReadOnly)));
         drop(state);
-        assert_eq!(State::holder(&root).unwrap(), None);
+        assert_eq!(StateDir::lock_owner(&root).unwrap(), None);
     }
 
     // spec: AG-3
     #[test]
-    fn modes_links_and_sizes_are_held() {
+    fn modes_links_and_sizes_are_enforced() {
         use std::os::unix::fs::PermissionsExt as _;
         let scratch = Scratch::new();
         let root = scratch.root();
-        let state = State::hold(&root, "test").unwrap();
+        let state = StateDir::lock(&root, "test").unwrap();
         state.create_new(StateFile::Key, b"secret").unwrap();
         let path = root.state().join("node.key");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
@@ -421,39 +423,39 @@ mod tests {
 
     // spec: AG-3
     #[test]
-    fn a_directory_that_is_not_the_agents_alone_is_refused() {
+    fn directory_open_to_others_is_refused() {
         use std::os::unix::fs::PermissionsExt as _;
         for mode in [0o701, 0o710, 0o755, 0o1700] {
             let scratch = Scratch::new();
             let root = scratch.root();
-            drop(State::hold(&root, "test").unwrap());
+            drop(StateDir::lock(&root, "test").unwrap());
             std::fs::set_permissions(root.state(), std::fs::Permissions::from_mode(mode)).unwrap();
-            assert!(matches!(State::open(&root), Err(StateError::Dir(_))), "{mode:o}");
-            assert!(matches!(State::hold(&root, "test"), Err(StateError::Dir(_))), "{mode:o}");
+            assert!(matches!(StateDir::open(&root), Err(StateError::Dir(_))), "{mode:o}");
+            assert!(matches!(StateDir::lock(&root, "test"), Err(StateError::Dir(_))), "{mode:o}");
         }
         let (scratch, outside) = (Scratch::new(), Scratch::new());
         let root = scratch.root();
-        drop(State::hold(&outside.root(), "test").unwrap());
+        drop(StateDir::lock(&outside.root(), "test").unwrap());
         std::fs::create_dir_all(root.state().parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(outside.root().state(), root.state()).unwrap();
-        assert!(matches!(State::open(&root), Err(StateError::Dir(_))), "a link");
-        assert!(matches!(State::hold(&root, "test"), Err(StateError::Dir(_))), "a link");
+        assert!(matches!(StateDir::open(&root), Err(StateError::Dir(_))), "a link");
+        assert!(matches!(StateDir::lock(&root, "test"), Err(StateError::Dir(_))), "a link");
     }
 
     // spec: OR-441
     #[test]
-    fn a_file_of_a_newer_agent_is_refused_by_name() {
+    fn file_from_newer_agent_is_refused_by_name() {
         for file in StateFile::ALL.iter().copied() {
             let scratch = Scratch::new();
             let root = scratch.root();
             let put = |format: u64| {
-                let state = State::hold(&root, "test").unwrap();
+                let state = StateDir::lock(&root, "test").unwrap();
                 let text = format!(r#"{{"schemaVersion":{format},"later":[]}}"#);
                 state.replace(file, text.as_bytes()).unwrap();
             };
             put(file.format().known());
             put(file.format().known() + 1);
-            for refused in [State::open(&root), State::hold(&root, "test")] {
+            for refused in [StateDir::open(&root), StateDir::lock(&root, "test")] {
                 let Err(StateError::Read(ReadError::Newer { path, found, known })) = refused else {
                     panic!("{file:?}")
                 };

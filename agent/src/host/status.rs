@@ -9,7 +9,7 @@ use lucia_durable::{DirRules, FileRules, PrivateDir};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::counted;
+use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::DirectoryReport;
 use lucia_proto::orders::owner::OwnerName;
@@ -18,13 +18,13 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
 use super::root::Root;
-use super::run::{End, Run};
-use super::state::{State, StateFile};
+use super::run::{DaemonRun, RunExit};
+use super::state::{StateDir, StateFile};
 
 /// What the agent is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Doing {
+pub enum AgentPhase {
     /// No status has been reported yet.
     #[default]
     Starting,
@@ -67,7 +67,7 @@ pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: it has rebooted an
 /// The kind of problem that blocks a call, if that affects which of several problems is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Reason {
+pub enum RefusalReason {
     /// A certificate is not valid according to this machine's clock.
     Clock,
     /// The controller refuses the identity without giving a reason.
@@ -79,7 +79,7 @@ pub enum Reason {
 /// The latest refusal of a call, kept until that call succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Refusal {
+pub struct CallRefusal {
     /// When it was refused, by the agent's own clock.
     pub at: UnixTime,
     /// When the call first failed, by the same clock. Older agents do not write this.
@@ -89,17 +89,18 @@ pub struct Refusal {
     pub call: String,
     /// The kind of problem, if it matters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<Reason>,
+    pub reason: Option<RefusalReason>,
     /// The error, in one line.
     pub what: String,
     /// The fix, in one line.
-    pub cure: String,
+    #[serde(rename = "cure")]
+    pub hint: String,
 }
 
 /// A mismatch between the machine's hostname and its name in the fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct OtherName {
+pub struct NameMismatch {
     /// The name in `/etc/hostname`, truncated.
     pub machine: String,
     /// The name in its certificate.
@@ -123,10 +124,10 @@ pub enum NameState {
     Approved,
 }
 
-impl OtherName {
+impl NameMismatch {
     /// Describes the mismatch and its fix.
     #[must_use]
-    pub fn sentence(&self) -> String {
+    pub fn describe(&self) -> String {
         let Self { machine, fleet, approved, standing } = self;
         let known = approved.as_ref().unwrap_or(fleet);
         let goes_on = format!("the node is still {fleet}");
@@ -154,7 +155,7 @@ pub const ORDERS_SHOWN: usize = 16;
 /// An order and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct OrderSeen {
+pub struct RecentOrder {
     /// The code that owners type to sign it.
     pub code: VerificationCode,
     /// The kind; `None` if it cannot be parsed.
@@ -191,15 +192,15 @@ pub struct OwnersStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_refused: Option<String>,
     /// Recent orders, oldest first.
-    pub orders: Vec<OrderSeen>,
+    pub orders: Vec<RecentOrder>,
 }
 
 /// Everything that `status` shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Status {
+pub struct AgentStatus {
     /// What the agent is doing.
-    pub doing: Doing,
+    pub doing: AgentPhase,
     /// This node's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
@@ -211,7 +212,7 @@ pub struct Status {
     pub hostname: Option<Hostname>,
     /// The machine's hostname, if it differs from its name in the fleet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub other_name: Option<OtherName>,
+    pub other_name: Option<NameMismatch>,
     /// The controller's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
@@ -254,13 +255,13 @@ pub struct Status {
     pub clock_offset_seconds: Option<i64>,
     /// Current refusals, at most one per call, sorted by call name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub refusals: Vec<Refusal>,
+    pub refusals: Vec<CallRefusal>,
     /// The daemon run that wrote this. Omitted from the persistent copy, which therefore refers to no boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run: Option<Run>,
+    pub run: Option<DaemonRun>,
     /// How the last run ended, until a later run has a heartbeat accepted. Omitted from the persistent copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<End>,
+    pub ended: Option<RunExit>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
@@ -273,28 +274,28 @@ const CLOCK_NOISE: u64 = 60;
 
 /// Returns an error's two outermost causes, without the details that vary each time (an address, a time).
 #[must_use]
-pub fn gist(what: &str) -> &str {
+pub fn error_gist(what: &str) -> &str {
     what.match_indices(": ").nth(1).and_then(|(at, _)| what.get(..at)).unwrap_or(what)
 }
 
-impl Status {
+impl AgentStatus {
     /// Returns the part that survives a reboot.
-    fn lasting(&self) -> Self {
+    fn persistent_part(&self) -> Self {
         Self { run: None, ended: None, ssh_removed: BTreeSet::new(), ..self.clone() }
     }
 
     /// Returns whether `other` differs in more than what changes with every heartbeat or attempt.
-    fn differs_for_long(&self, other: &Self) -> bool {
+    fn needs_persisting(&self, other: &Self) -> bool {
         let lasting = |status: &Self| {
             let mut status =
-                Self { last_heartbeat: None, heartbeats: 0, clock_offset_seconds: None, ..status.lasting() };
+                Self { last_heartbeat: None, heartbeats: 0, clock_offset_seconds: None, ..status.persistent_part() };
             // Sending orders that are refused must not cause disk writes.
             if let Some(owners) = &mut status.owners {
                 owners.orders.retain(|order| order.refused.is_none());
             }
             for refusal in &mut status.refusals {
                 refusal.at = UnixTime::EPOCH;
-                refusal.what.truncate(gist(&refusal.what).len());
+                refusal.what.truncate(error_gist(&refusal.what).len());
             }
             status
         };
@@ -307,17 +308,17 @@ impl Status {
 
     /// Explains the frozen identity as it applies to this machine.
     #[must_use]
-    pub const fn frozen_words(&self) -> &'static str {
+    pub const fn describe_frozen(&self) -> &'static str {
         if self.first_start { FROZEN_WITHOUT_MEMORY } else { FROZEN }
     }
 
     /// Returns a one-line summary of what the agent is waiting for.
     #[must_use]
-    pub fn line(&self) -> String {
-        let count = counted(self.heartbeats, "heartbeat");
+    pub fn summary(&self) -> String {
+        let count = pluralize(self.heartbeats, "heartbeat");
         match self.doing {
-            Doing::Heartbeating if self.frozen => format!("{count} accepted; the node is frozen"),
-            Doing::Heartbeating => format!("{count} accepted"),
+            AgentPhase::Heartbeating if self.frozen => format!("{count} accepted; the node is frozen"),
+            AgentPhase::Heartbeating => format!("{count} accepted"),
             _ => self.headline().to_owned(),
         }
     }
@@ -326,23 +327,25 @@ impl Status {
     #[must_use]
     pub const fn headline(&self) -> &'static str {
         match self.doing {
-            Doing::Starting => "starting",
-            Doing::AwaitingApproval => "waiting for approval",
-            Doing::Granted => "approved; continue with your installer. Next: `lucia-node-agent installation-guard`",
-            Doing::Joining => "approved; run `lucia-node-agent join` to finish",
-            Doing::Staged => "installed; waiting for a reboot into the installed system",
-            Doing::AwaitingCertificate => "waiting for certificate",
-            Doing::Certified => "enrolled; sending the first heartbeat",
-            Doing::AwaitingDirectory => "enrolled; waiting for the directory before the first heartbeat",
-            Doing::Heartbeating if self.frozen => "heartbeats are accepted; the node is frozen",
-            Doing::Heartbeating => "heartbeats are accepted",
-            Doing::Stopped => {
+            AgentPhase::Starting => "starting",
+            AgentPhase::AwaitingApproval => "waiting for approval",
+            AgentPhase::Granted => {
+                "approved; continue with your installer. Next: `lucia-node-agent installation-guard`"
+            }
+            AgentPhase::Joining => "approved; run `lucia-node-agent join` to finish",
+            AgentPhase::Staged => "installed; waiting for a reboot into the installed system",
+            AgentPhase::AwaitingCertificate => "waiting for certificate",
+            AgentPhase::Certified => "enrolled; sending the first heartbeat",
+            AgentPhase::AwaitingDirectory => "enrolled; waiting for the directory before the first heartbeat",
+            AgentPhase::Heartbeating if self.frozen => "heartbeats are accepted; the node is frozen",
+            AgentPhase::Heartbeating => "heartbeats are accepted",
+            AgentPhase::Stopped => {
                 "stopped permanently by an owner's clone decision. To make this machine a separate node, run \
                  `lucia-node-agent rekey` or reinstall it"
             }
-            Doing::Removed => "left the fleet or was removed by an owner; to rejoin, run `lucia-node-agent join`",
-            Doing::Lapsed => "certificate expired; waiting for a new one",
-            Doing::Rekeyed => "has a new key; run `lucia-node-agent join`",
+            AgentPhase::Removed => "left the fleet or was removed by an owner; to rejoin, run `lucia-node-agent join`",
+            AgentPhase::Lapsed => "certificate expired; waiting for a new one",
+            AgentPhase::Rekeyed => "has a new key; run `lucia-node-agent join`",
         }
     }
 }
@@ -352,9 +355,9 @@ impl Status {
 pub struct StatusFile {
     runtime: Option<PrivateDir>,
     /// The contents of the copy in `/run`.
-    written: Status,
+    written: AgentStatus,
     /// The contents of the persistent copy.
-    lasting: Status,
+    persisted: AgentStatus,
 }
 
 impl StatusFile {
@@ -366,37 +369,37 @@ impl StatusFile {
             let _ = std::fs::create_dir_all(parent);
         }
         let runtime = PrivateDir::create(&root.runtime(), DirRules::private());
-        let runtime = runtime.inspect_err(|error| tracing::warn!("{}", super::chain(error))).ok();
-        Self { runtime, written: Status::default(), lasting: Status::default() }
+        let runtime = runtime.inspect_err(|error| tracing::warn!("{}", super::error_chain(error))).ok();
+        Self { runtime, written: AgentStatus::default(), persisted: AgentStatus::default() }
     }
 
     /// Writes `status`. A failure is only logged, and the daemon continues.
-    pub fn write(&mut self, state: &State, status: &Status) {
+    pub fn write(&mut self, state: &StateDir, status: &AgentStatus) {
         if *status == self.written {
             return;
         }
-        self.write_hot(status);
-        if status.differs_for_long(&self.lasting) {
-            if let Err(error) = state.replace_json(StateFile::Status, &status.lasting()) {
-                tracing::warn!("{}", super::chain(&error));
+        self.write_runtime_copy(status);
+        if status.needs_persisting(&self.persisted) {
+            if let Err(error) = state.replace_json(StateFile::Status, &status.persistent_part()) {
+                tracing::warn!("{}", super::error_chain(&error));
             }
-            self.lasting = status.clone();
+            self.persisted = status.clone();
         }
         self.written = status.clone();
     }
 
     /// Records how a run ended, only in the `/run` copy: the lease has been released by then.
-    pub fn note_end(&self, status: Option<Status>, end: End) {
-        self.write_hot(&Status { ended: Some(end), ..status.unwrap_or_default() });
+    pub fn record_exit(&self, status: Option<AgentStatus>, end: RunExit) {
+        self.write_runtime_copy(&AgentStatus { ended: Some(end), ..status.unwrap_or_default() });
     }
 
-    fn write_hot(&self, status: &Status) {
+    fn write_runtime_copy(&self, status: &AgentStatus) {
         let Ok(text) = json::to_string(status) else { return };
         if let Some(dir) = &self.runtime
             && let Ok(name) = StateFile::Status.name()
             && let Err(error) = dir.replace(&name, text.as_bytes(), 0o600)
         {
-            tracing::warn!("{}", super::chain(&error));
+            tracing::warn!("{}", super::error_chain(&error));
         }
     }
 }
@@ -405,21 +408,21 @@ impl StatusFile {
 ///
 /// # Errors
 /// A one-line message if the file exists but cannot be read.
-pub fn read(root: &Root) -> Result<Option<Status>, String> {
-    Ok(find(root)?.map(|(status, _)| status))
+pub fn read(root: &Root) -> Result<Option<AgentStatus>, String> {
+    Ok(read_with_source(root)?.map(|(status, _)| status))
 }
 
 /// Like [`read`], but also returns whether the status is from this boot's `/run`.
 ///
 /// # Errors
 /// As [`read`].
-pub fn find(root: &Root) -> Result<Option<(Status, bool)>, String> {
+pub fn read_with_source(root: &Root) -> Result<Option<(AgentStatus, bool)>, String> {
     let (file, runtime) = (StateFile::Status, PrivateDir::open(&root.runtime(), DirRules::private()).ok());
     let mut bytes =
-        runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max(), FileRules::private()).ok()?.found());
+        runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max_size(), FileRules::private()).ok()?.found());
     let is_hot = bytes.is_some();
     if !is_hot && root.state().exists() {
-        bytes = State::open(root).and_then(|state| state.read(file)).map_err(|error| super::chain(&error))?;
+        bytes = StateDir::open(root).and_then(|state| state.read(file)).map_err(|error| super::error_chain(&error))?;
     }
     let Some(bytes) = bytes else { return Ok(None) };
     let status = json::from_slice(&bytes, bytes.len(), lucia_proto::base::limits::JSON_DEPTH_MAX);
@@ -429,16 +432,16 @@ pub fn find(root: &Root) -> Result<Option<(Status, bool)>, String> {
 
 /// Returns this identity's last answered start from the persistent copy, which backs up `starts.json`.
 #[must_use]
-pub fn last_start(state: &State) -> Option<StartId> {
-    state.read_json::<Status>(StateFile::Status).ok()??.start_id
+pub fn last_start(state: &StateDir) -> Option<StartId> {
+    state.read_json::<AgentStatus>(StateFile::Status).ok()??.start_id
 }
 
 /// Returns whether an owner removed the identity and no new one has been created since. Informational only; it proves
 /// nothing.
 #[must_use]
-pub fn was_removed(state: &State) -> bool {
-    let status = state.read_json::<Status>(StateFile::Status);
-    status.is_ok_and(|status| status.is_some_and(|status| status.doing == Doing::Removed))
+pub fn was_removed(state: &StateDir) -> bool {
+    let status = state.read_json::<AgentStatus>(StateFile::Status);
+    status.is_ok_and(|status| status.is_some_and(|status| status.doing == AgentPhase::Removed))
 }
 
 #[cfg(test)]

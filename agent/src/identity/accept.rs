@@ -9,7 +9,7 @@ use lucia_proto::pki::bundle::{SignedBundle, VerifiedBundle};
 use thiserror::Error;
 
 use super::{Certificate, Identity, disk, rename};
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// Why the answer was not accepted.
 #[derive(Debug, Error)]
@@ -18,12 +18,12 @@ pub enum AcceptError {
     #[error("rejected the enrollment answer")]
     Refused(#[source] AnswerError),
     /// It is a replay of an old answer: its certificate expires before the current one.
-    #[error("the enrollment answer is outdated: its certificate expires {offered}, the current one {held}")]
+    #[error("the enrollment answer is outdated: its certificate expires {offered}, the current one {current}")]
     Older {
         /// Expiry of the offered certificate.
         offered: UnixTime,
         /// Expiry of the current certificate.
-        held: UnixTime,
+        current: UnixTime,
     },
     /// It is valid but cannot be stored, and will be requested again.
     #[error("cannot save the enrollment answer")]
@@ -36,34 +36,34 @@ impl Identity {
     ///
     /// # Errors
     /// Any [`AcceptError`]; the identity is unchanged.
-    pub fn accept(&mut self, state: &State, signed: &SignedAnswer, now: UnixTime) -> Result<(), AcceptError> {
-        let asked = self.asked();
+    pub fn accept(&mut self, state: &StateDir, signed: &SignedAnswer, now: UnixTime) -> Result<(), AcceptError> {
+        let request = self.active_request();
         let accepted = signed
             .accept(&AnswerExpectation {
                 root: &self.root,
                 node_id: &self.node_id,
                 task_id: Some(&self.task_id),
-                hostname: &asked.hostname,
+                hostname: &request.hostname,
                 fingerprint: &self.fingerprint,
-                csr_sha256: &asked.csr.sha256(),
+                csr_sha256: &request.csr.sha256(),
                 now,
                 current_bundle: self.bundle.as_ref(),
             })
             .map_err(AcceptError::Refused)?;
-        let certificate = Certificate::new(accepted.leaf(), &asked.hostname);
+        let certificate = Certificate::new(accepted.leaf(), &request.hostname);
         // Compare expiry dates rather than trusting the time: it comes from the controller, and a false one makes any
         // answer fresh again.
-        if let Some(held) = self.certificate.as_ref().filter(|held| certificate.not_after < held.not_after) {
-            return Err(AcceptError::Older { offered: certificate.not_after, held: held.not_after });
+        if let Some(current) = self.certificate.as_ref().filter(|current| certificate.not_after < current.not_after) {
+            return Err(AcceptError::Older { offered: certificate.not_after, current: current.not_after });
         }
         // A newer bundle may have arrived in a reply while this answer was in flight. The older one never reaches the
         // disk.
-        let newest = self.newest(state, accepted.bundle());
-        if !signed.is_of_worker(&newest) {
+        let newest = self.newest_bundle(state, accepted.bundle());
+        if !signed.is_signed_by_worker(&newest) {
             return Err(AcceptError::Refused(AnswerError::Signature));
         }
-        let bundle = StateFile::Bundle.text(newest.signed())?;
-        let answer = StateFile::Answer.text(signed)?;
+        let bundle = StateFile::Bundle.to_json(newest.signed())?;
+        let answer = StateFile::Answer.to_json(signed)?;
         crash_point!("agent/answer-checked", state.path()).map_err(StateError::from)?;
         // The order matters: the stored bundle is never older than the stored answer or the previous bundle, and the
         // certificate can be restored from the answer.
@@ -72,10 +72,10 @@ impl Identity {
             (StateFile::Answer, answer.as_bytes()),
             (StateFile::Certificate, certificate.pem.as_bytes()),
         ];
-        let installed = match &self.other {
+        let installed = match &self.rename_request {
             Some(other) => {
                 files.push((StateFile::Csr, other.csr_pem.as_bytes()));
-                rename::installed_as(state, &other.hostname)?
+                rename::renamed_installed_json(state, &other.hostname)?
             }
             None => None,
         };
@@ -85,18 +85,18 @@ impl Identity {
         self.bundle = Some(newest);
         self.roster = accepted.roster().cloned();
         self.certificate = Some(Arc::new(certificate));
-        self.directory = disk::orders(accepted.answer());
-        if let Some(other) = self.other.take() {
-            self.own = other;
+        self.directory = disk::directory_settings(accepted.answer());
+        if let Some(other) = self.rename_request.take() {
+            self.current_request = other;
         }
         Ok(())
     }
 
     /// Returns this bundle, or the one on disk if that is newer.
-    fn newest(&self, state: &State, bundle: &VerifiedBundle) -> VerifiedBundle {
+    fn newest_bundle(&self, state: &StateDir, bundle: &VerifiedBundle) -> VerifiedBundle {
         let on_disk = state.find_json::<SignedBundle>(StateFile::Bundle);
         let on_disk = on_disk.and_then(|signed| signed.verify(&self.root).ok());
-        let newer = on_disk.filter(|held| held.bundle().version > bundle.bundle().version);
+        let newer = on_disk.filter(|current| current.bundle().version > bundle.bundle().version);
         newer.unwrap_or_else(|| bundle.clone())
     }
 }

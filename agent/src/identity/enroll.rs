@@ -11,11 +11,11 @@ use super::Identity;
 use super::accept::AcceptError;
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
-use crate::host::state::State;
+use crate::host::state::StateDir;
 
 /// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum EnrollOutcome {
     /// There is a new certificate.
     Accepted,
     /// The worker has not answered yet; the same request will be repeated.
@@ -38,11 +38,11 @@ pub enum EnrollError {
 ///
 /// # Errors
 /// Any [`EnrollError`]; the identity is unchanged.
-pub async fn turn<T: Transport>(
+pub async fn request_certificate<T: Transport>(
     client: &mut Client<T>,
     identity: &mut Identity,
-    state: &State,
-) -> Result<Turn, EnrollError> {
+    state: &StateDir,
+) -> Result<EnrollOutcome, EnrollError> {
     let certificate = identity.certificate().cloned();
     let (call, purpose) = match certificate {
         None => (Endpoint::Enroll, Purpose::Enroll),
@@ -58,12 +58,12 @@ pub async fn turn<T: Transport>(
     let answer = client.call(call, &report, chain).await.map_err(EnrollError::Call)?;
     if answer.is_pending() {
         let Pending { .. } = answer.json().map_err(EnrollError::Call)?;
-        return Ok(Turn::Pending);
+        return Ok(EnrollOutcome::Pending);
     }
     let signed: SignedAnswer = answer.json().map_err(EnrollError::Call)?;
     // Every successful call has used a challenge, which gives the controller's time. The fallback is a time at which no
     // certificate is valid, so the answer would be rejected.
     let now = client.server_now().unwrap_or(UnixTime::EPOCH);
     identity.accept(state, &signed, now).map_err(EnrollError::Accept)?;
-    Ok(Turn::Accepted)
+    Ok(EnrollOutcome::Accepted)
 }

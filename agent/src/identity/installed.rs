@@ -5,7 +5,7 @@ use lucia_proto::base::names::Hostname;
 use serde::{Deserialize, Serialize};
 
 use crate::host::boot::{BootId, MachineId};
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// Written by `stage-managed` or `join`, read by `managed-run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,13 +27,13 @@ pub struct InstalledFacts {
     pub machine_id: MachineId,
     /// Present if the machine joined as a running system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub joined: Option<Joined>,
+    pub joined: Option<JoinRecord>,
 }
 
 /// What root chose when a running machine joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Joined {
+pub struct JoinRecord {
     /// The machine's own hostname, which `join` never changes.
     pub machine_name: String,
     /// The node name that this hostname maps to.
@@ -51,7 +51,7 @@ pub fn first_label(hostname: &str) -> String {
 impl InstalledFacts {
     /// Returns the node name that a machine with this hostname requests.
     #[must_use]
-    pub fn name_for(&self, hostname: &str) -> String {
+    pub fn node_name_for(&self, hostname: &str) -> String {
         match &self.joined {
             None => hostname.to_owned(),
             Some(joined) if joined.machine_name == hostname => joined.name.to_string(),
@@ -69,7 +69,7 @@ impl InstalledFacts {
     ///
     /// # Errors
     /// Any [`StateError`].
-    pub fn read(state: &State) -> Result<Option<Self>, StateError> {
+    pub fn read(state: &StateDir) -> Result<Option<Self>, StateError> {
         state.read_json(StateFile::Installed)
     }
 
@@ -77,7 +77,7 @@ impl InstalledFacts {
     ///
     /// # Errors
     /// Any [`StateError`].
-    pub fn write(&self, state: &State) -> Result<(), StateError> {
+    pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
         state.replace_json(StateFile::Installed, self)
     }
 }

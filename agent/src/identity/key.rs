@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use lucia_durable::crash_point;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
 use crate::host::random::{self, NoRandomness};
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status;
 
 /// Why no key is available.
@@ -43,18 +43,18 @@ pub enum KeyError {
 ///
 /// # Errors
 /// [`KeyError::Lost`], [`KeyError::Removed`], [`KeyError::None`], [`KeyError::Damaged`], [`KeyError::State`].
-pub fn load(state: &State) -> Result<NodeKey, KeyError> {
-    if let Some(key) = find(state)? {
+pub fn load(state: &StateDir) -> Result<PrivateKey, KeyError> {
+    if let Some(key) = load_if_present(state)? {
         return Ok(key);
     }
-    if had_one(state)? {
-        return Err(KeyError::Lost(path(state)));
+    if ever_had_key(state)? {
+        return Err(KeyError::Lost(key_path(state)));
     }
     Err(if status::was_removed(state) { KeyError::Removed } else { KeyError::None })
 }
 
 /// Returns whether a key ever existed. An owner's order to remove the identity leaves no such trace.
-fn had_one(state: &State) -> Result<bool, KeyError> {
+fn ever_had_key(state: &StateDir) -> Result<bool, KeyError> {
     let mut had = state.had_key();
     for file in StateFile::ALL.iter().copied() {
         let of_a_node = !matches!(file, StateFile::Key | StateFile::Status | StateFile::System);
@@ -67,24 +67,24 @@ fn had_one(state: &State) -> Result<bool, KeyError> {
 ///
 /// # Errors
 /// [`KeyError::Lost`]: a directory that has anything else of a node but no key has lost it. Else as [`load`].
-pub fn load_or_make(state: &mut State) -> Result<NodeKey, KeyError> {
-    if let Some(key) = find(state)? {
+pub fn load_or_generate(state: &mut StateDir) -> Result<PrivateKey, KeyError> {
+    if let Some(key) = load_if_present(state)? {
         state.confirm_key()?;
         return Ok(key);
     }
-    let known = had_one(state)?;
+    let known = ever_had_key(state)?;
     if known {
-        return Err(KeyError::Lost(path(state)));
+        return Err(KeyError::Lost(key_path(state)));
     }
-    let key = draw()?;
+    let key = generate()?;
     store(state, &key)?;
     Ok(key)
 }
 
 /// Generates a new key.
-pub(super) fn draw() -> Result<NodeKey, NoRandomness> {
+pub(super) fn generate() -> Result<PrivateKey, NoRandomness> {
     loop {
-        if let Some(key) = NodeKey::from_random(&random::bytes()?) {
+        if let Some(key) = PrivateKey::from_random(&random::bytes()?) {
             return Ok(key);
         }
     }
@@ -94,8 +94,8 @@ pub(super) fn draw() -> Result<NodeKey, NoRandomness> {
 ///
 /// # Errors
 /// [`KeyError::State`] if a key already exists or the write fails.
-pub fn store(state: &mut State, key: &NodeKey) -> Result<(), KeyError> {
-    let pem = key.to_pem().map_err(|source| KeyError::Damaged(path(state), source))?;
+pub fn store(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyError> {
+    let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.create_new(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-kept", state.path()).map_err(StateError::from)?;
     Ok(state.confirm_key()?)
@@ -105,8 +105,8 @@ pub fn store(state: &mut State, key: &NodeKey) -> Result<(), KeyError> {
 ///
 /// # Errors
 /// [`KeyError::State`], or [`KeyError::Damaged`] if the new key cannot be encoded.
-pub(super) fn replace(state: &mut State, key: &NodeKey) -> Result<(), KeyError> {
-    let pem = key.to_pem().map_err(|source| KeyError::Damaged(path(state), source))?;
+pub(super) fn replace(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyError> {
+    let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.replace(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-replaced", state.path()).map_err(StateError::from)?;
     Ok(state.confirm_key()?)
@@ -116,16 +116,16 @@ pub(super) fn replace(state: &mut State, key: &NodeKey) -> Result<(), KeyError> 
 ///
 /// # Errors
 /// [`KeyError::Damaged`], [`KeyError::State`].
-pub fn find(state: &State) -> Result<Option<NodeKey>, KeyError> {
+pub fn load_if_present(state: &StateDir) -> Result<Option<PrivateKey>, KeyError> {
     let Some(bytes) = state.read(StateFile::Key)?.map(zeroize::Zeroizing::new) else {
         return Ok(None);
     };
-    let damaged = |source| KeyError::Damaged(path(state), source);
+    let damaged = |source| KeyError::Damaged(key_path(state), source);
     let text = std::str::from_utf8(&bytes).map_err(|_| damaged(lucia_proto::pki::key::KeyError::NotPrivateKey))?;
-    NodeKey::from_pem(text).map(Some).map_err(damaged)
+    PrivateKey::from_pem(text).map(Some).map_err(damaged)
 }
 
-fn path(state: &State) -> PathBuf {
+fn key_path(state: &StateDir) -> PathBuf {
     state.path().join(StateFile::Key.as_str())
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    fn fingerprint(key: &NodeKey) -> String {
+    fn fingerprint(key: &PrivateKey) -> String {
         key.public().fingerprint().to_string()
     }
 
@@ -142,39 +142,39 @@ mod tests {
     #[test]
     fn a_key_is_made_once() {
         let scratch = Scratch::new();
-        let mut state = State::hold(&scratch.root(), "test").unwrap();
-        let first = load_or_make(&mut state).unwrap();
-        assert_eq!(fingerprint(&load_or_make(&mut state).unwrap()), fingerprint(&first));
+        let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let first = load_or_generate(&mut state).unwrap();
+        assert_eq!(fingerprint(&load_or_generate(&mut state).unwrap()), fingerprint(&first));
         assert_eq!(fingerprint(&load(&state).unwrap()), fingerprint(&first));
         assert!(!format!("{first:?}").contains("PRIVATE"));
         let other = Scratch::new();
-        let mut state = State::hold(&other.root(), "test").unwrap();
-        assert_ne!(fingerprint(&load_or_make(&mut state).unwrap()), fingerprint(&first));
+        let mut state = StateDir::lock(&other.root(), "test").unwrap();
+        assert_ne!(fingerprint(&load_or_generate(&mut state).unwrap()), fingerprint(&first));
     }
 
     // spec: AG-8
     #[test]
     fn a_lost_or_damaged_key_is_never_replaced() {
         let scratch = Scratch::new();
-        let mut state = State::hold(&scratch.root(), "test").unwrap();
-        load_or_make(&mut state).unwrap();
+        let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
+        load_or_generate(&mut state).unwrap();
         let path = scratch.root().state().join("node.key");
         let pem = std::fs::read(&path).unwrap();
         for cut in [0, 1, pem.len() / 2, pem.len() - 2] {
             std::fs::write(&path, &pem[..cut]).unwrap();
-            let error = load_or_make(&mut state).unwrap_err();
+            let error = load_or_generate(&mut state).unwrap_err();
             assert!(matches!(error, KeyError::Damaged { .. }), "{error}");
             assert_eq!(std::fs::read(&path).unwrap(), &pem[..cut]);
         }
         std::fs::remove_file(&path).unwrap();
-        assert!(matches!(load_or_make(&mut state), Err(KeyError::Lost { .. })));
+        assert!(matches!(load_or_generate(&mut state), Err(KeyError::Lost { .. })));
         assert!(matches!(load(&state), Err(KeyError::Lost { .. })));
         drop(state);
         // Even without the lease's marker, a node's leftover files show that it had a key.
         std::fs::remove_file(scratch.root().state().join(".lease")).unwrap();
-        let mut state = State::hold(&scratch.root(), "test").unwrap();
+        let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
         state.replace(StateFile::Installed, b"{}").unwrap();
-        assert!(matches!(load_or_make(&mut state), Err(KeyError::Lost { .. })));
+        assert!(matches!(load_or_generate(&mut state), Err(KeyError::Lost { .. })));
         assert!(!path.exists());
     }
 }

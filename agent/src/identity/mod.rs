@@ -12,8 +12,8 @@ pub mod key;
 pub mod rekey;
 mod rename;
 pub mod renew;
-pub mod running;
 pub mod starts;
+pub mod system_marker;
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::certificate::{CheckedLeaf, Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, Root};
-use lucia_proto::pki::key::{Fingerprint, NodeKey};
+use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 
-use self::disk::{payload, read};
-use self::rename::RenameRequest;
-use crate::directory::Orders;
-use crate::host::chain;
+use self::disk::{answer_payload, read_or_ignore};
+use self::rename::CertificateRequest;
+use crate::directory::DirectorySettings;
+use crate::host::error_chain;
 use crate::host::failed::{Failed, OrFailed as _};
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// The node's certificate, valid or expired.
 #[derive(Debug)]
@@ -62,14 +62,14 @@ pub struct Identity {
     task_id: TaskId,
     root: Root,
     /// The request under the current name.
-    own: RenameRequest,
+    current_request: CertificateRequest,
     /// The request under a new name, while a rename is pending.
-    other: Option<RenameRequest>,
+    rename_request: Option<CertificateRequest>,
     bundle: Option<VerifiedBundle>,
     /// The roster from the last answer, until it is taken.
     roster: Option<VerifiedRoster>,
     certificate: Option<Arc<Certificate>>,
-    directory: Orders,
+    directory: DirectorySettings,
     uses_directory: bool,
 }
 
@@ -80,18 +80,18 @@ impl Identity {
     /// # Errors
     /// If the state directory cannot be used.
     pub fn open(
-        state: &State,
-        key: &NodeKey,
+        state: &StateDir,
+        key: &PrivateKey,
         hostname: &Hostname,
         task_id: &TaskId,
         root: Root,
     ) -> Result<Self, Failed> {
         let fingerprint = key.public().fingerprint();
         let node_id = fingerprint.node_id();
-        let own = request(&rename::name(state, hostname, task_id, key), key)?;
+        let own = build_request(&rename::effective_name(state, hostname, task_id, key), key)?;
         // Persisted before it is ever sent. The signature is deterministic, so a damaged file is regenerated
         // identically.
-        if read(state, StateFile::Csr).as_deref() != Some(own.csr_pem.as_bytes()) {
+        if read_or_ignore(state, StateFile::Csr).as_deref() != Some(own.csr_pem.as_bytes()) {
             state.replace(StateFile::Csr, own.csr_pem.as_bytes())?;
         }
         let mut identity = Self {
@@ -99,16 +99,16 @@ impl Identity {
             fingerprint,
             task_id: task_id.clone(),
             root,
-            own,
-            other: None,
+            current_request: own,
+            rename_request: None,
             bundle: None,
             roster: None,
             certificate: None,
-            directory: Orders::Unknown,
+            directory: DirectorySettings::Unknown,
             uses_directory: true,
         };
         identity.load(state)?;
-        if let Some(text) = rename::installed_as(state, identity.hostname())? {
+        if let Some(text) = rename::renamed_installed_json(state, identity.hostname())? {
             state.replace(StateFile::Installed, text.as_bytes())?;
         }
         Ok(identity)
@@ -123,13 +123,13 @@ impl Identity {
     /// Returns the approved name.
     #[must_use]
     pub const fn hostname(&self) -> &Hostname {
-        &self.own.hostname
+        &self.current_request.hostname
     }
 
     /// Returns the CSR for the current request. Each name has its own.
     #[must_use]
     pub fn csr_pem(&self) -> &str {
-        &self.asked().csr_pem
+        &self.active_request().csr_pem
     }
 
     /// Returns the certificate, even if it has expired.
@@ -151,8 +151,8 @@ impl Identity {
     }
 
     /// Switches to a newer bundle that is already on disk.
-    pub fn hold(&mut self, bundle: &VerifiedBundle) {
-        if self.bundle.as_ref().is_none_or(|held| held.bundle().version < bundle.bundle().version) {
+    pub fn set_bundle(&mut self, bundle: &VerifiedBundle) {
+        if self.bundle.as_ref().is_none_or(|current| current.bundle().version < bundle.bundle().version) {
             self.bundle = Some(bundle.clone());
         }
     }
@@ -164,8 +164,8 @@ impl Identity {
 
     /// Returns the directory settings in the last answer.
     #[must_use]
-    pub const fn directory(&self) -> &Orders {
-        if self.uses_directory { &self.directory } else { &Orders::None }
+    pub const fn directory(&self) -> &DirectorySettings {
+        if self.uses_directory { &self.directory } else { &DirectorySettings::None }
     }
 
     /// Ignores the directory settings in answers.
@@ -177,34 +177,34 @@ impl Identity {
     ///
     /// # Errors
     /// [`Failed`], which is a bug in the agent.
-    pub fn ask_as(&mut self, hostname: &Hostname, key: &NodeKey) -> Result<(), Failed> {
-        if *hostname == self.own.hostname {
-            self.other = None;
-        } else if self.other.as_ref().is_none_or(|other| other.hostname != *hostname) {
-            self.other = Some(request(hostname, key)?);
+    pub fn set_requested_name(&mut self, hostname: &Hostname, key: &PrivateKey) -> Result<(), Failed> {
+        if *hostname == self.current_request.hostname {
+            self.rename_request = None;
+        } else if self.rename_request.as_ref().is_none_or(|other| other.hostname != *hostname) {
+            self.rename_request = Some(build_request(hostname, key)?);
         }
         Ok(())
     }
 
     /// Returns whether the current request is for a new name.
     #[must_use]
-    pub const fn csr_is_for_another_name(&self) -> bool {
-        self.other.is_some()
+    pub const fn is_renaming(&self) -> bool {
+        self.rename_request.is_some()
     }
 
     /// Returns the current request.
-    fn asked(&self) -> &RenameRequest {
-        self.other.as_ref().unwrap_or(&self.own)
+    fn active_request(&self) -> &CertificateRequest {
+        self.rename_request.as_ref().unwrap_or(&self.current_request)
     }
 
-    fn load(&mut self, state: &State) -> Result<(), StateError> {
+    fn load(&mut self, state: &StateDir) -> Result<(), StateError> {
         let answer = state.find_json::<SignedAnswer>(StateFile::Answer);
-        let answer = answer.and_then(|signed| payload(&signed));
-        self.directory = answer.as_ref().map_or(Orders::Unknown, disk::orders);
-        let held = state.find_json::<SignedBundle>(StateFile::Bundle);
-        let bundles = [held, answer.as_ref().map(|answer| answer.bundle.clone())];
-        let told = |error: &BundleError| tracing::warn!("ignoring a saved bundle: {}", chain(error));
-        let bundles = bundles.iter().flatten().filter_map(|signed| signed.verify(&self.root).inspect_err(told).ok());
+        let answer = answer.and_then(|signed| answer_payload(&signed));
+        self.directory = answer.as_ref().map_or(DirectorySettings::Unknown, disk::directory_settings);
+        let current = state.find_json::<SignedBundle>(StateFile::Bundle);
+        let bundles = [current, answer.as_ref().map(|answer| answer.bundle.clone())];
+        let warn = |error: &BundleError| tracing::warn!("ignoring a saved bundle: {}", error_chain(error));
+        let bundles = bundles.iter().flatten().filter_map(|signed| signed.verify(&self.root).inspect_err(warn).ok());
         self.bundle = bundles.max_by_key(|bundle| bundle.bundle().version);
         // A crash may have come between storing the answer and storing its roster. A newer bundle may no longer list
         // its worker.
@@ -212,10 +212,14 @@ impl Identity {
         let roster = roster.zip(self.bundle.as_ref());
         self.roster = roster.and_then(|(roster, bundle)| roster.verify(bundle, &self.root.sha256()).ok());
 
-        let on_disk = read(state, StateFile::Certificate);
+        let on_disk = read_or_ignore(state, StateFile::Certificate);
         let text = on_disk.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok()).map(str::to_owned);
         let texts = [text, answer.map(|answer| answer.certificate_pem)];
-        let newest = texts.into_iter().flatten().filter_map(|pem| self.check(&pem)).max_by_key(CheckedLeaf::not_after);
+        let newest = texts
+            .into_iter()
+            .flatten()
+            .filter_map(|pem| self.check_stored_chain(&pem))
+            .max_by_key(CheckedLeaf::not_after);
         let Some(leaf) = newest else { return Ok(()) };
         let certificate = Certificate::new(&leaf, self.hostname());
         if on_disk.as_deref() != Some(certificate.pem.as_bytes()) {
@@ -228,20 +232,21 @@ impl Identity {
 
     /// Accepts a stored chain if it is this node's and chained to the root when it was issued. Expiry is not checked
     /// here, because the local clock may be wrong.
-    fn check(&self, pem: &str) -> Option<CheckedLeaf> {
-        let told = |error: &dyn std::error::Error| tracing::warn!("ignoring a saved certificate: {}", chain(error));
+    fn check_stored_chain(&self, pem: &str) -> Option<CheckedLeaf> {
+        let warn =
+            |error: &dyn std::error::Error| tracing::warn!("ignoring a saved certificate: {}", error_chain(error));
         let rules = LeafRules { node_id: &self.node_id, hostname: self.hostname(), fingerprint: &self.fingerprint };
-        let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(&rules)).inspect_err(|error| told(error)).ok()?;
+        let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(&rules)).inspect_err(|error| warn(error)).ok()?;
         let issued = leaf.not_before().plus(LAPSED_CHAIN_OFFSET);
         let roots = std::slice::from_ref(&self.root);
-        chain::verify_lapsed(&leaf, roots, issued).inspect_err(|error| told(error)).ok()?;
+        chain::verify_lapsed(&leaf, roots, issued).inspect_err(|error| warn(error)).ok()?;
         Some(leaf)
     }
 }
 
 /// Builds the request for this name.
-fn request(hostname: &Hostname, key: &NodeKey) -> Result<RenameRequest, Failed> {
-    let made = RenameRequest::of(hostname, key);
+fn build_request(hostname: &Hostname, key: &PrivateKey) -> Result<CertificateRequest, Failed> {
+    let made = CertificateRequest::new(hostname, key);
     made.or_failed(format!("the certificate request for {hostname} is invalid; this is a bug, please report it"))
 }
 

@@ -7,20 +7,20 @@
 use lucia_durable::crash_point;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::pki::key::{Fingerprint, NodeKey};
+use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 use thiserror::Error;
 
 use super::installed::InstalledFacts;
 use super::key::{self, KeyError};
-use super::running;
+use super::system_marker;
 use crate::host::boot::MachineId;
 use crate::host::failed::Failed;
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 use lucia_proto::node::first_contact::Grant;
 
 /// The files tied to a key: what was issued to it, reported with it or ordered of it. The bundle and roster belong to
 /// the fleet and stay.
-const OF_A_KEY: [StateFile; 6] = [
+const KEY_BOUND_FILES: [StateFile; 6] = [
     StateFile::Certificate,
     StateFile::Answer,
     StateFile::Csr,
@@ -52,26 +52,26 @@ pub struct Rekeyed {
     /// The old node id, if the key or the installation record still gives it.
     pub former: Option<NodeId>,
     /// The backup file of the old key or its remains; `None` if the key was missing.
-    pub aside: Option<String>,
+    pub backup: Option<String>,
     /// The new key's fingerprint.
     pub fingerprint: Fingerprint,
 }
 
 /// Returns the backup name for an old key. It includes the node id, so that backups never overwrite each other.
-fn aside(former: &NodeId) -> String {
+fn backup_name(former: &NodeId) -> String {
     format!("former-{former}.key")
 }
 
 /// The key being replaced, intact or not.
 #[derive(Debug)]
-pub struct Former {
+pub struct PreviousKey {
     /// The old node id.
     pub node_id: Option<NodeId>,
     /// The backup's name and the key's bytes.
     key: Option<(String, zeroize::Zeroizing<Vec<u8>>)>,
 }
 
-impl Former {
+impl PreviousKey {
     /// Returns whether the key file is missing.
     #[must_use]
     pub const fn is_lost(&self) -> bool {
@@ -83,7 +83,7 @@ impl Former {
 ///
 /// # Errors
 /// [`KeyError::Removed`] or [`KeyError::None`] if there is nothing to replace; [`KeyError::State`].
-pub fn former(state: &State) -> Result<Former, KeyError> {
+pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
     let node_id = match key::load(state) {
         Ok(key) => Some(key.public().fingerprint().node_id()),
         Err(KeyError::Lost { .. } | KeyError::Damaged { .. }) => None,
@@ -92,34 +92,34 @@ pub fn former(state: &State) -> Result<Former, KeyError> {
     let bytes = state.read(StateFile::Key)?.map(zeroize::Zeroizing::new);
     let key = bytes.map(|bytes| {
         // The id of a damaged key is unknown.
-        let name = node_id.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), aside);
+        let name = node_id.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), backup_name);
         (name, bytes)
     });
     let installed = || InstalledFacts::read(state).ok().flatten().map(|facts| facts.node_id);
-    Ok(Former { node_id: node_id.or_else(installed), key })
+    Ok(PreviousKey { node_id: node_id.or_else(installed), key })
 }
 
 /// Generates a new key. The caller has obtained confirmation and locked the state directory, so no daemon is running.
 ///
 /// # Errors
 /// [`Failed`]; a retry resumes where this attempt stopped.
-pub fn rekey(state: &mut State) -> Result<Rekeyed, Failed> {
-    let Former { node_id, key: former } = former(state)?;
-    let key = key::draw()?;
+pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failed> {
+    let PreviousKey { node_id, key: former } = previous_key(state)?;
+    let key = key::generate()?;
     // This command implies an installed, running system, whatever other state was lost.
-    running::note(state)?;
+    system_marker::mark_installed(state)?;
     if let Some((name, bytes)) = &former {
-        state.put_aside(name, bytes)?;
+        state.save_key_backup(name, bytes)?;
     }
     crash_point!("agent/key-aside", state.path())?;
-    for file in OF_A_KEY {
+    for file in KEY_BOUND_FILES {
         state.remove(file)?;
     }
     state.remove_jobs()?;
     crash_point!("agent/identity-cleared", state.path())?;
     key::replace(state, &key)?;
     let aside = former.map(|(name, _)| name);
-    Ok(Rekeyed { former: node_id, aside, fingerprint: key.public().fingerprint() })
+    Ok(Rekeyed { former: node_id, backup: aside, fingerprint: key.public().fingerprint() })
 }
 
 /// Returns what the daemon will find once the grant for a new key is applied: the old installation under the new
@@ -127,9 +127,9 @@ pub fn rekey(state: &mut State) -> Result<Rekeyed, Failed> {
 ///
 /// # Errors
 /// [`RekeyError::NotInstalled`], [`RekeyError::NotRekeyed`], [`RekeyError::State`].
-pub fn finished(
-    state: &State,
-    key: &NodeKey,
+pub fn facts_after_rekey(
+    state: &StateDir,
+    key: &PrivateKey,
     grant: &Grant,
     machine_id: &MachineId,
 ) -> Result<InstalledFacts, RekeyError> {
@@ -137,7 +137,7 @@ pub fn finished(
     let joins = grant.disk_id.is_none();
     let install_boot_id = match InstalledFacts::read(state) {
         // The approval is for a running system, so no installer record is required.
-        Ok(None) | Err(StateError::Form { .. }) if joins => None,
+        Ok(None) | Err(StateError::Malformed { .. }) if joins => None,
         Ok(Some(former)) if joins || former.node_id != node_id || former.task_id == grant.task_id => {
             former.install_boot_id
         }
@@ -168,42 +168,42 @@ mod tests {
     use crate::host::scratch::Scratch;
 
     /// Returns a fully set up node on its own disk.
-    fn node() -> (Scratch, State) {
+    fn node() -> (Scratch, StateDir) {
         let scratch = Scratch::new();
-        let mut state = State::hold(&scratch.root(), "test").unwrap();
-        key::load_or_make(&mut state).unwrap();
-        for file in OF_A_KEY {
+        let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
+        key::load_or_generate(&mut state).unwrap();
+        for file in KEY_BOUND_FILES {
             state.replace(file, b"{}").unwrap();
         }
         state.replace(StateFile::Bundle, b"{}").unwrap();
         (scratch, state)
     }
 
-    fn id(state: &State) -> NodeId {
+    fn id(state: &StateDir) -> NodeId {
         key::load(state).unwrap().public().fingerprint().node_id()
     }
 
     // spec: AG-43
     #[test]
-    fn a_new_key_takes_the_place_of_the_old_one_which_is_kept_aside() {
+    fn rekey_replaces_the_key_and_backs_it_up() {
         let (scratch, mut state) = node();
         let old = state.read(StateFile::Key).unwrap().unwrap();
         let former = id(&state);
         let done = rekey(&mut state).unwrap();
         assert_eq!((done.former.as_ref(), done.fingerprint.node_id()), (Some(&former), id(&state)));
         assert_ne!(former, id(&state));
-        assert_eq!(std::fs::read(scratch.root().state().join(done.aside.as_ref().unwrap())).unwrap(), old);
-        for file in OF_A_KEY {
+        assert_eq!(std::fs::read(scratch.root().state().join(done.backup.as_ref().unwrap())).unwrap(), old);
+        for file in KEY_BOUND_FILES {
             assert!(!state.exists(file).unwrap(), "{file:?}");
         }
         assert!(state.exists(StateFile::Bundle).unwrap());
         let again = rekey(&mut state).unwrap();
-        assert_ne!(again.aside, done.aside, "no former key takes another's place");
+        assert_ne!(again.backup, done.backup, "no former key takes another's place");
     }
 
     // spec: AG-43
     #[test]
-    fn a_crash_at_any_step_loses_no_key_and_a_second_try_ends_it() {
+    fn crash_loses_no_key_and_retry_completes() {
         for nth in 0.. {
             let (scratch, mut state) = node();
             let former = id(&state);
@@ -211,13 +211,13 @@ mod tests {
             let _ = rekey(&mut state);
             let crashed = plan.crashed().is_some();
             drop((plan, state));
-            let mut state = State::hold(&scratch.root(), "test").unwrap();
-            let kept = scratch.root().state().join(aside(&former)).exists();
-            assert!(kept || id(&state) == former, "step {nth}");
+            let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
+            let backed_up = scratch.root().state().join(backup_name(&former)).exists();
+            assert!(backed_up || id(&state) == former, "step {nth}");
             if id(&state) == former {
                 rekey(&mut state).unwrap();
             }
-            assert!(scratch.root().state().join(aside(&former)).exists(), "step {nth}");
+            assert!(scratch.root().state().join(backup_name(&former)).exists(), "step {nth}");
             assert!(!state.exists(StateFile::Certificate).unwrap(), "step {nth}");
             if !crashed {
                 assert!(nth > 5, "only {nth} steps were tried");
@@ -228,7 +228,7 @@ mod tests {
 
     // spec: AG-300
     #[test]
-    fn a_lost_or_damaged_key_is_replaced_on_a_persons_word_after_a_crash_at_any_step() {
+    fn lost_or_damaged_key_is_replaced_despite_crashes() {
         for damaged in [None, Some(&b""[..]), Some(&b"no key"[..])] {
             for nth in 0.. {
                 let (scratch, mut state) = node();
@@ -237,17 +237,17 @@ mod tests {
                 if let Some(bytes) = damaged {
                     state.replace(StateFile::Key, bytes).unwrap();
                 }
-                assert!(key::load_or_make(&mut state).is_err(), "never by itself");
+                assert!(key::load_or_generate(&mut state).is_err(), "never by itself");
                 let plan = crash_point::crash_at(&scratch.root().state(), nth);
                 let _ = rekey(&mut state);
                 let crashed = plan.crashed().is_some();
                 drop((plan, state));
-                let mut state = State::hold(&scratch.root(), "test").unwrap();
+                let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
                 if !key::load(&state).is_ok_and(|key| key.public().fingerprint().node_id() != before) {
                     rekey(&mut state).unwrap();
                 }
                 assert_ne!(id(&state), before, "step {nth}");
-                assert!(running::is_running(&state).unwrap(), "step {nth}");
+                assert!(system_marker::is_installed_system(&state).unwrap(), "step {nth}");
                 assert!(!state.exists(StateFile::Certificate).unwrap(), "step {nth}");
                 if let Some(bytes) = damaged {
                     let name = format!("damaged-{}.key", Digest::of(bytes));
@@ -263,13 +263,13 @@ mod tests {
 
     // spec: AG-301
     #[test]
-    fn a_machine_that_joins_needs_nothing_of_an_installer() {
+    fn joining_machine_needs_no_installer_record() {
         let (_scratch, state) = node();
         let machine: MachineId = "22222222222242228222222222222222".parse().unwrap();
         let key = key::load(&state).unwrap();
         let grant = Grant {
             task_id: lucia_proto::base::ids::TaskId::from_random([1; 16]),
-            device_id: id(&state),
+            machine_id: id(&state),
             request_id: lucia_proto::base::ids::RequestId::from_random([1; 16]),
             hostname: "n2".parse().unwrap(),
             disk_id: None,
@@ -277,25 +277,25 @@ mod tests {
             expires_at: UnixTime::EPOCH,
             progress_expires_at: UnixTime::EPOCH,
         };
-        let facts = finished(&state, &key, &grant, &machine).unwrap();
+        let facts = facts_after_rekey(&state, &key, &grant, &machine).unwrap();
         assert_eq!((&facts.node_id, facts.hostname.as_str(), &facts.install_boot_id), (&id(&state), "n2", &None));
         // The installation record may be damaged, or belong to this same key.
         state.replace(StateFile::Installed, b"{").unwrap();
-        assert_eq!(finished(&state, &key, &grant, &machine).unwrap(), facts);
+        assert_eq!(facts_after_rekey(&state, &key, &grant, &machine).unwrap(), facts);
         facts.write(&state).unwrap();
         let second = Grant { task_id: lucia_proto::base::ids::TaskId::from_random([2; 16]), ..grant };
-        assert_eq!(finished(&state, &key, &second, &machine).unwrap().task_id, second.task_id);
+        assert_eq!(facts_after_rekey(&state, &key, &second, &machine).unwrap().task_id, second.task_id);
         assert_eq!(InstalledFacts::read(&state).unwrap(), Some(facts));
     }
 
     // spec: AG-44
     #[test]
-    fn the_new_identity_takes_over_the_installation_and_not_before_there_is_one() {
+    fn new_identity_takes_over_an_existing_installation_only() {
         let (_scratch, mut state) = node();
         let machine: MachineId = "22222222222242228222222222222222".parse().unwrap();
         let grant = |number| Grant {
             task_id: lucia_proto::base::ids::TaskId::from_random([number; 16]),
-            device_id: id(&state),
+            machine_id: id(&state),
             request_id: lucia_proto::base::ids::RequestId::from_random([1; 16]),
             hostname: "n2".parse().unwrap(),
             disk_id: Some("d".parse().unwrap()),
@@ -305,7 +305,7 @@ mod tests {
         };
         let (first, second) = (grant(1), grant(2));
         let key = key::load(&state).unwrap();
-        assert!(matches!(finished(&state, &key, &first, &machine), Err(RekeyError::NotInstalled)));
+        assert!(matches!(facts_after_rekey(&state, &key, &first, &machine), Err(RekeyError::NotInstalled)));
         let left = InstalledFacts {
             schema_version: None,
             joined: None,
@@ -316,13 +316,13 @@ mod tests {
             machine_id: machine.clone(),
         };
         left.write(&state).unwrap();
-        assert!(matches!(finished(&state, &key, &second, &machine), Err(RekeyError::NotRekeyed)));
+        assert!(matches!(facts_after_rekey(&state, &key, &second, &machine), Err(RekeyError::NotRekeyed)));
         rekey(&mut state).unwrap();
         let key = key::load(&state).unwrap();
-        let facts = finished(&state, &key, &second, &machine).unwrap();
+        let facts = facts_after_rekey(&state, &key, &second, &machine).unwrap();
         assert_eq!((&facts.node_id, &facts.task_id), (&id(&state), &second.task_id));
         assert_eq!((facts.hostname.as_str(), &facts.install_boot_id), ("n2", &left.install_boot_id));
         facts.write(&state).unwrap();
-        assert_eq!(finished(&state, &key, &second, &machine).unwrap(), facts, "a second run ends in the same");
+        assert_eq!(facts_after_rekey(&state, &key, &second, &machine).unwrap(), facts, "a second run ends in the same");
     }
 }

@@ -9,23 +9,23 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use zeroize::Zeroizing;
 
-use super::disk::payload;
+use super::disk::answer_payload;
 use super::installed::InstalledFacts;
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// A certificate request for one name.
 #[derive(Debug)]
-pub(super) struct RenameRequest {
+pub(super) struct CertificateRequest {
     pub(super) hostname: Hostname,
     pub(super) csr_pem: String,
     pub(super) csr: CheckedCsr,
 }
 
-impl RenameRequest {
-    pub(super) fn of(hostname: &Hostname, key: &NodeKey) -> Result<Self, CsrError> {
+impl CertificateRequest {
+    pub(super) fn new(hostname: &Hostname, key: &PrivateKey) -> Result<Self, CsrError> {
         let fingerprint = key.public().fingerprint();
         let node_id = fingerprint.node_id();
         let csr_pem = csr::build(&node_id, hostname, key);
@@ -35,9 +35,9 @@ impl RenameRequest {
 }
 
 /// Returns the effective name: the stored answer's, if a crash left the installation record with a different one.
-pub(super) fn name(state: &State, installed: &Hostname, task_id: &TaskId, key: &NodeKey) -> Hostname {
+pub(super) fn effective_name(state: &StateDir, installed: &Hostname, task_id: &TaskId, key: &PrivateKey) -> Hostname {
     let signed = state.find_json::<SignedAnswer>(StateFile::Answer);
-    let answer = signed.and_then(|signed| payload(&signed));
+    let answer = signed.and_then(|signed| answer_payload(&signed));
     let fingerprint = key.public().fingerprint();
     let node_id = fingerprint.node_id();
     let ours = answer.filter(|answer| answer.node_id == node_id && answer.task_id == *task_id);
@@ -53,10 +53,13 @@ pub(super) fn name(state: &State, installed: &Hostname, task_id: &TaskId, key: &
 ///
 /// # Errors
 /// If it cannot be read or serialized.
-pub(super) fn installed_as(state: &State, hostname: &Hostname) -> Result<Option<Zeroizing<String>>, StateError> {
+pub(super) fn renamed_installed_json(
+    state: &StateDir,
+    hostname: &Hostname,
+) -> Result<Option<Zeroizing<String>>, StateError> {
     let facts = InstalledFacts::read(state)?.filter(|facts| facts.hostname != *hostname);
     let renamed = facts.map(|facts| InstalledFacts { hostname: hostname.clone(), ..facts });
-    renamed.map(|facts| StateFile::Installed.text(&facts)).transpose()
+    renamed.map(|facts| StateFile::Installed.to_json(&facts)).transpose()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub enum Renewal {
 
 /// Returns the action for a certificate that expires at `not_after`, at the controller's time `now`.
 #[must_use]
-pub fn renewal(not_after: UnixTime, now: UnixTime) -> Renewal {
+pub fn renewal_action(not_after: UnixTime, now: UnixTime) -> Renewal {
     if now > not_after {
         Renewal::Lapsed
     } else if not_after.since(now) < RENEW_UNDER {
@@ -35,7 +35,7 @@ mod tests {
     // spec: RN-1
     // spec: RN-2
     #[test]
-    fn the_table_of_renewal() {
+    fn renewal_action_depends_on_time_left() {
         let end = UnixTime::from_secs(1_800_000_000);
         let day = 86_400;
         for (left, want) in [
@@ -47,11 +47,11 @@ mod tests {
             (1, Renewal::Renew),
             (0, Renewal::Renew),
         ] {
-            assert_eq!(renewal(end, end.minus(Duration::from_secs(left))), want, "{left} s left");
+            assert_eq!(renewal_action(end, end.minus(Duration::from_secs(left))), want, "{left} s left");
         }
         for over in [1, day, 400 * day] {
-            assert_eq!(renewal(end, end.plus(Duration::from_secs(over))), Renewal::Lapsed, "{over} s over");
+            assert_eq!(renewal_action(end, end.plus(Duration::from_secs(over))), Renewal::Lapsed, "{over} s over");
         }
-        assert_eq!(renewal(end, UnixTime::EPOCH), Renewal::Keep);
+        assert_eq!(renewal_action(end, UnixTime::EPOCH), Renewal::Keep);
     }
 }

@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::random;
-use crate::host::state::{State, StateFile};
+use crate::host::state::{StateDir, StateFile};
 use crate::host::status;
 
 /// A daemon that runs longer than this begins a new start, so that state restored from an older backup is detected.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// `starts.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,44 +38,44 @@ struct StoredStarts {
 
 /// The current start.
 #[derive(Debug)]
-pub struct Starts {
-    kept: StoredStarts,
+pub struct StartHistory {
+    stored: StoredStarts,
     chain: Option<Digest>,
     /// When it began, as time since boot.
     since: Duration,
 }
 
-impl Starts {
+impl StartHistory {
     /// Begins a start at `since_boot` and writes it to disk.
     ///
     /// # Errors
     /// [`Failed`]; nothing may be reported in that case.
-    pub fn begin(state: &State, since_boot: Duration) -> Result<Self, Failed> {
+    pub fn begin(state: &StateDir, since_boot: Duration) -> Result<Self, Failed> {
         // An unreadable file counts as absent, and the controller judges the start that follows.
-        let kept = match state.find_json::<StoredStarts>(StateFile::Starts) {
-            Some(kept) if !kept.answered => kept,
+        let stored = match state.find_json::<StoredStarts>(StateFile::Starts) {
+            Some(stored) if !stored.answered => stored,
             former => {
                 let noted = || status::last_start(state).into_iter().collect();
                 let former = former.map_or_else(noted, StoredStarts::into_former);
                 let start_id = StartId::from_random(*random::bytes()?);
-                let kept = StoredStarts { start_id, former_starts: former, answered: false };
-                kept.write(state)?;
-                kept
+                let stored = StoredStarts { start_id, former_starts: former, answered: false };
+                stored.write(state)?;
+                stored
             }
         };
-        Ok(Self { kept, chain: None, since: since_boot })
+        Ok(Self { stored, chain: None, since: since_boot })
     }
 
     /// The current start.
     #[must_use]
     pub const fn start_id(&self) -> &StartId {
-        &self.kept.start_id
+        &self.stored.start_id
     }
 
     /// Returns the earlier starts, newest first.
     #[must_use]
     pub fn former_starts(&self) -> &[StartId] {
-        &self.kept.former_starts
+        &self.stored.former_starts
     }
 
     /// Returns the chain value to report.
@@ -88,11 +88,11 @@ impl Starts {
     ///
     /// # Errors
     /// [`Failed`]; the value is not used, and the next reply retries.
-    pub fn answered(&mut self, state: &State, chain: Option<Digest>) -> Result<(), Failed> {
-        if !self.kept.answered {
-            let kept = StoredStarts { answered: true, ..self.kept.clone() };
-            kept.write(state)?;
-            self.kept = kept;
+    pub fn record_reply(&mut self, state: &StateDir, chain: Option<Digest>) -> Result<(), Failed> {
+        if !self.stored.answered {
+            let stored = StoredStarts { answered: true, ..self.stored.clone() };
+            stored.write(state)?;
+            self.stored = stored;
         }
         self.chain = chain.or(self.chain);
         Ok(())
@@ -102,8 +102,8 @@ impl Starts {
     ///
     /// # Errors
     /// [`Failed`]; this start continues, unless the state of the disk is uncertain.
-    pub fn grow_old(&mut self, state: &State, since_boot: Duration) -> Result<(), Failed> {
-        if self.kept.answered && since_boot.saturating_sub(self.since) >= LONGEST {
+    pub fn rotate_if_due(&mut self, state: &StateDir, since_boot: Duration) -> Result<(), Failed> {
+        if self.stored.answered && since_boot.saturating_sub(self.since) >= START_AGE_MAX {
             *self = Self::begin(state, since_boot)?;
         }
         Ok(())
@@ -115,7 +115,7 @@ impl StoredStarts {
         std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
     }
 
-    fn write(&self, state: &State) -> Result<(), Failed> {
+    fn write(&self, state: &StateDir) -> Result<(), Failed> {
         let written = state.replace_json(StateFile::Starts, self);
         written.or_failed("cannot save the instance record, so it is not reported")
     }
@@ -125,30 +125,30 @@ impl StoredStarts {
 mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
-    use crate::host::status::{Status, StatusFile};
+    use crate::host::status::{AgentStatus, StatusFile};
 
     const NOW: Duration = Duration::from_secs(3600);
 
-    fn value(number: u8) -> Option<Digest> {
+    fn chain_value(number: u8) -> Option<Digest> {
         Some(Digest::of(&[number]))
     }
 
     // spec: AG-40
     #[test]
-    fn a_start_is_on_the_disk_before_it_is_said_and_names_the_last_eight() {
+    fn start_is_persisted_first_and_lists_eight_predecessors() {
         let scratch = Scratch::new();
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut begun = Vec::new();
         for _ in 0..12 {
-            let mut starts = Starts::begin(&state, NOW).unwrap();
-            assert_eq!(state.find_json::<StoredStarts>(StateFile::Starts).unwrap(), starts.kept);
+            let mut starts = StartHistory::begin(&state, NOW).unwrap();
+            assert_eq!(state.find_json::<StoredStarts>(StateFile::Starts).unwrap(), starts.stored);
             let want: Vec<_> = begun.iter().rev().take(8).cloned().collect();
             assert_eq!(starts.former_starts(), want);
             assert_eq!(starts.chain(), None);
-            starts.answered(&state, value(1)).unwrap();
-            assert_eq!(starts.chain(), value(1));
-            starts.answered(&state, None).unwrap();
-            assert_eq!(starts.chain(), value(1), "an answer without one changes nothing");
+            starts.record_reply(&state, chain_value(1)).unwrap();
+            assert_eq!(starts.chain(), chain_value(1));
+            starts.record_reply(&state, None).unwrap();
+            assert_eq!(starts.chain(), chain_value(1), "an answer without one changes nothing");
             begun.push(starts.start_id().clone());
         }
         begun.sort();
@@ -158,12 +158,12 @@ mod tests {
 
     // spec: AG-40
     #[test]
-    fn a_start_that_was_never_answered_is_taken_up_again() {
+    fn unanswered_start_is_resumed() {
         let scratch = Scratch::new();
-        let state = State::hold(&scratch.root(), "test").unwrap();
-        let first = Starts::begin(&state, NOW).unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let first = StartHistory::begin(&state, NOW).unwrap();
         for _ in 0..20 {
-            let again = Starts::begin(&state, NOW).unwrap();
+            let again = StartHistory::begin(&state, NOW).unwrap();
             assert_eq!((again.start_id(), again.former_starts()), (first.start_id(), &[][..]));
         }
     }
@@ -172,27 +172,27 @@ mod tests {
     /// chain value is used only by a start that is never resumed.
     // spec: AG-41
     #[test]
-    fn a_crash_at_any_step_leaves_a_start_that_follows() {
+    fn crash_at_any_step_keeps_the_history_linked() {
         for nth in 0.. {
             let scratch = Scratch::new();
-            let state = State::hold(&scratch.root(), "test").unwrap();
-            let mut before = Starts::begin(&state, NOW).unwrap();
-            before.answered(&state, value(1)).unwrap();
+            let state = StateDir::lock(&scratch.root(), "test").unwrap();
+            let mut before = StartHistory::begin(&state, NOW).unwrap();
+            before.record_reply(&state, chain_value(1)).unwrap();
             let plan = lucia_durable::crash_point::crash_at(&scratch.root().state(), nth);
-            let died = Starts::begin(&state, NOW).map(|mut starts| {
-                let used = starts.answered(&state, value(2)).is_ok();
+            let died = StartHistory::begin(&state, NOW).map(|mut starts| {
+                let used = starts.record_reply(&state, chain_value(2)).is_ok();
                 (starts.start_id().clone(), used, starts.chain())
             });
             let crashed = plan.crashed().is_some();
             drop(plan);
-            let after = Starts::begin(&state, NOW).unwrap();
+            let after = StartHistory::begin(&state, NOW).unwrap();
             match died {
-                Ok((said, used, chain)) => {
+                Ok((reported, used, chain)) => {
                     assert_eq!(used, chain.is_some(), "step {nth}");
-                    let follows = after.former_starts().first() == Some(&said);
-                    assert!(follows || (*after.start_id() == said && !used), "step {nth}");
+                    let follows = after.former_starts().first() == Some(&reported);
+                    assert!(follows || (*after.start_id() == reported && !used), "step {nth}");
                 }
-                Err(error) => assert!(error.is_doubtful(), "step {nth}: {error}"),
+                Err(error) => assert!(error.disk_state_unknown(), "step {nth}: {error}"),
             }
             assert!(after.former_starts().contains(before.start_id()), "step {nth}");
             if !crashed {
@@ -204,44 +204,44 @@ mod tests {
 
     // spec: AG-285
     #[test]
-    fn a_lost_file_costs_no_memory_while_the_status_has_the_last_start_and_else_no_start_is_named() {
-        let lost: [&dyn Fn(&State); 3] = [
+    fn lost_history_falls_back_to_the_status_file() {
+        let lost: [&dyn Fn(&StateDir); 3] = [
             &|state| state.remove(StateFile::Starts).unwrap(),
             &|state| state.replace(StateFile::Starts, b"").unwrap(),
             &|state| state.replace(StateFile::Starts, &[0; 300]).unwrap(),
         ];
         for lose in lost {
             let scratch = Scratch::new();
-            let state = State::hold(&scratch.root(), "test").unwrap();
-            let mut starts = Starts::begin(&state, NOW).unwrap();
-            starts.answered(&state, value(1)).unwrap();
-            let said = starts.start_id().clone();
+            let state = StateDir::lock(&scratch.root(), "test").unwrap();
+            let mut starts = StartHistory::begin(&state, NOW).unwrap();
+            starts.record_reply(&state, chain_value(1)).unwrap();
+            let reported = starts.start_id().clone();
             lose(&state);
-            let mut forgot = Starts::begin(&state, NOW).unwrap();
+            let mut forgot = StartHistory::begin(&state, NOW).unwrap();
             assert!(forgot.former_starts().is_empty() && forgot.chain().is_none(), "so a loss is told");
-            forgot.answered(&state, value(2)).unwrap();
-            let status = Status { start_id: Some(said.clone()), ..Status::default() };
+            forgot.record_reply(&state, chain_value(2)).unwrap();
+            let status = AgentStatus { start_id: Some(reported.clone()), ..AgentStatus::default() };
             StatusFile::new(&scratch.root()).write(&state, &status);
             lose(&state);
-            assert_eq!(Starts::begin(&state, NOW).unwrap().former_starts(), [said]);
+            assert_eq!(StartHistory::begin(&state, NOW).unwrap().former_starts(), [reported]);
         }
     }
 
     // spec: AG-42
     #[test]
-    fn a_start_ends_after_a_day_and_a_broken_file_begins_again() {
+    fn start_rotates_daily_and_damaged_history_resets() {
         let scratch = Scratch::new();
-        let state = State::hold(&scratch.root(), "test").unwrap();
-        let mut starts = Starts::begin(&state, NOW).unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let mut starts = StartHistory::begin(&state, NOW).unwrap();
         let first = starts.start_id().clone();
-        starts.grow_old(&state, NOW + 2 * LONGEST).unwrap();
+        starts.rotate_if_due(&state, NOW + 2 * START_AGE_MAX).unwrap();
         assert_eq!(*starts.start_id(), first, "it was not answered yet");
-        starts.answered(&state, value(1)).unwrap();
-        starts.grow_old(&state, NOW + LONGEST - Duration::from_secs(1)).unwrap();
+        starts.record_reply(&state, chain_value(1)).unwrap();
+        starts.rotate_if_due(&state, NOW + START_AGE_MAX - Duration::from_secs(1)).unwrap();
         assert_eq!(*starts.start_id(), first);
-        starts.grow_old(&state, NOW + LONGEST).unwrap();
+        starts.rotate_if_due(&state, NOW + START_AGE_MAX).unwrap();
         assert_eq!((starts.former_starts(), starts.chain()), (&[first][..], None));
         state.replace(StateFile::Starts, b"{").unwrap();
-        assert!(Starts::begin(&state, NOW).unwrap().former_starts().is_empty());
+        assert!(StartHistory::begin(&state, NOW).unwrap().former_starts().is_empty());
     }
 }

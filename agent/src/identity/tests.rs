@@ -19,33 +19,33 @@ fn now() -> UnixTime {
 }
 
 /// Returns the test CA's node for a key on disk.
-fn node_of(key: &NodeKey) -> TestNode {
+fn node_of(key: &PrivateKey) -> TestNode {
     let fingerprint = key.public().fingerprint();
     TestNode {
-        key: NodeKey::from_pem(&key.to_pem().unwrap()).unwrap(),
+        key: PrivateKey::from_pem(&key.to_pem().unwrap()).unwrap(),
         node_id: fingerprint.node_id(),
         fingerprint,
         ..TestNode::new(7)
     }
 }
 
-struct Opened {
-    state: State,
+struct OpenedIdentity {
+    state: StateDir,
     identity: Identity,
     node: TestNode,
 }
 
 /// Opens an identity from scratch or from what a crash left.
-fn open(root: &HostRoot, ca: &TestCa) -> Result<Opened, String> {
-    let text = |error: &dyn std::error::Error| chain(error);
-    let mut state = State::hold(root, "test").map_err(|e| text(&e))?;
-    let key = key::load_or_make(&mut state).map_err(|e| text(&e))?;
+fn open(root: &HostRoot, ca: &TestCa) -> Result<OpenedIdentity, String> {
+    let text = |error: &dyn std::error::Error| error_chain(error);
+    let mut state = StateDir::lock(root, "test").map_err(|e| text(&e))?;
+    let key = key::load_or_generate(&mut state).map_err(|e| text(&e))?;
     let node = node_of(&key);
     let identity = Identity::open(&state, &key, &node.hostname, &node.task_id, ca.root()).map_err(|e| text(&*e))?;
-    Ok(Opened { state, identity, node })
+    Ok(OpenedIdentity { state, identity, node })
 }
 
-fn files(root: &HostRoot) -> std::collections::BTreeMap<String, Vec<u8>> {
+fn state_files(root: &HostRoot) -> std::collections::BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(root.state()).unwrap().map(|entry| entry.unwrap());
     entries
         .map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap()))
@@ -55,21 +55,21 @@ fn files(root: &HostRoot) -> std::collections::BTreeMap<String, Vec<u8>> {
 
 // spec: EN-10
 #[test]
-fn every_hostile_answer_is_refused_and_nothing_of_it_is_kept() {
+fn hostile_answers_are_refused_and_not_stored() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let root = scratch.root();
     let mut opened = open(&root, &ca).unwrap();
     let node = &node_of(&opened.node.key);
-    let before = files(&root);
+    let before = state_files(&root);
     let mut refused = 0;
     let mut judge = |name: &str, field: Option<&str>, signed: &SignedAnswer| {
-        let Opened { state, identity, .. } = &mut opened;
+        let OpenedIdentity { state, identity, .. } = &mut opened;
         match identity.accept(state, signed, now()) {
             Err(AcceptError::Refused(error)) => assert!(field.is_none_or(|field| field == error.field()), "{name}"),
             other => panic!("{name}: {other:?}"),
         }
-        assert_eq!(files(&root), before, "{name}");
+        assert_eq!(state_files(&root), before, "{name}");
         assert!(identity.certificate().is_none() && identity.bundle().is_none(), "{name}");
         refused += 1;
     };
@@ -88,7 +88,7 @@ fn every_hostile_answer_is_refused_and_nothing_of_it_is_kept() {
 
 // spec: EN-11
 #[test]
-fn an_answer_is_held_against_the_newest_bundle() {
+fn answer_is_checked_against_the_newest_bundle() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let mut opened = open(&scratch.root(), &ca).unwrap();
@@ -99,12 +99,12 @@ fn an_answer_is_held_against_the_newest_bundle() {
     };
     let (old, new) = (answer(1), answer(2));
     opened.identity.accept(&opened.state, &new, now()).unwrap();
-    let kept = files(&scratch.root());
+    let stored = state_files(&scratch.root());
     assert!(matches!(opened.identity.accept(&opened.state, &old, now()), Err(AcceptError::Refused(_))));
-    assert_eq!(files(&scratch.root()), kept);
+    assert_eq!(state_files(&scratch.root()), stored);
     // A repeated answer, as after a lost acknowledgement, is accepted.
     opened.identity.accept(&opened.state, &new, now()).unwrap();
-    let Opened { state, .. } = opened;
+    let OpenedIdentity { state, .. } = opened;
     drop(state);
     // The bundle survives a restart even if its own file was lost.
     std::fs::remove_file(scratch.root().state().join("bundle.json")).unwrap();
@@ -116,13 +116,13 @@ fn an_answer_is_held_against_the_newest_bundle() {
 /// F-1: a crash at each durable step of generating the key, storing the CSR and accepting an answer.
 // spec: AG-15
 #[test]
-fn f_1_a_crash_at_any_step_heals_by_a_restart_with_the_same_key() {
+fn f_1_restart_recovers_from_a_crash_at_any_step() {
     let ca = TestCa::new(now());
     let story = |root: &HostRoot| -> Result<TestNode, String> {
         let mut opened = open(root, &ca)?;
         let signed = ca.sign_answer(&ca.answer(&opened.node, now()));
         let taken = opened.identity.accept(&opened.state, &signed, now());
-        taken.map_err(|error| chain(&error))?;
+        taken.map_err(|error| error_chain(&error))?;
         Ok(opened.node)
     };
     let mut steps = 0;
@@ -146,7 +146,7 @@ fn f_1_a_crash_at_any_step_heals_by_a_restart_with_the_same_key() {
         }
         let opened = open(&root, &ca).unwrap();
         assert_eq!(opened.identity.certificate().unwrap().pem, ca.issue(&node, now()));
-        let leftovers: Vec<_> = files(&root).into_keys().filter(|name| name.ends_with(".pending")).collect();
+        let leftovers: Vec<_> = state_files(&root).into_keys().filter(|name| name.ends_with(".pending")).collect();
         assert!(leftovers.is_empty(), "step {nth}: {leftovers:?}");
     }
     assert!(steps > 20, "only {steps} steps were tried");
@@ -155,7 +155,7 @@ fn f_1_a_crash_at_any_step_heals_by_a_restart_with_the_same_key() {
 /// F-11: the key is intact, and everything else is truncated or missing in every combination.
 // spec: AG-16
 #[test]
-fn f_11_with_the_key_whole_the_rest_is_healed_or_asked_for_again() {
+fn f_11_intact_key_recovers_all_other_files() {
     let ca = TestCa::new(now());
     let names = ["certificate.pem", "answer.json", "bundle.json", "node.csr"];
     for damage in 0_u32..81 {
@@ -164,7 +164,7 @@ fn f_11_with_the_key_whole_the_rest_is_healed_or_asked_for_again() {
         let mut opened = open(&root, &ca).unwrap();
         let signed = ca.sign_answer(&ca.answer(&opened.node, now()));
         opened.identity.accept(&opened.state, &signed, now()).unwrap();
-        let whole = files(&root);
+        let whole = state_files(&root);
         drop(opened);
         let how = |place: u32| damage / 3_u32.pow(place) % 3;
         for (place, name) in names.iter().enumerate() {
@@ -180,13 +180,13 @@ fn f_11_with_the_key_whole_the_rest_is_healed_or_asked_for_again() {
         assert_eq!(opened.identity.certificate().is_some(), has_certificate, "damage {damage}");
         assert_eq!(opened.identity.csr_pem().as_bytes(), whole["node.csr"].as_slice());
         opened.identity.accept(&opened.state, &signed, now()).unwrap();
-        assert_eq!(files(&root), whole, "damage {damage}");
+        assert_eq!(state_files(&root), whole, "damage {damage}");
     }
 }
 
 /// C-9 from the disk: a chain that was placed there by hand is rejected too.
 #[test]
-fn a_hostile_certificate_on_disk_is_passed_over_and_not_deleted() {
+fn hostile_certificate_on_disk_is_ignored_not_deleted() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let root = scratch.root();
@@ -208,7 +208,7 @@ fn a_hostile_certificate_on_disk_is_passed_over_and_not_deleted() {
 }
 
 #[test]
-fn the_newer_certificate_counts_after_a_crash_between_the_two_files() {
+fn newer_certificate_wins_after_a_partial_write() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let root = scratch.root();
@@ -235,7 +235,7 @@ fn the_newer_certificate_counts_after_a_crash_between_the_two_files() {
 /// A newer bundle arrives while an answer is in flight. After a crash at any step, the disk never has the older one.
 // spec: AO-93
 #[test]
-fn an_answer_with_an_older_bundle_never_puts_it_in_place_of_a_newer_one() {
+fn older_bundle_in_answer_never_replaces_a_newer_one() {
     let ca = TestCa::new(now());
     let (older, newer) = (ca.signed_bundle(1, now()), ca.signed_bundle(2, now()));
     let text = |bundle: &SignedBundle| json::to_string(bundle).unwrap().into_bytes();
@@ -251,15 +251,15 @@ fn an_answer_with_an_older_bundle_never_puts_it_in_place_of_a_newer_one() {
         let file = root.state().join("bundle.json");
         let (seen, at) = (Arc::new(std::sync::Mutex::new(Vec::new())), file.clone());
         let steps = Arc::clone(&seen);
-        let plan = crash_point::ask_at(&root.state(), move |_, _| {
+        let plan = crash_point::decide_with(&root.state(), move |_, _| {
             let mut steps = steps.lock().unwrap();
             steps.push(std::fs::read(&at).unwrap());
-            if steps.len() > nth { crash_point::Fate::Die } else { crash_point::Fate::Live }
+            if steps.len() > nth { crash_point::StepFate::Die } else { crash_point::StepFate::Live }
         });
         let taken = opened.identity.accept(&opened.state, &signed, now());
         drop(plan);
         assert_eq!(std::fs::read(&file).unwrap(), text(&newer), "step {nth}");
-        assert!(seen.lock().unwrap().iter().all(|there| *there == text(&newer)), "step {nth}");
+        assert!(seen.lock().unwrap().iter().all(|on_disk| *on_disk == text(&newer)), "step {nth}");
         if taken.is_ok() {
             assert_eq!(opened.identity.bundle().unwrap().bundle().version, 2);
             assert!(nth > 5, "only {nth} steps were tried");
@@ -271,7 +271,7 @@ fn an_answer_with_an_older_bundle_never_puts_it_in_place_of_a_newer_one() {
 /// The bundle that retires the worker arrives while an answer signed with the stolen key is in flight.
 // spec: AO-97
 #[test]
-fn an_answer_of_a_worker_whom_the_bundle_on_the_disk_retired_is_refused_whole() {
+fn answer_from_a_retired_worker_is_refused() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let root = scratch.root();
@@ -295,7 +295,7 @@ fn an_answer_of_a_worker_whom_the_bundle_on_the_disk_retired_is_refused_whole() 
 /// B-3: an old answer is valid in every part, and a controller that lies about the time makes it look fresh.
 // spec: EN-13
 #[test]
-fn an_older_answer_is_refused_whatever_the_time_is_said_to_be() {
+fn older_answer_is_refused_whatever_the_claimed_time() {
     let ca = TestCa::new(now());
     let scratch = Scratch::new();
     let mut opened = open(&scratch.root(), &ca).unwrap();
@@ -307,16 +307,16 @@ fn an_older_answer_is_refused_whatever_the_time_is_said_to_be() {
     });
     opened.identity.accept(&opened.state, &old, now()).unwrap();
     opened.identity.accept(&opened.state, &new, later).unwrap();
-    let kept = files(&scratch.root());
-    for said in [now(), later] {
-        let refused = opened.identity.accept(&opened.state, &old, said);
+    let stored = state_files(&scratch.root());
+    for claimed_time in [now(), later] {
+        let refused = opened.identity.accept(&opened.state, &old, claimed_time);
         assert!(matches!(refused, Err(AcceptError::Older { .. })), "{refused:?}");
-        assert_eq!(files(&scratch.root()), kept);
+        assert_eq!(state_files(&scratch.root()), stored);
     }
     // The same holds after a restart. Repeating the newest answer is harmless.
     drop((opened.state, opened.identity));
     let mut opened = open(&scratch.root(), &ca).unwrap();
     assert!(matches!(opened.identity.accept(&opened.state, &old, now()), Err(AcceptError::Older { .. })));
     opened.identity.accept(&opened.state, &new, later).unwrap();
-    assert_eq!(files(&scratch.root()), kept);
+    assert_eq!(state_files(&scratch.root()), stored);
 }

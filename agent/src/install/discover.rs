@@ -29,7 +29,7 @@ pub async fn discover<T: Transport>(
 /// response.
 #[must_use]
 pub fn console_box(fingerprint: &Fingerprint) -> String {
-    let [first, second] = fingerprint.rows();
+    let [first, second] = fingerprint.display_rows();
     let lines = [
         format!("Verification code:  {}", fingerprint.verification_code()),
         format!("Fingerprint:        {first}"),
@@ -55,7 +55,7 @@ mod tests {
 
     // spec: AG-9, AO-94
     #[test]
-    fn the_box_has_code_fingerprint_and_advice_in_straight_lines() {
+    fn console_box_is_aligned_and_complete() {
         let fingerprint: Fingerprint = format!("{}{}", "ab".repeat(16), "cd".repeat(16)).parse().unwrap();
         let text = console_box(&fingerprint);
         let row = |group: &str| [group; 8].join(" ");

@@ -2,9 +2,9 @@
 
 use lucia_proto::base::names::DiskId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::first_contact::{DeviceState, Grant};
+use lucia_proto::node::first_contact::{Grant, MachineState};
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use thiserror::Error;
 
 use super::Installation;
@@ -21,7 +21,7 @@ pub enum GuardRefusal {
         "this machine was approved to join as it is, so no disk may be erased. Run `lucia-node-agent rekey \
          --finish`, or boot the installer to reinstall it"
     )]
-    Runs,
+    InstalledSystem,
     /// The grant has expired.
     #[error("the installation grant expired at {0}; discover and approve this machine again")]
     Expired(UnixTime),
@@ -40,7 +40,7 @@ pub enum GuardRefusal {
     )]
     Controller {
         /// The phase that the controller reports.
-        phase: DevicePhase,
+        phase: MachinePhase,
         /// The inventory that the controller has.
         inventory: u32,
         /// The inventory in the grant.
@@ -54,7 +54,7 @@ impl GuardRefusal {
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::NoGrant => 20,
-            Self::Runs => 25,
+            Self::InstalledSystem => 25,
             Self::Expired { .. } => 21,
             Self::OtherBoot => 22,
             Self::Disk { .. } => 23,
@@ -68,40 +68,40 @@ impl GuardRefusal {
 ///
 /// # Errors
 /// The first condition that does not hold.
-pub fn check<'a>(
+pub fn check_may_erase<'a>(
     running: bool,
     installation: Option<&'a Installation>,
     boot: &BootId,
     inventory: &HardwareInventory,
-    device: &DeviceState,
+    machine: &MachineState,
     now: UnixTime,
 ) -> Result<&'a Grant, GuardRefusal> {
     if running {
-        return Err(GuardRefusal::Runs);
+        return Err(GuardRefusal::InstalledSystem);
     }
-    let grant = installation.and_then(|kept| kept.grant.as_ref()).ok_or(GuardRefusal::NoGrant)?;
-    if installation.is_none_or(|kept| kept.boot_id != *boot) {
+    let grant = installation.and_then(|stored| stored.grant.as_ref()).ok_or(GuardRefusal::NoGrant)?;
+    if installation.is_none_or(|stored| stored.boot_id != *boot) {
         return Err(GuardRefusal::OtherBoot);
     }
     // A grant that was used in time stays valid until the installation deadline.
-    let until = match device.phase {
-        DevicePhase::Installing => grant.progress_expires_at,
+    let until = match machine.phase {
+        MachinePhase::Installing => grant.progress_expires_at,
         _ => grant.expires_at,
     };
     if now > until {
         return Err(GuardRefusal::Expired(until));
     }
     let fixed = |disk: &lucia_proto::node::inventory::Disk| !disk.is_removable && !disk.is_read_only;
-    let disk = grant.disk_id.as_ref().ok_or(GuardRefusal::Runs)?;
+    let disk = grant.disk_id.as_ref().ok_or(GuardRefusal::InstalledSystem)?;
     if !inventory.disk(disk).is_some_and(fixed) {
         return Err(GuardRefusal::Disk(disk.clone()));
     }
-    let agreed = matches!(device.phase, DevicePhase::Approved | DevicePhase::Installing)
-        && device.device_id == grant.device_id
-        && device.inventory_revision == grant.inventory_revision
-        && device.task_id.as_ref() == Some(&grant.task_id);
+    let agreed = matches!(machine.phase, MachinePhase::Approved | MachinePhase::Installing)
+        && machine.machine_id == grant.machine_id
+        && machine.inventory_revision == grant.inventory_revision
+        && machine.task_id.as_ref() == Some(&grant.task_id);
     if !agreed {
-        let (phase, inventory) = (device.phase, device.inventory_revision);
+        let (phase, inventory) = (machine.phase, machine.inventory_revision);
         return Err(GuardRefusal::Controller { phase, inventory, granted: grant.inventory_revision });
     }
     Ok(grant)

@@ -12,14 +12,14 @@ pub mod wait;
 
 use lucia_proto::base::ids::{RequestId, TaskId};
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::first_contact::{DeviceState, Grant};
-use lucia_proto::node::report::{Purpose, Question};
+use lucia_proto::node::first_contact::{Grant, MachineState};
+use lucia_proto::node::report::{BareReport, Purpose};
 use serde::{Deserialize, Serialize};
 
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::boot::BootId;
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 
 /// `installation.json`: the grant request, written before it is sent, and the grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl Installation {
     ///
     /// # Errors
     /// Any [`StateError`].
-    pub fn read(state: &State) -> Result<Option<Self>, StateError> {
+    pub fn read(state: &StateDir) -> Result<Option<Self>, StateError> {
         state.read_json(StateFile::Installation)
     }
 
@@ -49,7 +49,7 @@ impl Installation {
     ///
     /// # Errors
     /// Any [`StateError`].
-    pub fn write(&self, state: &State) -> Result<(), StateError> {
+    pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
         state.replace_json(StateFile::Installation, self)
     }
 }
@@ -58,9 +58,9 @@ impl Installation {
 ///
 /// # Errors
 /// Any [`CallError`].
-pub async fn device_state<T: Transport>(client: &mut Client<T>) -> Result<DeviceState, CallError> {
-    let question = Question { node_id: client.node_id().clone(), purpose: Purpose::DeviceState };
-    client.call(Endpoint::DeviceState, &question, None).await?.json()
+pub async fn fetch_machine_state<T: Transport>(client: &mut Client<T>) -> Result<MachineState, CallError> {
+    let question = BareReport { node_id: client.node_id().clone(), purpose: Purpose::MachineState };
+    client.call(Endpoint::MachineState, &question, None).await?.json()
 }
 
 #[cfg(test)]

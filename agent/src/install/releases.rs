@@ -56,7 +56,7 @@ impl Release {
     ///
     /// # Errors
     /// If the version does not begin with three numbers below 1000.
-    pub fn of(program: &[u8], version: &str) -> Result<Self, Failed> {
+    pub fn from_program(program: &[u8], version: &str) -> Result<Self, Failed> {
         let mut parts = version.split(['.', '+', '~', '-']).map(|part| part.parse::<u64>().ok().filter(|n| *n < 1000));
         let number = (0..3).try_fold(0, |number, _| Some(number * 1000 + parts.next()??));
         let number = number.ok_or_else(|| Failed::new(format!("invalid version {version:?}; use one like 1.2.3")))?;
@@ -67,13 +67,13 @@ impl Release {
     pub(super) fn write(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failed> {
         // A starting agent compares inodes, so an identical program is left in place.
         if target.read(dir, PROGRAM)?.as_deref() != Some(program) {
-            target.put(dir, PROGRAM, program, 0o755)?;
+            target.write_file(dir, PROGRAM, program, 0o755)?;
         }
-        target.put(dir, MANIFEST, &serde_json::to_vec(self)?, 0o644)
+        target.write_file(dir, MANIFEST, &serde_json::to_vec(self)?, 0o644)
     }
 
     /// The link is relative, because the unit also exposes this tree under `/run/lucia/boot`.
-    fn link(&self) -> String {
+    fn link_target(&self) -> String {
         format!("releases/{}", self.id)
     }
 
@@ -101,15 +101,16 @@ pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failed> {
         .or_failed(format!("{} is not a valid release; reinstall lucia-node-agent", package.display()))?;
     let lib = InstallTarget::open(&root.join("usr/lib"))?;
     let home = lib.dir("lucia")?.path().to_owned();
-    let _turn = take_turn(&home).or_failed(format!("cannot lock {}", home.display()))?;
-    let store = |release: &Release, program: &[u8]| release.write(&lib, &format!("lucia/{}", release.link()), program);
+    let _lock = lock_releases(&home).or_failed(format!("cannot lock {}", home.display()))?;
+    let store =
+        |release: &Release, program: &[u8]| release.write(&lib, &format!("lucia/{}", release.link_target()), program);
 
     let agent = home.join(CURRENT);
-    discard(&home.join(SPARE))?;
+    remove_tree(&home.join(SPARE))?;
     if agent.is_dir() && !agent.is_symlink() {
         if let Some((staged, program)) = read_staged(&agent)? {
             store(&staged, &program)?;
-            lib.link("lucia", SPARE, &staged.link())?;
+            lib.link("lucia", SPARE, &staged.link_target())?;
             let dir = File::open(&home)?;
             // A plain rename cannot replace a directory with a link.
             renameat2(&dir, SPARE, &dir, CURRENT, RenameFlags::RENAME_EXCHANGE).or_failed(format!(
@@ -117,9 +118,9 @@ pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failed> {
                 agent.display()
             ))?;
             dir.sync_all()?;
-            discard(&home.join(SPARE))?;
+            remove_tree(&home.join(SPARE))?;
         } else {
-            discard(&agent)?;
+            remove_tree(&agent)?;
         }
     }
 
@@ -129,15 +130,15 @@ pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failed> {
     }
     store(&offered, &program)?;
     if let Some(former) = current.filter(|current| current.id != offered.id) {
-        lib.link("lucia", FORMER, &former.link())?;
+        lib.link("lucia", FORMER, &former.link_target())?;
     }
-    lib.link("lucia", CURRENT, &offered.link())?;
+    lib.link("lucia", CURRENT, &offered.link_target())?;
     prune(&home)?;
     Ok(Adoption::Current(offered))
 }
 
 /// One `adopt` at a time, or one could prune what the other is about to link.
-fn take_turn(home: &Path) -> io::Result<File> {
+fn lock_releases(home: &Path) -> io::Result<File> {
     let file = File::options().append(true).create(true).mode(0o600).open(home.join(".lock"))?;
     file.lock()?;
     Ok(file)
@@ -159,7 +160,7 @@ fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failed> {
         read => read.or_failed(format!("cannot read the agent in {}", dir.display()))?,
     };
     let version = Release::read(dir).map_or_else(|_| "0.0.0".to_owned(), |release| release.version);
-    Ok(Some((Release::of(&program, &version)?, program)))
+    Ok(Some((Release::from_program(&program, &version)?, program)))
 }
 
 /// Removes the releases that neither link points to.
@@ -167,15 +168,15 @@ fn prune(home: &Path) -> Result<(), Failed> {
     let linked = [CURRENT, FORMER].map(|link| fs::read_link(home.join(link)).ok().map(|to| home.join(to)));
     for entry in fs::read_dir(home.join("releases"))? {
         let path = entry?.path();
-        if path.is_dir() && !linked.iter().flatten().any(|kept| *kept == path) {
-            discard(&path)?;
+        if path.is_dir() && !linked.iter().flatten().any(|target| *target == path) {
+            remove_tree(&path)?;
         }
     }
     Ok(())
 }
 
 /// Removes a directory, or a link without following it.
-fn discard(path: &Path) -> Result<(), Failed> {
+fn remove_tree(path: &Path) -> Result<(), Failed> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.or_failed(format!("cannot remove {}", path.display())),

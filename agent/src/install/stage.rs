@@ -6,22 +6,22 @@
 use lucia_durable::crash_point;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact::{Accepted, Grant};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{Progress, Purpose};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
 use super::releases::{self, Release};
 use super::target::InstallTarget;
-use super::{Installation, device_state};
-use crate::client::config::{DEFAULT_ROOT_FILE, STAGED_PROXY_CA, Trust};
+use super::{Installation, fetch_machine_state};
+use crate::client::config::{DEFAULT_ROOT_FILE, STAGED_PROXY_CA, TrustConfig};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::boot::{BootId, MachineId};
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::random;
 use crate::host::root::AGENT_BINARY;
-use crate::host::state::State;
+use crate::host::state::StateDir;
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
 use crate::owners::policy;
@@ -33,8 +33,8 @@ pub const TMPFILES: &str = include_str!("../../../systemd/lucia-node-agent.tmpfi
 /// Maximum length of a progress message.
 const MESSAGE_MAX: usize = 400;
 
-const UNTOLD: &str = "the controller did not accept the progress report";
-const UNWRITTEN: &str = "cannot write the target's state directory";
+const REPORT_FAILED: &str = "the controller did not accept the progress report";
+const STATE_WRITE_FAILED: &str = "cannot write the target's state directory";
 const NO_MACHINE_ID: &str = "the target's /etc/machine-id is invalid; empty the file";
 
 /// Why staging failed.
@@ -63,16 +63,16 @@ pub enum StageError {
     Failed(#[from] Failed),
     /// The controller reports an unexpected phase.
     #[error("the controller reports this machine as {0:?}; discover and approve it again")]
-    Phase(DevicePhase),
+    Phase(MachinePhase),
 }
 
 /// What is staged in addition to the grant.
 #[derive(Clone, Copy, Debug)]
-pub struct Staged<'a> {
+pub struct StageInputs<'a> {
     /// The settings and root certificate.
-    pub trust: &'a Trust,
+    pub trust: &'a TrustConfig,
     /// This machine's key.
-    pub key: &'a NodeKey,
+    pub key: &'a PrivateKey,
     /// The installer's boot.
     pub boot: &'a BootId,
     /// The agent's executable.
@@ -83,10 +83,10 @@ pub struct Staged<'a> {
 ///
 /// # Errors
 /// [`StageError::NoGrant`], [`StageError::OtherBoot`].
-pub fn granted(state: &State, boot: &BootId) -> Result<Grant, StageError> {
-    let kept = Installation::read(state).or_failed("cannot read the grant")?.ok_or(StageError::NoGrant)?;
-    let other_boot = kept.boot_id != *boot;
-    let grant = kept.grant.ok_or(StageError::NoGrant)?;
+pub fn current_grant(state: &StateDir, boot: &BootId) -> Result<Grant, StageError> {
+    let installation = Installation::read(state).or_failed("cannot read the grant")?.ok_or(StageError::NoGrant)?;
+    let other_boot = installation.boot_id != *boot;
+    let grant = installation.grant.ok_or(StageError::NoGrant)?;
     // A running system is still the same system after a reboot.
     if other_boot && grant.disk_id.is_some() { Err(StageError::OtherBoot) } else { Ok(grant) }
 }
@@ -99,12 +99,12 @@ pub async fn stage_and_report<T: Transport>(
     client: &mut Client<T>,
     target: &InstallTarget,
     grant: &Grant,
-    staged: Staged<'_>,
+    inputs: StageInputs<'_>,
 ) -> Result<InstalledFacts, StageError> {
     if grant.disk_id.is_none() {
         return Err(StageError::Joins);
     }
-    reporting(client, || stage(target, grant, staged)).await
+    with_progress_reports(client, || stage(target, grant, inputs)).await
 }
 
 /// Runs the final step of an installation, notifying the controller before and after. A failure is reported as
@@ -112,47 +112,52 @@ pub async fn stage_and_report<T: Transport>(
 ///
 /// # Errors
 /// Any [`StageError`].
-pub async fn reporting<T: Transport>(
+pub async fn with_progress_reports<T: Transport>(
     client: &mut Client<T>,
     work: impl FnOnce() -> Result<InstalledFacts, StageError>,
 ) -> Result<InstalledFacts, StageError> {
-    let phase = device_state(client).await.or_failed(UNTOLD)?.phase;
+    let phase = fetch_machine_state(client).await.or_failed(REPORT_FAILED)?.phase;
     match phase {
-        DevicePhase::Approved | DevicePhase::Installing => {
-            report(client, DevicePhase::Installing, "staging the agent").await?;
+        MachinePhase::Approved | MachinePhase::Installing => {
+            report_phase(client, MachinePhase::Installing, "staging the agent").await?;
         }
         // An earlier run finished, but the response was lost.
-        DevicePhase::AwaitingEnrollment => {}
+        MachinePhase::AwaitingEnrollment => {}
         phase => return Err(StageError::Phase(phase)),
     }
     match work() {
         Ok(facts) => {
-            report(client, DevicePhase::AwaitingEnrollment, "staged; rebooting into the installed system").await?;
+            report_phase(client, MachinePhase::AwaitingEnrollment, "staged; rebooting into the installed system")
+                .await?;
             Ok(facts)
         }
         Err(error) => {
-            let message: String = crate::host::chain(&error).chars().take(MESSAGE_MAX).collect();
+            let message: String = crate::host::error_chain(&error).chars().take(MESSAGE_MAX).collect();
             // The error itself matters more than whether it reached the controller.
-            if let Err(unheard) = report(client, DevicePhase::Failed, &message).await {
-                tracing::warn!("{}", crate::host::chain(&unheard));
+            if let Err(report_error) = report_phase(client, MachinePhase::Failed, &message).await {
+                tracing::warn!("{}", crate::host::error_chain(&report_error));
             }
             Err(error)
         }
     }
 }
 
-async fn report<T: Transport>(client: &mut Client<T>, phase: DevicePhase, message: &str) -> Result<(), StageError> {
-    Ok(progress(client, phase, message).await.or_failed(UNTOLD)?)
+async fn report_phase<T: Transport>(
+    client: &mut Client<T>,
+    phase: MachinePhase,
+    message: &str,
+) -> Result<(), StageError> {
+    Ok(send_progress(client, phase, message).await.or_failed(REPORT_FAILED)?)
 }
 
 /// Reports the phase that this machine has reached.
-pub(crate) async fn progress<T: Transport>(
+pub(crate) async fn send_progress<T: Transport>(
     client: &mut Client<T>,
-    phase: DevicePhase,
+    phase: MachinePhase,
     message: &str,
 ) -> Result<(), CallError> {
     let node_id = client.node_id().clone();
-    let message = lucia_proto::base::text::shown(message);
+    let message = lucia_proto::base::text::escape(message);
     let progress = Progress { node_id, purpose: Purpose::Progress, phase, message };
     let answer = client.call(Endpoint::Progress, &progress, None).await?;
     // Any other response is not from the controller, so the report did not arrive.
@@ -165,11 +170,11 @@ pub(crate) async fn progress<T: Transport>(
 ///
 /// # Errors
 /// [`StageError::OtherPolicy`] if an existing policy differs from `given`.
-pub fn lay_policy(target: &InstallTarget, given: Option<&str>) -> Result<(), StageError> {
+pub fn install_policy(target: &InstallTarget, given: Option<&str>) -> Result<(), StageError> {
     match target.read("etc/lucia", policy::NAME)? {
         None => {
             let text = given.map_or_else(policy::edit::default_text, str::to_owned);
-            Ok(target.put("etc/lucia", policy::NAME, text.as_bytes(), 0o644)?)
+            Ok(target.write_file("etc/lucia", policy::NAME, text.as_bytes(), 0o644)?)
         }
         Some(found) if given.is_some_and(|given| found != given.as_bytes()) => Err(StageError::OtherPolicy),
         Some(_) => Ok(()),
@@ -180,31 +185,32 @@ pub fn lay_policy(target: &InstallTarget, given: Option<&str>) -> Result<(), Sta
 ///
 /// # Errors
 /// The [`StageError`] for the first file that could not be written; a second run resumes from there.
-pub fn stage(target: &InstallTarget, grant: &Grant, staged: Staged<'_>) -> Result<InstalledFacts, StageError> {
+pub fn stage(target: &InstallTarget, grant: &Grant, inputs: StageInputs<'_>) -> Result<InstalledFacts, StageError> {
     // If the installer put the package on the target, dpkg owns these files.
     if !releases::is_packaged(target)? {
-        let release = Release::of(staged.program, env!("CARGO_PKG_VERSION"))?;
-        release.write(target, "usr/lib/lucia/agent", staged.program)?;
+        let release = Release::from_program(inputs.program, env!("CARGO_PKG_VERSION"))?;
+        release.write(target, "usr/lib/lucia/agent", inputs.program)?;
         // Lets an operator on the node run `lucia-node-agent why`.
         target.link("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
-        target.put("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
-        target.put("usr/lib/tmpfiles.d", "lucia-node-agent.conf", TMPFILES.as_bytes(), 0o644)?;
+        target.write_file("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
+        target.write_file("usr/lib/tmpfiles.d", "lucia-node-agent.conf", TMPFILES.as_bytes(), 0o644)?;
     }
-    let mut config = staged.trust.config.clone();
+    let mut config = inputs.trust.config.clone();
     config.root_file = DEFAULT_ROOT_FILE.into();
     if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
         ca.file = STAGED_PROXY_CA.into();
-        target.put("etc/lucia", "proxy-ca.pem", ca.pem.as_bytes(), 0o644)?;
+        target.write_file("etc/lucia", "proxy-ca.pem", ca.pem.as_bytes(), 0o644)?;
     }
-    target.put("etc/lucia", "root.pem", staged.trust.root.pem().as_bytes(), 0o644)?;
-    target.put("etc/lucia", "agent.toml", config.to_text().as_bytes(), 0o644)?;
-    target.put("etc", "hostname", format!("{}\n", grant.hostname).as_bytes(), 0o644)?;
-    let machine_id = machine_id(target)?;
+    target.write_file("etc/lucia", "root.pem", inputs.trust.root.pem().as_bytes(), 0o644)?;
+    target.write_file("etc/lucia", "agent.toml", config.to_text().as_bytes(), 0o644)?;
+    target.write_file("etc", "hostname", format!("{}\n", grant.hostname).as_bytes(), 0o644)?;
+    let machine_id = ensure_machine_id(target)?;
 
-    let mut state = State::take(target.private_dir("var/lib/lucia/agent")?, "stage-managed").or_failed(UNWRITTEN)?;
-    match key::find(&state).or_failed(UNWRITTEN)? {
-        None => key::store(&mut state, staged.key).or_failed(UNWRITTEN)?,
-        Some(found) if found.public() == staged.key.public() => state.confirm_key().or_failed(UNWRITTEN)?,
+    let mut state = StateDir::lock_dir(target.private_dir("var/lib/lucia/agent")?, "stage-managed")
+        .or_failed(STATE_WRITE_FAILED)?;
+    match key::load_if_present(&state).or_failed(STATE_WRITE_FAILED)? {
+        None => key::store(&mut state, inputs.key).or_failed(STATE_WRITE_FAILED)?,
+        Some(found) if found.public() == inputs.key.public() => state.confirm_key().or_failed(STATE_WRITE_FAILED)?,
         Some(_) => return Err(StageError::OtherKey),
     }
     crash_point!("agent/key-staged", state.path()).map_err(Failed::from)?;
@@ -216,25 +222,25 @@ pub fn stage(target: &InstallTarget, grant: &Grant, staged: Staged<'_>) -> Resul
     let facts = InstalledFacts {
         schema_version: None,
         joined: None,
-        node_id: staged.key.public().fingerprint().node_id(),
+        node_id: inputs.key.public().fingerprint().node_id(),
         task_id: grant.task_id.clone(),
         hostname: grant.hostname.clone(),
-        install_boot_id: Some(staged.boot.clone()),
+        install_boot_id: Some(inputs.boot.clone()),
         machine_id,
     };
-    facts.write(&state).or_failed(UNWRITTEN)?;
+    facts.write(&state).or_failed(STATE_WRITE_FAILED)?;
     crash_point!("agent/staged", state.path()).map_err(Failed::from)?;
     Ok(facts)
 }
 
 /// Returns the target's machine id, creating one if needed: installers leave the file empty or `uninitialized`.
-fn machine_id(target: &InstallTarget) -> Result<MachineId, StageError> {
+fn ensure_machine_id(target: &InstallTarget) -> Result<MachineId, StageError> {
     let found = target.read("etc", "machine-id")?.unwrap_or_default();
     let text = std::str::from_utf8(&found).or_failed(NO_MACHINE_ID)?.trim();
     if !matches!(text, "" | "uninitialized") {
         return Ok(text.parse().or_failed(NO_MACHINE_ID)?);
     }
     let id = MachineId::from_random(*random::bytes().or_failed("cannot generate a machine id")?);
-    target.put("etc", "machine-id", format!("{id}\n").as_bytes(), 0o444)?;
+    target.write_file("etc", "machine-id", format!("{id}\n").as_bytes(), 0o444)?;
     Ok(id)
 }

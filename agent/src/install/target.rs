@@ -17,9 +17,9 @@ const DIR: DirRules = DirRules { mode: 0o755, owner: Owner::Us, group: None };
 /// Rules for files that are read or replaced on the target.
 const FILE: FileRules = FileRules { mode: 0o755, owner: Owner::Us };
 /// Maximum size of a file that is written or replaced; the largest is the agent itself.
-pub const MAX: u64 = 64 * 1024 * 1024;
-const NAME: &str = "invalid path in the target; this is a bug, please report it";
-const THERE: &str = "cannot use an existing file in the target";
+pub const TARGET_FILE_MAX: u64 = 64 * 1024 * 1024;
+const INVALID_PATH: &str = "invalid path in the target; this is a bug, please report it";
+const EXISTING_FILE_UNUSABLE: &str = "cannot use an existing file in the target";
 
 /// Why `--root` cannot be the target.
 #[derive(Debug, Error)]
@@ -83,7 +83,7 @@ impl InstallTarget {
         let mut ours = false;
         while let Some(part) = parts.next() {
             ours = ours || part == "lucia";
-            let name = FileName::new(part).or_failed(NAME)?;
+            let name = FileName::new(part).or_failed(INVALID_PATH)?;
             let rules = if parts.peek().is_some() { DIR } else { last };
             let here = at.as_ref().unwrap_or(&self.0);
             let next = match here.subdir(&name, rules) {
@@ -102,18 +102,18 @@ impl InstallTarget {
     /// # Errors
     /// [`Failed`]: a link is one.
     pub fn read(&self, dir: &str, name: &str) -> Result<Option<Vec<u8>>, Failed> {
-        let name = FileName::new(name).or_failed(NAME)?;
-        self.dir(dir)?.read(&name, MAX, FILE).map(Loaded::found).or_failed(THERE)
+        let name = FileName::new(name).or_failed(INVALID_PATH)?;
+        self.dir(dir)?.read(&name, TARGET_FILE_MAX, FILE).map(Loaded::found).or_failed(EXISTING_FILE_UNUSABLE)
     }
 
     /// Writes a file, replacing only a regular file.
     ///
     /// # Errors
     /// [`Failed`] if a symlink or anything else exists at that path.
-    pub fn put(&self, dir: &str, name: &str, bytes: &[u8], mode: u32) -> Result<(), Failed> {
-        let name = FileName::new(name).or_failed(NAME)?;
+    pub fn write_file(&self, dir: &str, name: &str, bytes: &[u8], mode: u32) -> Result<(), Failed> {
+        let name = FileName::new(name).or_failed(INVALID_PATH)?;
         let dir = self.dir(dir)?;
-        dir.read(&name, MAX, FILE).or_failed(THERE)?;
+        dir.read(&name, TARGET_FILE_MAX, FILE).or_failed(EXISTING_FILE_UNUSABLE)?;
         dir.replace(&name, bytes, mode).or_failed("cannot write a file in the target")
     }
 

@@ -12,16 +12,16 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::json as strict;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{GrantRequest, Progress};
 use lucia_proto::test_support::{TestCa, TestNode, key};
 
 use super::guard::GuardRefusal;
-use super::stage::{StageError, Staged};
+use super::stage::{StageError, StageInputs};
 use super::target::{InstallTarget, TargetError};
 use super::*;
-use crate::client::config::{Config, Trust};
-use crate::client::fake::{Fake, Reply, START, SeenCall, TestClock, with_challenges};
+use crate::client::config::{Config, TrustConfig};
+use crate::client::fake::{FakeController, FakeReply, START, SeenCall, TestClock, with_challenges};
 use crate::client::retry::Backoff;
 use crate::host::failed::Failed;
 use crate::host::scratch::Scratch;
@@ -46,7 +46,7 @@ fn node() -> TestNode {
 fn grant() -> Grant {
     Grant {
         task_id: node().task_id,
-        device_id: node().node_id,
+        machine_id: node().node_id,
         request_id: RequestId::from_random([5; 16]),
         hostname: node().hostname,
         disk_id: Some("wwn-1".parse().unwrap()),
@@ -56,7 +56,7 @@ fn grant() -> Grant {
     }
 }
 
-fn kept() -> Installation {
+fn granted_installation() -> Installation {
     let grant = grant();
     Installation {
         task_id: grant.task_id.clone(),
@@ -66,9 +66,9 @@ fn kept() -> Installation {
     }
 }
 
-fn device(phase: DevicePhase) -> DeviceState {
-    DeviceState {
-        device_id: node().node_id,
+fn machine_state(phase: MachinePhase) -> MachineState {
+    MachineState {
+        machine_id: node().node_id,
         phase,
         verification_code: node().fingerprint.verification_code(),
         inventory_revision: 2,
@@ -91,25 +91,28 @@ const DISK: &str = r#"{"id":"wwn-1","path":"/dev/sda","sizeBytes":1,"isRemovable
 
 // spec: AG-20, AG-302
 #[test]
-fn the_guard_lets_nothing_pass_but_all_conditions_together() {
+fn guard_passes_only_when_all_conditions_hold() {
     let now = start();
     let later = |secs| now.plus(Duration::from_secs(secs));
-    let judge = |kept: Option<&Installation>, boot: &BootId, disk: &str, device: &DeviceState, now| {
-        guard::check(false, kept, boot, &inventory(disk), device, now)
+    let judge = |stored: Option<&Installation>, boot: &BootId, disk: &str, machine: &MachineState, now| {
+        guard::check_may_erase(false, stored, boot, &inventory(disk), machine, now)
             .map(|_| ())
             .map_err(|refusal| refusal.exit_code())
     };
-    let (good, approved) = (kept(), device(DevicePhase::Approved));
+    let (good, approved) = (granted_installation(), machine_state(MachinePhase::Approved));
     assert_eq!(judge(Some(&good), &boot(), DISK, &approved, now), Ok(()));
     assert_eq!(judge(Some(&good), &boot(), DISK, &approved, later(900)), Ok(()));
     assert_eq!(judge(None, &boot(), DISK, &approved, now), Err(20));
     // A running system is never erased, whatever was granted. Nothing is erased if the grant names no disk.
-    let runs = guard::check(true, Some(&good), &boot(), &inventory(DISK), &approved, now);
+    let runs = guard::check_may_erase(true, Some(&good), &boot(), &inventory(DISK), &approved, now);
     assert_eq!(runs.map_err(|refusal| refusal.exit_code()), Err(25));
-    let mut joins = kept();
+    let mut joins = granted_installation();
     joins.grant.as_mut().unwrap().disk_id = None;
     assert_eq!(judge(Some(&joins), &boot(), DISK, &approved, now), Err(25));
-    assert_eq!(judge(Some(&Installation { grant: None, ..kept() }), &boot(), DISK, &approved, now), Err(20));
+    assert_eq!(
+        judge(Some(&Installation { grant: None, ..granted_installation() }), &boot(), DISK, &approved, now),
+        Err(20)
+    );
     assert_eq!(judge(Some(&good), &boot(), DISK, &approved, later(901)), Err(21));
     let other = "44444444-4444-4444-8444-444444444444".parse().unwrap();
     assert_eq!(judge(Some(&good), &other, DISK, &approved, now), Err(22));
@@ -121,46 +124,46 @@ fn the_guard_lets_nothing_pass_but_all_conditions_together() {
     ] {
         assert_eq!(judge(Some(&good), &boot(), &disk, &approved, now), Err(23), "{disk}");
     }
-    for phase in DevicePhase::ALL {
-        let want = if matches!(phase, DevicePhase::Approved | DevicePhase::Installing) { Ok(()) } else { Err(24) };
-        assert_eq!(judge(Some(&good), &boot(), DISK, &device(phase), now), want, "{phase:?}");
+    for phase in MachinePhase::ALL {
+        let want = if matches!(phase, MachinePhase::Approved | MachinePhase::Installing) { Ok(()) } else { Err(24) };
+        assert_eq!(judge(Some(&good), &boot(), DISK, &machine_state(phase), now), want, "{phase:?}");
     }
     // An installation that began in time may continue until its deadline.
-    assert_eq!(judge(Some(&good), &boot(), DISK, &device(DevicePhase::Installing), later(7200)), Ok(()));
-    assert_eq!(judge(Some(&good), &boot(), DISK, &device(DevicePhase::Installing), later(7201)), Err(21));
-    let changed = DeviceState { inventory_revision: 3, ..approved.clone() };
+    assert_eq!(judge(Some(&good), &boot(), DISK, &machine_state(MachinePhase::Installing), later(7200)), Ok(()));
+    assert_eq!(judge(Some(&good), &boot(), DISK, &machine_state(MachinePhase::Installing), later(7201)), Err(21));
+    let changed = MachineState { inventory_revision: 3, ..approved.clone() };
     assert_eq!(judge(Some(&good), &boot(), DISK, &changed, now), Err(24));
-    let other = DeviceState { device_id: TestNode::new(8).node_id, ..approved.clone() };
+    let other = MachineState { machine_id: TestNode::new(8).node_id, ..approved.clone() };
     assert_eq!(judge(Some(&good), &boot(), DISK, &other, now), Err(24));
-    let other = DeviceState { task_id: None, ..approved };
+    let other = MachineState { task_id: None, ..approved };
     assert_eq!(judge(Some(&good), &boot(), DISK, &other, now), Err(24));
     let texts = [GuardRefusal::NoGrant.to_string(), GuardRefusal::OtherBoot.to_string()];
     assert_ne!(texts[0], texts[1]);
 }
 
-fn json<T: Serialize>(value: &T) -> Reply {
-    Reply::Ok(strict::to_string(value).unwrap())
+fn json_reply<T: Serialize>(value: &T) -> FakeReply {
+    FakeReply::Ok(strict::to_string(value).unwrap())
 }
 
 /// A controller that approves on the second poll, issues one grant and counts request ids.
-fn approving(
+fn approving_controller(
     lose_first_grant: bool,
     requests: Rc<RefCell<Vec<RequestId>>>,
-) -> impl FnMut(&SeenCall) -> Reply + 'static {
-    let asked = Cell::new(0);
+) -> impl FnMut(&SeenCall) -> FakeReply + 'static {
+    let polls = Cell::new(0);
     with_challenges(move |seen| match seen.call {
-        Endpoint::DeviceState => {
-            asked.set(asked.get() + 1);
-            json(&device(if asked.get() < 3 { DevicePhase::Discovered } else { DevicePhase::Approved }))
+        Endpoint::MachineState => {
+            polls.set(polls.get() + 1);
+            json_reply(&machine_state(if polls.get() < 3 { MachinePhase::Discovered } else { MachinePhase::Approved }))
         }
-        Endpoint::Installation => json(&api_installation(requests.borrow().is_empty())),
+        Endpoint::Installation => json_reply(&api_installation(requests.borrow().is_empty())),
         Endpoint::Grant => {
             let request: GrantRequest = strict::from_str(&seen.report, 1 << 16, 24).unwrap();
             requests.borrow_mut().push(request.request_id.clone());
             if lose_first_grant && requests.borrow().len() == 1 {
-                return Reply::Lost;
+                return FakeReply::Lost;
             }
-            json(&Grant { request_id: request.request_id, ..grant() })
+            json_reply(&Grant { request_id: request.request_id, ..grant() })
         }
         call => panic!("{call:?} was not scripted"),
     })
@@ -169,7 +172,7 @@ fn approving(
 fn api_installation(can_request: bool) -> lucia_proto::node::first_contact::Installation {
     let grant = grant();
     lucia_proto::node::first_contact::Installation {
-        device_id: grant.device_id,
+        machine_id: grant.machine_id,
         inventory_revision: grant.inventory_revision,
         task_id: grant.task_id,
         authority_expires_at: grant.expires_at,
@@ -181,21 +184,21 @@ fn api_installation(can_request: bool) -> lucia_proto::node::first_contact::Inst
 
 // spec: AG-21
 #[tokio::test(start_paused = true)]
-async fn a_lost_grant_is_asked_for_again_under_the_same_request() {
+async fn lost_grant_is_requested_again_with_same_id() {
     for lose in [false, true] {
         let scratch = Scratch::new();
         let requests = Rc::new(RefCell::new(Vec::new()));
-        let fake = Fake::new(&Arc::new(key(7)), approving(lose, Rc::clone(&requests)));
+        let fake = FakeController::new(&Arc::new(key(7)), approving_controller(lose, Rc::clone(&requests)));
         let mut client = fake.client(&TestClock::at(start()));
-        let state = State::hold(&scratch.root(), "test").unwrap();
-        let mut said = Vec::new();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let mut lines = Vec::new();
         let mut backoff = Backoff::new(1);
         let granted =
-            wait::wait_install(&mut client, &state, &boot(), &mut backoff, |line| said.push(line.to_owned())).await;
+            wait::wait_install(&mut client, &state, &boot(), &mut backoff, |line| lines.push(line.to_owned())).await;
         let granted = granted.unwrap();
         assert_eq!(requests.borrow().len(), if lose { 2 } else { 1 });
         assert!(requests.borrow().iter().all(|id| *id == granted.request_id));
-        assert_eq!(said.len(), if lose { 2 } else { 1 }, "{said:?}");
+        assert_eq!(lines.len(), if lose { 2 } else { 1 }, "{lines:?}");
         // A second run finds the grant and does not request another.
         let again = wait::wait_install(&mut client, &state, &boot(), &mut backoff, |_| ()).await.unwrap();
         assert_eq!((again, requests.borrow().len()), (granted, if lose { 2 } else { 1 }));
@@ -203,25 +206,28 @@ async fn a_lost_grant_is_asked_for_again_under_the_same_request() {
     }
 }
 
-type MakeReply = fn() -> Reply;
+type ReplyFactory = fn() -> FakeReply;
 
 // spec: AG-22
 #[tokio::test(start_paused = true)]
-async fn what_no_waiting_cures_ends_the_wait() {
-    let cases: Vec<(&str, MakeReply)> = vec![
-        ("rejected", || json(&device(DevicePhase::Rejected))),
-        ("failed", || json(&device(DevicePhase::Failed))),
-        ("managed", || json(&device(DevicePhase::Managed))),
-        ("unknown", || Reply::Refuse(Code::NodeIdentityInvalid)),
+async fn permanent_failure_ends_the_wait() {
+    let cases: Vec<(&str, ReplyFactory)> = vec![
+        ("rejected", || json_reply(&machine_state(MachinePhase::Rejected))),
+        ("failed", || json_reply(&machine_state(MachinePhase::Failed))),
+        ("managed", || json_reply(&machine_state(MachinePhase::Managed))),
+        ("unknown", || FakeReply::Refuse(Code::NodeIdentityInvalid)),
         ("over", || {
-            json(&DeviceState { expires_at: start().minus(Duration::from_secs(1)), ..device(DevicePhase::Discovered) })
+            json_reply(&MachineState {
+                expires_at: start().minus(Duration::from_secs(1)),
+                ..machine_state(MachinePhase::Discovered)
+            })
         }),
     ];
     for (name, reply) in cases {
         let scratch = Scratch::new();
-        let fake = Fake::new(&Arc::new(key(7)), with_challenges(move |_| reply()));
+        let fake = FakeController::new(&Arc::new(key(7)), with_challenges(move |_| reply()));
         let mut client = fake.client(&TestClock::at(start()));
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut backoff = Backoff::new(1);
         let ended = wait::wait_install(&mut client, &state, &boot(), &mut backoff, |_| ()).await;
         assert!(ended.is_err(), "{name}");
@@ -230,32 +236,32 @@ async fn what_no_waiting_cures_ends_the_wait() {
 }
 
 /// Waits with the given stored state, against a controller that has approved and whose grants are `given`.
-async fn wait_beside(
-    kept: Option<Installation>,
+async fn wait_with_stored(
+    stored: Option<Installation>,
     given: impl Fn(GrantRequest) -> Grant + 'static,
 ) -> (Result<Grant, WaitError>, Option<Installation>) {
     let scratch = Scratch::new();
-    let fake = Fake::new(
+    let fake = FakeController::new(
         &Arc::new(key(7)),
         with_challenges(move |seen| match seen.call {
-            Endpoint::DeviceState => json(&device(DevicePhase::Approved)),
-            Endpoint::Installation => json(&api_installation(true)),
-            _ => json(&given(strict::from_str(&seen.report, 1 << 16, 24).unwrap())),
+            Endpoint::MachineState => json_reply(&machine_state(MachinePhase::Approved)),
+            Endpoint::Installation => json_reply(&api_installation(true)),
+            _ => json_reply(&given(strict::from_str(&seen.report, 1 << 16, 24).unwrap())),
         }),
     );
     let mut client = fake.client(&TestClock::at(start()));
-    let state = State::hold(&scratch.root(), "test").unwrap();
-    kept.iter().for_each(|kept| kept.write(&state).unwrap());
+    let state = StateDir::lock(&scratch.root(), "test").unwrap();
+    stored.iter().for_each(|stored| stored.write(&state).unwrap());
     let ended = wait::wait_install(&mut client, &state, &boot(), &mut Backoff::new(1), |_| ()).await;
     (ended, Installation::read(&state).unwrap())
 }
 
 // spec: AG-29
 #[tokio::test(start_paused = true)]
-async fn a_grant_for_anything_else_than_was_asked_is_not_used() {
+async fn grant_that_differs_from_the_request_is_rejected() {
     type Change = fn(&mut Grant);
     let cases: [(&str, Change); 6] = [
-        ("device", |grant| grant.device_id = TestNode::new(8).node_id),
+        ("device", |grant| grant.machine_id = TestNode::new(8).node_id),
         ("task", |grant| grant.task_id = TestNode::new(8).task_id),
         ("request", |grant| grant.request_id = RequestId::from_random([6; 16])),
         ("inventory", |grant| grant.inventory_revision = 3),
@@ -263,46 +269,47 @@ async fn a_grant_for_anything_else_than_was_asked_is_not_used() {
         ("hostname", |grant| grant.hostname = TestNode::new(8).hostname),
     ];
     for (want, change) in cases {
-        let (ended, kept) = wait_beside(None, move |request| {
+        let (ended, stored) = wait_with_stored(None, move |request| {
             let mut grant = Grant { request_id: request.request_id, ..grant() };
             change(&mut grant);
             grant
         })
         .await;
         assert!(matches!(ended, Err(WaitError::Mismatch(field)) if field == want), "{want}: {ended:?}");
-        assert_eq!(kept.unwrap().grant, None, "{want}");
+        assert_eq!(stored.unwrap().grant, None, "{want}");
     }
 }
 
 // spec: AG-29
 #[tokio::test(start_paused = true)]
-async fn a_grant_of_another_boot_or_task_is_not_taken_up() {
-    let other_boot = Installation { boot_id: "44444444-4444-4444-8444-444444444444".parse().unwrap(), ..kept() };
-    for stale in [other_boot, Installation { task_id: TestNode::new(8).task_id, ..kept() }] {
+async fn grant_from_another_boot_or_task_is_not_reused() {
+    let other_boot =
+        Installation { boot_id: "44444444-4444-4444-8444-444444444444".parse().unwrap(), ..granted_installation() };
+    for stale in [other_boot, Installation { task_id: TestNode::new(8).task_id, ..granted_installation() }] {
         let given = |request: GrantRequest| Grant { request_id: request.request_id, ..grant() };
-        let (ended, now_kept) = wait_beside(Some(stale.clone()), given).await;
+        let (ended, now_stored) = wait_with_stored(Some(stale.clone()), given).await;
         let granted = ended.unwrap();
         assert_ne!(granted.request_id, stale.request_id, "asked for anew");
-        let now_kept = now_kept.unwrap();
-        assert_eq!((now_kept.boot_id, now_kept.task_id, now_kept.grant), (boot(), node().task_id, Some(granted)));
+        let now_stored = now_stored.unwrap();
+        assert_eq!((now_stored.boot_id, now_stored.task_id, now_stored.grant), (boot(), node().task_id, Some(granted)));
     }
 }
 
-fn trust() -> Trust {
+fn trust() -> TrustConfig {
     let text = "controller-url = \"https://10.0.0.1:8443\"\ncontroller-name = \"c.lucia\"\n";
-    Trust { config: Config::parse(text, Path::new("x")).unwrap(), root: TestCa::new(start()).root() }
+    TrustConfig { config: Config::parse(text, Path::new("x")).unwrap(), root: TestCa::new(start()).root() }
 }
 
 /// Stages into `dir` with the node's key.
 fn stage_into(dir: &Path) -> Result<crate::identity::installed::InstalledFacts, StageError> {
     let (trust, node, boot) = (trust(), node(), boot());
     let target = InstallTarget::open(dir).map_err(Failed::from)?;
-    stage::stage(&target, &grant(), Staged { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" })
+    stage::stage(&target, &grant(), StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" })
 }
 
 // spec: AG-80
 #[test]
-fn a_proxy_and_its_ca_go_with_the_node_that_is_staged() {
+fn proxy_and_its_ca_are_staged() {
     let scratch = Scratch::new();
     let (mut trust, node, boot) = (trust(), node(), boot());
     let proxy = "[proxy]\nurl = \"https://p:3128\"\nca-file = \"/media/ca.pem\"\n";
@@ -310,9 +317,9 @@ fn a_proxy_and_its_ca_go_with_the_node_that_is_staged() {
     trust.config.proxy.as_mut().unwrap().ca.as_mut().unwrap().pem = "the CA".to_owned();
     let dir = scratch.root().path().to_owned();
     let target = InstallTarget::open(&dir).unwrap();
-    let staged = Staged { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
+    let staged = StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
     stage::stage(&target, &grant(), staged).unwrap();
-    let files = tree(&dir);
+    let files = snapshot_tree(&dir);
     assert_eq!(files["etc/lucia/proxy-ca.pem"], (0o644, b"the CA".to_vec()));
     let text = String::from_utf8(files["etc/lucia/agent.toml"].1.clone()).unwrap();
     let proxy = Config::parse(&text, Path::new("agent.toml")).unwrap().proxy.unwrap();
@@ -323,7 +330,7 @@ fn a_proxy_and_its_ca_go_with_the_node_that_is_staged() {
 }
 
 /// Returns the path, mode and content of everything in a directory. A symlink's content is its target.
-fn tree(dir: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
+fn snapshot_tree(dir: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     let mut out = BTreeMap::new();
     let mut todo = vec![dir.to_owned()];
     while let Some(at) = todo.pop() {
@@ -346,13 +353,13 @@ fn tree(dir: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
 
 // spec: AG-23
 #[test]
-fn staging_lays_every_file_and_may_be_repeated() {
+fn staging_writes_every_file_and_is_idempotent() {
     let scratch = Scratch::new();
     scratch.put("etc/machine-id", "uninitialized\n");
     scratch.put("etc/hostname", "debian\n");
     let dir = scratch.root().path().to_owned();
     let facts = stage_into(&dir).unwrap();
-    let first = tree(&dir);
+    let first = snapshot_tree(&dir);
     let text = |path: &str| String::from_utf8(first[path].1.clone()).unwrap();
     assert_eq!(first["usr/lib/lucia/agent/lucia-node-agent"], (0o755, b"the agent".to_vec()));
     assert_eq!(text("usr/bin/lucia-node-agent"), "/usr/lib/lucia/agent/lucia-node-agent");
@@ -368,7 +375,7 @@ fn staging_lays_every_file_and_may_be_repeated() {
     // If a node also hosts the controller, lucia-controller.conf sets that directory's owner.
     assert!(!tmpfiles.contains("d /run/lucia "));
     let config = Config::parse(&text("etc/lucia/agent.toml"), Path::new("agent.toml")).unwrap();
-    assert_eq!(config.controller(), trust().config.controller());
+    assert_eq!(config.describe_controller(), trust().config.describe_controller());
     assert_eq!(text("etc/lucia/root.pem"), trust().root.pem());
     assert_eq!(first["var/lib/lucia/agent"].0, 0o700);
     for name in ["node.key", "installed.json"] {
@@ -381,20 +388,20 @@ fn staging_lays_every_file_and_may_be_repeated() {
         tree.remove("var/lib/lucia/agent/.lease");
         tree
     };
-    assert_eq!(without_lease(tree(&dir)), without_lease(first));
+    assert_eq!(without_lease(snapshot_tree(&dir)), without_lease(first));
     // A disk with another node's key is not taken over.
     let other = TestNode::new(8);
     let (trust, boot) = (trust(), boot());
-    let staged = Staged { trust: &trust, key: &other.key, boot: &boot, program: b"the agent" };
+    let staged = StageInputs { trust: &trust, key: &other.key, boot: &boot, program: b"the agent" };
     let refused = stage::stage(&InstallTarget::open(&dir).unwrap(), &grant(), staged);
     assert!(matches!(refused, Err(StageError::OtherKey)), "{refused:?}");
 }
 
 // spec: AG-441
 #[test]
-fn staging_lays_a_policy_and_never_allows_more_than_one_that_is_there() {
+fn staging_installs_a_policy_but_never_replaces_one() {
     let strict = "ssh-key = \"forbid\"\n";
-    for (there, given, want) in [
+    for (existing, given, want) in [
         (None, None, Ok(policy::edit::default_text())),
         (None, Some(strict), Ok(strict.to_owned())),
         (Some(strict), None, Ok(strict.to_owned())),
@@ -402,16 +409,16 @@ fn staging_lays_a_policy_and_never_allows_more_than_one_that_is_there() {
         (Some(strict), Some("ssh-key = \"allow\"\n"), Err(strict.to_owned())),
     ] {
         let scratch = Scratch::new();
-        if let Some(there) = there {
-            scratch.put("etc/lucia/agent-policy.toml", there);
+        if let Some(existing) = existing {
+            scratch.put("etc/lucia/agent-policy.toml", existing);
         }
         let target = InstallTarget::open(scratch.root().path()).unwrap();
-        let laid = stage::lay_policy(&target, given);
+        let laid = stage::install_policy(&target, given);
         assert!(!matches!(laid, Err(ref error) if !matches!(error, StageError::OtherPolicy)), "{laid:?}");
         let text = std::fs::read_to_string(scratch.root().join("etc/lucia/agent-policy.toml")).unwrap();
-        assert_eq!(laid.map(|()| text.clone()).map_err(|_| text), want, "{there:?} {given:?}");
+        assert_eq!(laid.map(|()| text.clone()).map_err(|_| text), want, "{existing:?} {given:?}");
         if want.is_ok() {
-            stage::lay_policy(&target, given).unwrap();
+            stage::install_policy(&target, given).unwrap();
         }
     }
 }
@@ -420,19 +427,19 @@ fn staging_lays_a_policy_and_never_allows_more_than_one_that_is_there() {
 #[test]
 fn only_the_grant_of_this_boot_is_staged() {
     let scratch = Scratch::new();
-    let state = State::hold(&scratch.root(), "test").unwrap();
-    assert!(matches!(stage::granted(&state, &boot()), Err(StageError::NoGrant)));
-    kept().write(&state).unwrap();
-    assert_eq!(stage::granted(&state, &boot()).unwrap(), grant());
+    let state = StateDir::lock(&scratch.root(), "test").unwrap();
+    assert!(matches!(stage::current_grant(&state, &boot()), Err(StageError::NoGrant)));
+    granted_installation().write(&state).unwrap();
+    assert_eq!(stage::current_grant(&state, &boot()).unwrap(), grant());
     let other = "44444444-4444-4444-8444-444444444444".parse().unwrap();
-    assert!(matches!(stage::granted(&state, &other), Err(StageError::OtherBoot)));
-    Installation { grant: None, ..kept() }.write(&state).unwrap();
-    assert!(matches!(stage::granted(&state, &boot()), Err(StageError::NoGrant)));
+    assert!(matches!(stage::current_grant(&state, &other), Err(StageError::OtherBoot)));
+    Installation { grant: None, ..granted_installation() }.write(&state).unwrap();
+    assert!(matches!(stage::current_grant(&state, &boot()), Err(StageError::NoGrant)));
 }
 
 // spec: AG-24
 #[test]
-fn a_link_anywhere_in_the_target_is_refused_and_nothing_is_written_behind_it() {
+fn symlink_in_target_is_refused_and_not_followed() {
     let places = [
         "usr",
         "usr/lib/lucia",
@@ -459,13 +466,13 @@ fn a_link_anywhere_in_the_target_is_refused_and_nothing_is_written_behind_it() {
         if place == "var/lib/lucia/agent/node.key" {
             std::fs::set_permissions(path.parent().unwrap(), std::fs::Permissions::from_mode(0o700)).unwrap();
         }
-        let before = tree(outside.root().path());
+        let before = snapshot_tree(outside.root().path());
         let is_file = place.contains('.') && !place.contains(".d") && !place.ends_with("wants")
             || ["lucia-node-agent", "hostname", "machine-id"].iter().any(|end| place.ends_with(end));
         let behind = if is_file { outside.root().join("untouched") } else { outside.root().path().to_owned() };
         symlink(behind, &path).unwrap();
         assert!(stage_into(scratch.root().path()).is_err(), "{place}");
-        assert_eq!(tree(outside.root().path()), before, "{place}");
+        assert_eq!(snapshot_tree(outside.root().path()), before, "{place}");
         let installed = scratch.root().state().join("installed.json");
         assert!(!installed.exists() || place.starts_with("var"), "{place}: half a system looks whole");
     }
@@ -492,30 +499,30 @@ fn the_target_is_another_absolute_directory() {
 
 // spec: AG-25
 #[tokio::test(start_paused = true)]
-async fn staging_tells_the_controller_before_after_and_when_it_fails() {
+async fn staging_reports_start_end_and_failure() {
     let phases = Rc::new(RefCell::new(Vec::new()));
-    let run = async |dir: &Path, at: DevicePhase| {
-        let told = Rc::clone(&phases);
-        told.borrow_mut().clear();
-        let fake = Fake::new(
+    let run = async |dir: &Path, at: MachinePhase| {
+        let reported = Rc::clone(&phases);
+        reported.borrow_mut().clear();
+        let fake = FakeController::new(
             &Arc::new(key(7)),
             with_challenges(move |seen| match seen.call {
-                Endpoint::DeviceState => json(&device(at)),
+                Endpoint::MachineState => json_reply(&machine_state(at)),
                 Endpoint::Progress => {
                     let progress: Progress = strict::from_str(&seen.report, 1 << 16, 24).unwrap();
-                    told.borrow_mut().push(progress.phase);
-                    Reply::Ok(r#"{"accepted":true}"#.into())
+                    reported.borrow_mut().push(progress.phase);
+                    FakeReply::Ok(r#"{"accepted":true}"#.into())
                 }
                 call => panic!("{call:?} was not scripted"),
             }),
         );
         let (trust, node, boot) = (trust(), node(), boot());
-        let staged = Staged { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
+        let staged = StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
         let mut client = fake.client(&TestClock::at(start()));
         let target = InstallTarget::open(dir).unwrap();
         stage::stage_and_report(&mut client, &target, &grant(), staged).await.map(|_| ())
     };
-    use DevicePhase::{Approved, AwaitingEnrollment, Failed, Installing, Managed};
+    use MachinePhase::{Approved, AwaitingEnrollment, Failed, Installing, Managed};
     let scratch = Scratch::new();
     run(scratch.root().path(), Approved).await.unwrap();
     assert_eq!(*phases.borrow(), [Installing, AwaitingEnrollment]);

@@ -5,26 +5,26 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact;
-use lucia_proto::node::first_contact::{DeviceState, Grant};
-use lucia_proto::node::phase::DevicePhase;
-use lucia_proto::node::report::{GrantRequest, Purpose, Question};
+use lucia_proto::node::first_contact::{Grant, MachineState};
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::report::{BareReport, GrantRequest, Purpose};
 use thiserror::Error;
 
-use super::{Installation, device_state};
-use crate::client::retry::{Backoff, Pace};
+use super::{Installation, fetch_machine_state};
+use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
-use crate::client::{CallError, Client, cure};
+use crate::client::{CallError, Client, hint};
 use crate::host::boot::BootId;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::random;
-use crate::host::state::State;
-use crate::identity::running::is_running;
+use crate::host::state::StateDir;
+use crate::identity::system_marker::is_installed_system;
 
 /// Polling interval while waiting for a person's decision.
-const ASK_EVERY: Pace =
-    Pace { base: std::time::Duration::from_secs(5), cap: std::time::Duration::from_secs(5), jitter: false };
+const POLL_POLICY: RetryPolicy =
+    RetryPolicy { base: std::time::Duration::from_secs(5), cap: std::time::Duration::from_secs(5), jitter: false };
 
-const UNKEPT: &str = "cannot save the grant";
+const SAVE_FAILED: &str = "cannot save the grant";
 
 /// Why no grant will be issued.
 #[derive(Debug, Error)]
@@ -36,17 +36,17 @@ pub enum WaitError {
     #[error("this machine is {phase:?}{}; {advice}", .message.as_ref().map(|text| format!(" ({text})")).unwrap_or_default())]
     Ended {
         /// Its current phase.
-        phase: DevicePhase,
+        phase: MachinePhase,
         /// The controller's message.
         message: Option<String>,
         /// The suggested fix.
         advice: &'static str,
     },
     /// The controller refused permanently.
-    #[error("the controller refused the installation grant; {cure}")]
+    #[error("the controller refused the installation grant; {hint}")]
     Refused {
         /// The suggested fix.
-        cure: &'static str,
+        hint: &'static str,
         /// The refusal.
         #[source]
         source: CallError,
@@ -59,34 +59,34 @@ pub enum WaitError {
     Failed(#[from] Failed),
 }
 
-/// Waits for approval and obtains the grant. Each change is passed to `say` as one line.
+/// Waits for approval and obtains the grant. Each change is passed to `on_progress` as one line.
 ///
 /// # Errors
 /// Any [`WaitError`]. Lost responses and an unreachable controller are retried.
 pub async fn wait_install<T: Transport>(
     client: &mut Client<T>,
-    state: &State,
+    state: &StateDir,
     boot: &BootId,
     backoff: &mut Backoff,
-    mut say: impl FnMut(&str),
+    mut on_progress: impl FnMut(&str),
 ) -> Result<Grant, WaitError> {
-    let mut said = String::new();
+    let mut last_line = String::new();
     loop {
-        let (line, pause) = match step(client, state, boot).await {
+        let (line, pause) = match poll_once(client, state, boot).await {
             Ok(WaitStep::Granted(grant)) => return Ok(*grant),
             Ok(WaitStep::Waiting(line)) => {
                 backoff.reset();
-                (line.to_owned(), backoff.next(ASK_EVERY, None))
+                (line.to_owned(), backoff.next_delay(POLL_POLICY, None))
             }
-            Err(Failure::Final(error)) => return Err(error),
-            Err(Failure::Call(error)) => {
-                let line = format!("{}; {}", crate::host::chain(&error), cure::of(&error));
-                (line, backoff.next(Pace::after(&error), error.retry_after()))
+            Err(StepError::Final(error)) => return Err(error),
+            Err(StepError::Call(error)) => {
+                let line = format!("{}; {}", crate::host::error_chain(&error), hint::for_error(&error));
+                (line, backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after()))
             }
         };
-        if line != said {
-            say(&line);
-            said = line;
+        if line != last_line {
+            on_progress(&line);
+            last_line = line;
         }
         tokio::time::sleep(pause).await;
     }
@@ -97,19 +97,19 @@ enum WaitStep {
     Granted(Box<Grant>),
 }
 
-pub(crate) enum Failure {
+pub(crate) enum StepError {
     /// Retryable.
     Call(CallError),
     Final(WaitError),
 }
 
-impl From<Failed> for Failure {
+impl From<Failed> for StepError {
     fn from(failed: Failed) -> Self {
         Self::Final(failed.into())
     }
 }
 
-impl From<CallError> for Failure {
+impl From<CallError> for StepError {
     fn from(error: CallError) -> Self {
         match error.code() {
             // Retrying cannot fix these.
@@ -120,89 +120,93 @@ impl From<CallError> for Failure {
                 | Code::RequestReused
                 | Code::EnrollmentExpired
                 | Code::DiscoveryExpired,
-            ) => Self::Final(WaitError::Refused { cure: wait_cure(&error), source: error }),
+            ) => Self::Final(WaitError::Refused { hint: wait_hint(&error), source: error }),
             _ => Self::Call(error),
         }
     }
 }
 
-const fn wait_cure(error: &CallError) -> &'static str {
+const fn wait_hint(error: &CallError) -> &'static str {
     match error {
         CallError::Refused { code: Code::NodeIdentityInvalid, .. } => {
             "it has not discovered this machine: run `lucia-node-agent discover` first"
         }
-        error => cure::of(error),
+        error => hint::for_error(error),
     }
 }
 
-async fn step<T: Transport>(client: &mut Client<T>, state: &State, boot: &BootId) -> Result<WaitStep, Failure> {
-    let DeviceState { phase, message, expires_at, .. } = device_state(client).await?;
-    let ended = |advice| Err(Failure::Final(WaitError::Ended { phase, message, advice }));
+async fn poll_once<T: Transport>(
+    client: &mut Client<T>,
+    state: &StateDir,
+    boot: &BootId,
+) -> Result<WaitStep, StepError> {
+    let MachineState { phase, message, expires_at, .. } = fetch_machine_state(client).await?;
+    let ended = |advice| Err(StepError::Final(WaitError::Ended { phase, message, advice }));
     match phase {
-        DevicePhase::Discovered if client.server_now().is_some_and(|now| now > expires_at) => {
+        MachinePhase::Discovered if client.server_now().is_some_and(|now| now > expires_at) => {
             ended("its discovery has expired; run `lucia-node-agent discover` again")
         }
-        DevicePhase::Discovered => Ok(WaitStep::Waiting("waiting for approval")),
-        DevicePhase::Approved | DevicePhase::Installing => match take_grant(client, state, boot).await? {
+        MachinePhase::Discovered => Ok(WaitStep::Waiting("waiting for approval")),
+        MachinePhase::Approved | MachinePhase::Installing => match obtain_grant(client, state, boot).await? {
             Some(grant) => Ok(WaitStep::Granted(Box::new(grant))),
             None => Ok(WaitStep::Waiting("approved; waiting for the grant")),
         },
-        DevicePhase::AwaitingEnrollment if is_running(state).unwrap_or(false) => {
+        MachinePhase::AwaitingEnrollment if is_installed_system(state).unwrap_or(false) => {
             ended("it is already approved and ready: run `systemctl start lucia-node-agent`")
         }
-        DevicePhase::AwaitingEnrollment => ended("it is already installed: reboot into the installed system"),
-        DevicePhase::Managed => ended("it is already a node; remove the node before reinstalling it"),
-        DevicePhase::Failed => ended("run `lucia-node-agent discover` and approve it again"),
-        DevicePhase::Rejected => Err(Failure::Final(WaitError::Rejected)),
+        MachinePhase::AwaitingEnrollment => ended("it is already installed: reboot into the installed system"),
+        MachinePhase::Managed => ended("it is already a node; remove the node before reinstalling it"),
+        MachinePhase::Failed => ended("run `lucia-node-agent discover` and approve it again"),
+        MachinePhase::Rejected => Err(StepError::Final(WaitError::Rejected)),
     }
 }
 
 /// Returns the stored grant, or else requests it from the controller with the stored request id.
-pub(crate) async fn take_grant<T: Transport>(
+pub(crate) async fn obtain_grant<T: Transport>(
     client: &mut Client<T>,
-    state: &State,
+    state: &StateDir,
     boot: &BootId,
-) -> Result<Option<Grant>, Failure> {
-    let question = Question { node_id: client.node_id().clone(), purpose: Purpose::Installation };
+) -> Result<Option<Grant>, StepError> {
+    let question = BareReport { node_id: client.node_id().clone(), purpose: Purpose::Installation };
     let approved: first_contact::Installation = client.call(Endpoint::Installation, &question, None).await?.json()?;
-    let kept = Installation::read(state).or_failed(UNKEPT)?;
+    let stored = Installation::read(state).or_failed(SAVE_FAILED)?;
     // A running system is still the same system after a reboot.
-    let here = |kept: &Installation| kept.boot_id == *boot || approved.disk_id.is_none();
-    let kept = kept.filter(|kept| kept.task_id == approved.task_id && here(kept));
-    let mut kept = match kept {
+    let here = |stored: &Installation| stored.boot_id == *boot || approved.disk_id.is_none();
+    let stored = stored.filter(|stored| stored.task_id == approved.task_id && here(stored));
+    let mut stored = match stored {
         Some(Installation { grant: Some(grant), .. }) => return Ok(Some(grant)),
-        Some(kept) => kept,
+        Some(stored) => stored,
         None if !approved.can_request_installation_grant => return Ok(None),
         None => {
             let request_id = RequestId::from_random(*random::bytes().map_err(Failed::from)?);
-            let kept = Installation { task_id: approved.task_id, request_id, boot_id: boot.clone(), grant: None };
+            let stored = Installation { task_id: approved.task_id, request_id, boot_id: boot.clone(), grant: None };
             // Written before it is sent, so that after a crash the same request gets the same response.
-            kept.write(state).or_failed(UNKEPT)?;
-            kept
+            stored.write(state).or_failed(SAVE_FAILED)?;
+            stored
         }
     };
     let request = GrantRequest {
         node_id: client.node_id().clone(),
         purpose: Purpose::Grant,
-        request_id: kept.request_id.clone(),
+        request_id: stored.request_id.clone(),
         inventory_revision: approved.inventory_revision,
         disk_id: approved.disk_id,
     };
     let grant: Grant = client.call(Endpoint::Grant, &request, None).await?.json()?;
     for (field, same) in [
-        ("device", grant.device_id == request.node_id),
-        ("task", grant.task_id == kept.task_id),
+        ("device", grant.machine_id == request.node_id),
+        ("task", grant.task_id == stored.task_id),
         ("request", grant.request_id == request.request_id),
         ("inventory", grant.inventory_revision == request.inventory_revision),
         ("disk", grant.disk_id == request.disk_id),
         ("hostname", grant.hostname == approved.hostname),
     ] {
         if !same {
-            return Err(Failure::Final(WaitError::Mismatch(field)));
+            return Err(StepError::Final(WaitError::Mismatch(field)));
         }
     }
     crash_point!("agent/granted", state.path()).map_err(Failed::from)?;
-    kept.grant = Some(grant.clone());
-    kept.write(state).or_failed(UNKEPT)?;
+    stored.grant = Some(grant.clone());
+    stored.write(state).or_failed(SAVE_FAILED)?;
     Ok(Some(grant))
 }

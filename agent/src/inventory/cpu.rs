@@ -33,7 +33,7 @@ fn parse(cpuinfo: &str) -> Cpu {
         match name.trim() {
             // On architectures other than x86, a second line with this name holds the model name.
             "processor" if value.trim().parse::<u32>().is_ok() => cpu.count = cpu.count.saturating_add(1),
-            "model name" if cpu.model.is_none() => cpu.model = read::clean(value),
+            "model name" if cpu.model.is_none() => cpu.model = read::sanitize(value),
             _ => {}
         }
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_processors() {
+    fn processor_lists_are_counted() {
         for (list, want) in [
             ("0", Some(1)),
             ("0-3", Some(4)),
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_model_is_the_first_that_says_something() {
+    fn first_nonempty_model_name_is_used() {
         let cpu =
             parse("processor\t: 0\nmodel name\t:\nprocessor\t: 1\nmodel name\t: X  1\nmodel name\t: Y\nprocessor: x\n");
         assert_eq!((cpu.count, cpu.model.unwrap().as_str()), (2, "X 1"));

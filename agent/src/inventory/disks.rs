@@ -36,16 +36,18 @@ const LINKS: &[&str] = &["wwn-", "nvme-", "ata-", "scsi-", "mmc-", "virtio-", "u
 
 /// Returns the machine's disks, non-removable ones first, then by path.
 pub(super) fn gather(root: &Root) -> Vec<Disk> {
-    let names = read::names(&root.join("sys/block"), |name| !NOT_DISKS.iter().any(|not| starts_as(name, not)));
-    let links = links(root);
+    let names =
+        read::dir_names(&root.join("sys/block"), |name| !NOT_DISKS.iter().any(|not| has_numbered_prefix(name, not)));
+    let links = read_links(root);
     let drives = names.iter().filter_map(|name| Drive::read(root, name)).collect::<Vec<_>>();
-    let claims = drives.iter().map(|drive| claims(drive, &links)).collect::<Vec<_>>();
+    let claims = drives.iter().map(|drive| candidate_ids(drive, &links)).collect::<Vec<_>>();
     let mut claimed = BTreeMap::<&str, u32>::new();
     for claim in claims.iter().flatten() {
         *claimed.entry(claim.as_str()).or_default() += 1;
     }
     let own = |claim: &&DiskId| claimed.get(claim.as_str()) == Some(&1);
-    let disks = drives.iter().zip(&claims).filter_map(|(drive, claims)| drive.disk(claims.iter().find(own)?.clone()));
+    let disks =
+        drives.iter().zip(&claims).filter_map(|(drive, claims)| drive.to_disk(claims.iter().find(own)?.clone()));
     let mut disks = disks.collect::<Vec<_>>();
     disks.sort_by(|a, b| (a.is_removable, &a.path).cmp(&(b.is_removable, &b.path)));
     disks.truncate(DISKS_MAX);
@@ -53,7 +55,7 @@ pub(super) fn gather(root: &Root) -> Vec<Disk> {
 }
 
 /// Returns whether `name` is `prefix` followed by a number (`loop7`, not `loopback`) or, for `dm-`, by anything.
-fn starts_as(name: &str, prefix: &str) -> bool {
+fn has_numbered_prefix(name: &str, prefix: &str) -> bool {
     name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
 }
 
@@ -73,8 +75,9 @@ impl Drive {
     /// Returns `None` for a block device that is not a disk in its own right.
     fn read(root: &Root, name: &str) -> Option<Self> {
         let dir = root.join("sys/block").join(name);
-        let way = way(&dir);
-        let made_up = way.iter().any(|part| part == "virtual") && !way.iter().any(|part| part == "nvme-subsystem");
+        let sysfs_path = sysfs_components(&dir);
+        let made_up =
+            sysfs_path.iter().any(|part| part == "virtual") && !sysfs_path.iter().any(|part| part == "nvme-subsystem");
         let part_of_emmc = name.starts_with("mmcblk") && (name.contains("boot") || name.contains("rpmb"));
         // One of several paths to an NVMe disk that also appears under its own name.
         let hidden = read::flag(&dir.join("hidden"));
@@ -82,7 +85,7 @@ impl Drive {
             return None;
         }
         let first = |paths: &[&str]| paths.iter().find_map(|path| read::attribute(&dir.join(path)));
-        let on_usb = way.iter().any(|part| usb_port(part).is_some());
+        let on_usb = sysfs_path.iter().any(|part| usb_port(part).is_some());
         let is_card = read::attribute(&dir.join("device/type")).is_some_and(|kind| kind == "SD");
         Some(Self {
             model: first(&["device/model", "device/name"]),
@@ -92,18 +95,18 @@ impl Drive {
             // A disk in a USB enclosure reports itself as non-removable.
             removable: read::flag(&dir.join("removable")) || on_usb || is_card,
             read_only: read::flag(&dir.join("ro")),
-            place: place(root, name, &way),
+            place: attachment_path(root, name, &sysfs_path),
             name: name.to_owned(),
         })
     }
 
-    fn disk(&self, id: DiskId) -> Option<Disk> {
+    fn to_disk(&self, id: DiskId) -> Option<Disk> {
         Some(Disk {
             id,
             // sysfs writes a slash in a name as an exclamation mark.
             path: format!("/dev/{}", self.name.replace('!', "/")).parse::<DevicePath>().ok()?,
-            model: self.model.as_deref().and_then(read::clean),
-            serial: self.serial.as_deref().and_then(read::clean),
+            model: self.model.as_deref().and_then(read::sanitize),
+            serial: self.serial.as_deref().and_then(read::sanitize),
             size_bytes: self.sectors.checked_mul(SECTOR).filter(|bytes| *bytes <= DISK_BYTES_MAX)?,
             is_removable: self.removable,
             is_read_only: self.read_only,
@@ -112,43 +115,43 @@ impl Drive {
 }
 
 /// Returns every candidate id for a disk, best first.
-fn claims(drive: &Drive, links: &Links) -> Vec<DiskId> {
-    let mut by_device = links.get(&drive.name).cloned().unwrap_or_default();
-    let serial = drive.serial.as_deref().and_then(word);
-    let model = drive.model.as_deref().and_then(word);
-    if let Some(wwid) = drive.wwid.as_deref().and_then(word) {
+fn candidate_ids(drive: &Drive, links: &Links) -> Vec<DiskId> {
+    let mut by_hardware = links.get(&drive.name).cloned().unwrap_or_default();
+    let serial = drive.serial.as_deref().and_then(id_component);
+    let model = drive.model.as_deref().and_then(id_component);
+    if let Some(wwid) = drive.wwid.as_deref().and_then(id_component) {
         let digits = wwid.strip_prefix("naa.").or_else(|| wwid.strip_prefix("eui."));
         match digits {
             Some(digits) if digits.bytes().all(|b| b == b'0') => {}
-            Some(digits) if !drive.name.starts_with("nvme") => by_device.push(format!("wwn-0x{digits}")),
-            _ if drive.name.starts_with("nvme") => by_device.push(format!("nvme-{wwid}")),
+            Some(digits) if !drive.name.starts_with("nvme") => by_hardware.push(format!("wwn-0x{digits}")),
+            _ if drive.name.starts_with("nvme") => by_hardware.push(format!("nvme-{wwid}")),
             _ => {}
         }
     }
     if let Some(serial) = &serial {
         if drive.name.starts_with("vd") {
-            by_device.push(format!("virtio-{serial}"));
+            by_hardware.push(format!("virtio-{serial}"));
         }
         if drive.name.starts_with("mmcblk") {
-            by_device.push(format!("mmc-{}_{serial}", model.as_deref().unwrap_or_default()));
+            by_hardware.push(format!("mmc-{}_{serial}", model.as_deref().unwrap_or_default()));
         }
     }
-    by_device.sort_by(|a, b| (rank(a), a).cmp(&(rank(b), b)));
-    by_device.dedup();
-    let told = serial.map(|serial| format!("serial-{}_{serial}", model.as_deref().unwrap_or("disk")));
+    by_hardware.sort_by(|a, b| (id_rank(a), a).cmp(&(id_rank(b), b)));
+    by_hardware.dedup();
+    let by_serial = serial.map(|serial| format!("serial-{}_{serial}", model.as_deref().unwrap_or("disk")));
     let place = drive.place.as_ref().map(|place| format!("path-{place}"));
     let name = format!("name-{}", drive.name.replace('!', "/"));
-    by_device.into_iter().chain(told).chain(place).chain([name]).filter_map(|name| name.parse().ok()).collect()
+    by_hardware.into_iter().chain(by_serial).chain(place).chain([name]).filter_map(|name| name.parse().ok()).collect()
 }
 
-fn rank(name: &str) -> usize {
+fn id_rank(name: &str) -> usize {
     let best = ["wwn-", "nvme-eui.", "nvme-uuid.", "nvme-nvme."];
     best.iter().position(|prefix| name.starts_with(prefix)).unwrap_or(best.len())
 }
 
 /// Converts device text into one component of a disk id, as udev does. All zeros counts as absent.
-fn word(text: &str) -> Option<String> {
-    let clean = read::clean::<200>(text)?;
+fn id_component(text: &str) -> Option<String> {
+    let clean = read::sanitize::<200>(text)?;
     let safe = |c: char| if c.is_ascii_alphanumeric() || ".:+-".contains(c) { c } else { '_' };
     let word = clean.as_str().chars().map(safe).collect::<String>().replace("..", "__");
     word.bytes().any(|b| b.is_ascii_alphanumeric() && b != b'0').then_some(word)
@@ -157,10 +160,10 @@ fn word(text: &str) -> Option<String> {
 /// The links in `/dev/disk/by-id`, keyed by the kernel name of their target.
 type Links = BTreeMap<String, Vec<String>>;
 
-fn links(root: &Root) -> Links {
+fn read_links(root: &Root) -> Links {
     let dir = root.join("dev/disk/by-id");
     let mut links = Links::new();
-    for link in read::names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
+    for link in read::dir_names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
         let target = std::fs::read_link(dir.join(&link)).ok();
         let target = target.as_deref().and_then(Path::to_str).and_then(|target| target.strip_prefix("../../"));
         if let Some(name) = target {
@@ -181,7 +184,7 @@ fn vpd_serial(path: &Path) -> Option<String> {
 }
 
 /// Returns the directories between `devices` and the disk, if `/sys/block/NAME` is a link.
-fn way(dir: &Path) -> Vec<String> {
+fn sysfs_components(dir: &Path) -> Vec<String> {
     let Ok(target) = std::fs::read_link(dir) else { return Vec::new() };
     let parts = target.components().map(|part| part.as_os_str().to_string_lossy().into_owned());
     let mut parts = parts.skip_while(|part| part != "devices").skip(1).collect::<Vec<_>>();
@@ -190,14 +193,14 @@ fn way(dir: &Path) -> Vec<String> {
 }
 
 /// Returns where a disk is attached, without the numbers that depend on the kernel's discovery order.
-fn place(root: &Root, name: &str, way: &[String]) -> Option<String> {
-    if way.iter().any(|part| part == "virtual") {
+fn attachment_path(root: &Root, name: &str, sysfs_path: &[String]) -> Option<String> {
+    if sysfs_path.iter().any(|part| part == "virtual") {
         return None;
     }
     let mut pci = None;
     let mut usb = None;
     let mut rest = Vec::new();
-    for part in way {
+    for part in sysfs_path {
         if is_pci(part) {
             // PCI addresses nest behind bridges; the last one is enough.
             pci = Some(format!("pci-{part}"));
@@ -218,14 +221,14 @@ fn place(root: &Root, name: &str, way: &[String]) -> Option<String> {
     if parts.is_empty() {
         return None;
     }
-    word(&parts.into_iter().chain(namespace).collect::<Vec<_>>().join("-"))
+    id_component(&parts.into_iter().chain(namespace).collect::<Vec<_>>().join("-"))
 }
 
 /// `0000:3b:00.0`
 fn is_pci(part: &str) -> bool {
     let hex = |text: &str, least: usize| text.len() >= least && text.bytes().all(|b| b.is_ascii_hexdigit());
-    part.rsplit_once('.').is_some_and(|(device, function)| {
-        let numbers = device.split(':').collect::<Vec<_>>();
+    part.rsplit_once('.').is_some_and(|(address, function)| {
+        let numbers = address.split(':').collect::<Vec<_>>();
         hex(function, 1)
             && matches!(numbers.as_slice(), [domain, bus, slot] if hex(domain, 4) && hex(bus, 2) && hex(slot, 2))
     })

@@ -45,12 +45,14 @@ pub(super) fn boot_mode(root: &Root) -> BootMode {
 }
 
 /// Reads a DMI field for the machine, falling back to the board's for a custom-built one.
-pub(super) fn dmi(root: &Root, machine: &str, board: &str) -> Option<HardwareText> {
-    [machine, board].iter().find_map(|name| told(&read::attribute(&root.join("sys/class/dmi/id").join(name))?))
+pub(super) fn read_dmi(root: &Root, machine: &str, board: &str) -> Option<HardwareText> {
+    [machine, board]
+        .iter()
+        .find_map(|name| unless_placeholder(&read::attribute(&root.join("sys/class/dmi/id").join(name))?))
 }
 
 pub(super) fn hardware_uuid(root: &Root) -> Option<Text<1, 64>> {
-    uuid(&read::attribute(&root.join("sys/class/dmi/id/product_uuid"))?)
+    parse_uuid(&read::attribute(&root.join("sys/class/dmi/id/product_uuid"))?)
 }
 
 /// Four bytes of attributes, then 0 or 1.
@@ -63,8 +65,8 @@ pub(super) fn secure_boot(root: &Root) -> Option<bool> {
 }
 
 /// Returns the text unless it is a vendor's dummy value.
-fn told(text: &str) -> Option<HardwareText> {
-    let clean = read::clean(text)?;
+fn unless_placeholder(text: &str) -> Option<HardwareText> {
+    let clean = read::sanitize(text)?;
     let plain = clean.as_str().to_ascii_lowercase();
     let filler = plain.chars().all(|c| matches!(c, '0' | '.' | '-' | '_' | ' '))
         || plain.chars().all(|c| matches!(c, 'x' | ' '))
@@ -73,7 +75,7 @@ fn told(text: &str) -> Option<HardwareText> {
 }
 
 /// Returns the UUID in lower case, unless it is all zeros or all ones.
-fn uuid(text: &str) -> Option<Text<1, 64>> {
+fn parse_uuid(text: &str) -> Option<Text<1, 64>> {
     let text = text.to_ascii_lowercase();
     let form = text.len() == 36
         && text.bytes().enumerate().all(|(at, b)| match at {
@@ -91,8 +93,8 @@ mod tests {
 
     // spec: AG-66
     #[test]
-    fn what_nobody_filled_in_is_absent() {
-        for (text, told_) in [
+    fn placeholder_values_are_absent() {
+        for (text, is_real) in [
             ("PowerEdge R650", true),
             ("To Be Filled By O.E.M.", false),
             ("Default string", false),
@@ -102,16 +104,16 @@ mod tests {
             ("FFFF", false),
             ("7XK9F3", true),
         ] {
-            assert_eq!(told(text).is_some(), told_, "{text:?}");
+            assert_eq!(unless_placeholder(text).is_some(), is_real, "{text:?}");
         }
         assert_eq!(
-            uuid("4C4C4544-0058-4B10-8039-B7C04F46F333").unwrap().as_str(),
+            parse_uuid("4C4C4544-0058-4B10-8039-B7C04F46F333").unwrap().as_str(),
             "4c4c4544-0058-4b10-8039-b7c04f46f333"
         );
         for bad in
             ["00000000-0000-0000-0000-000000000000", "FFFFFFFF-FFFF-FFFF-FFFF-FFFFFFFFFFFF", "x", "", "Not Settable"]
         {
-            assert_eq!(uuid(bad), None, "{bad:?}");
+            assert_eq!(parse_uuid(bad), None, "{bad:?}");
         }
     }
 
@@ -136,7 +138,7 @@ mod tests {
         }
         let bios = Scratch::new().root();
         assert_eq!(
-            (boot_mode(&bios), secure_boot(&bios), dmi(&bios, "sys_vendor", "board_vendor")),
+            (boot_mode(&bios), secure_boot(&bios), read_dmi(&bios, "sys_vendor", "board_vendor")),
             (BootMode::Bios, None, None)
         );
     }

@@ -45,7 +45,7 @@ fn copy_dir(from: &Path, to: &Path, below: &str, files: &mut Vec<String>) {
 }
 
 /// Calls `check` on a copy of each machine, with each file in turn emptied, removed or filled with junk.
-pub(crate) fn spoil(check: impl Fn(&str, &str, &Root)) {
+pub(crate) fn for_each_corruption(check: impl Fn(&str, &str, &Root)) {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move || {
         state ^= state << 13;

@@ -2,11 +2,11 @@
 //!
 //! | module | reads |
 //! |---|---|
-//! | [`cpu`] | `/proc/cpuinfo` |
-//! | [`memory`] | `/proc/meminfo` |
-//! | [`disks`] | `/sys/block`, `/dev/disk/by-id` |
+//! | `cpu` | `/proc/cpuinfo` |
+//! | `memory` | `/proc/meminfo` |
+//! | `disks` | `/sys/block`, `/dev/disk/by-id` |
 //! | [`network`] | `/sys/class/net` |
-//! | [`firmware`] | `/sys/class/dmi/id`, `/sys/firmware/efi` |
+//! | `firmware` | `/sys/class/dmi/id`, `/sys/firmware/efi` |
 //!
 //! Device-supplied text is sanitized before it is reported, and invalid values are omitted: a plugged-in device must
 //! not keep a machine from being discovered. Only processors, memory and one network interface are required, because an
@@ -29,7 +29,7 @@ use lucia_proto::node::inventory::{HardwareInventory, InventoryFields, RunningSy
 use thiserror::Error;
 
 use crate::host::root::Root;
-use network::Address;
+use network::InterfaceIp;
 
 /// Room in a discovery report for everything but the inventory.
 const REPORT_REST: usize = 1024;
@@ -69,14 +69,14 @@ pub fn gather(root: &Root) -> Result<HardwareInventory, InventoryError> {
 /// As [`gather`].
 pub fn gather_running(root: &Root, system: RunningSystem) -> Result<HardwareInventory, InventoryError> {
     let fields = InventoryFields { system: Some(system), ..(*gather(root)?).clone() };
-    HardwareInventory::try_from(fitted(fields)).map_err(InventoryError::Bounds)
+    HardwareInventory::try_from(trim_to_fit(fields)).map_err(InventoryError::Bounds)
 }
 
 /// Like [`gather`], with the given addresses.
 ///
 /// # Errors
 /// As [`gather`].
-pub fn gather_with(root: &Root, addresses: &[Address]) -> Result<HardwareInventory, InventoryError> {
+pub fn gather_with(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInventory, InventoryError> {
     let cpu = cpu::gather(root);
     if cpu.count == 0 {
         return Err(InventoryError::Processors);
@@ -90,9 +90,9 @@ pub fn gather_with(root: &Root, addresses: &[Address]) -> Result<HardwareInvento
         architecture: architecture(root)?,
         boot_mode: firmware::boot_mode(root),
         secure_boot: firmware::secure_boot(root),
-        manufacturer: firmware::dmi(root, "sys_vendor", "board_vendor"),
-        model: firmware::dmi(root, "product_name", "board_name"),
-        serial_number: firmware::dmi(root, "product_serial", "board_serial"),
+        manufacturer: firmware::read_dmi(root, "sys_vendor", "board_vendor"),
+        model: firmware::read_dmi(root, "product_name", "board_name"),
+        serial_number: firmware::read_dmi(root, "product_serial", "board_serial"),
         hardware_uuid: firmware::hardware_uuid(root),
         cpu_model: cpu.model,
         logical_cpu_count: cpu.count,
@@ -101,19 +101,19 @@ pub fn gather_with(root: &Root, addresses: &[Address]) -> Result<HardwareInvento
         disks: disks::gather(root),
         system: None,
     };
-    HardwareInventory::try_from(fitted(fields)).map_err(InventoryError::Bounds)
+    HardwareInventory::try_from(trim_to_fit(fields)).map_err(InventoryError::Bounds)
 }
 
 /// Returns the architecture that the kernel reports (since Linux 6.1), or else the one this program was built for.
 fn architecture(root: &Root) -> Result<Text<1, 32>, InventoryError> {
-    let told = read::attribute(&root.join("proc/sys/kernel/arch"));
+    let reported = read::attribute(&root.join("proc/sys/kernel/arch"));
     let word = |text: &String| text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    let name = told.filter(word).unwrap_or_else(|| std::env::consts::ARCH.to_owned());
+    let name = reported.filter(word).unwrap_or_else(|| std::env::consts::ARCH.to_owned());
     name.parse().or_else(|_| std::env::consts::ARCH.parse()).map_err(|_| InventoryError::Architecture)
 }
 
 /// Trims the least useful data, addresses first. Each list is bounded, but together they can exceed one report.
-fn fitted(mut fields: InventoryFields) -> InventoryFields {
+fn trim_to_fit(mut fields: InventoryFields) -> InventoryFields {
     while serde_json::to_vec(&fields).map_or(0, |json| json.len()) > DISCOVER_REPORT_MAX - REPORT_REST {
         let most = fields.interfaces.iter().map(|interface| interface.addresses.len()).max().unwrap_or(0);
         if most > 1 {

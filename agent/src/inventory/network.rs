@@ -17,7 +17,7 @@ const ETHERNET: u32 = 1;
 
 /// An address and the interface that has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub struct InterfaceIp {
     /// The kernel's name for the interface.
     pub interface: String,
     /// The address.
@@ -26,23 +26,23 @@ pub struct Address {
 
 /// Returns the addresses in this process's network namespace, the only inventory data that no file provides.
 #[must_use]
-pub fn system_addresses() -> Vec<Address> {
+pub fn system_addresses() -> Vec<InterfaceIp> {
     let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
     let address = |found: nix::ifaddrs::InterfaceAddress| {
         let storage = found.address?;
         let v4 = storage.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         let ip = v4.or_else(|| storage.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))?;
-        Some(Address { interface: found.interface_name, ip })
+        Some(InterfaceIp { interface: found.interface_name, ip })
     };
     interfaces.filter_map(address).collect()
 }
 
-pub(super) fn gather(root: &Root, addresses: &[Address]) -> Vec<Interface> {
+pub(super) fn gather(root: &Root, addresses: &[InterfaceIp]) -> Vec<Interface> {
     let net = root.join("sys/class/net");
-    let found = read::names(&net, |name| name != "lo");
+    let found = read::dir_names(&net, |name| name != "lo");
     let (real, imaginary): (Vec<_>, Vec<_>) = found.into_iter().partition(|name| !is_virtual(&net, name));
     let describe = |names: Vec<String>| {
-        let described = names.iter().filter_map(|name| interface(&net, name, addresses));
+        let described = names.iter().filter_map(|name| read_interface(&net, name, addresses));
         described.take(INTERFACES_MAX).collect::<Vec<_>>()
     };
     let interfaces = describe(real);
@@ -54,7 +54,7 @@ fn is_virtual(net: &Path, name: &str) -> bool {
     target.is_ok_and(|target| target.components().any(|part| part.as_os_str() == "virtual"))
 }
 
-fn interface(net: &Path, name: &str, addresses: &[Address]) -> Option<Interface> {
+fn read_interface(net: &Path, name: &str, addresses: &[InterfaceIp]) -> Option<Interface> {
     let dir = net.join(name);
     if read::number::<u32>(&dir.join("type")) != Some(ETHERNET) {
         return None;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    fn put(scratch: &Scratch, name: &str, kind: &str, mac: &str) {
+    fn add_interface(scratch: &Scratch, name: &str, kind: &str, mac: &str) {
         let parent = if name.starts_with('e') { "pci0000:00/0000:00:03.0" } else { "virtual" };
         let dir = format!("sys/devices/{parent}/net/{name}");
         scratch.put(&format!("{dir}/type"), kind);
@@ -102,30 +102,30 @@ mod tests {
 
     // spec: AG-65
     #[test]
-    fn hardware_counts_and_virtual_interfaces_only_stand_in() {
+    fn virtual_interfaces_are_only_a_fallback() {
         let scratch = Scratch::new();
         assert!(names(&scratch).is_empty());
-        put(&scratch, "lo", "772\n", "00:00:00:00:00:00\n");
-        put(&scratch, "gretap0", "1\n", "00:00:00:00:00:00\n");
-        put(&scratch, "tunl0", "768\n", "0.0.0.0\n");
+        add_interface(&scratch, "lo", "772\n", "00:00:00:00:00:00\n");
+        add_interface(&scratch, "gretap0", "1\n", "00:00:00:00:00:00\n");
+        add_interface(&scratch, "tunl0", "768\n", "0.0.0.0\n");
         assert!(names(&scratch).is_empty());
-        put(&scratch, "veth0", "1\n", "02:00:00:00:00:01\n");
+        add_interface(&scratch, "veth0", "1\n", "02:00:00:00:00:01\n");
         assert_eq!(names(&scratch), ["veth0"]);
-        put(&scratch, "eib0", "32\n", "80:00:02:08:fe:80:00:00:00:00:00:00:f4:52:14:03:00:1b:b2:51\n");
-        put(&scratch, "ebad", "1\n", "zz\n");
-        put(&scratch, "e\u{202e}", "1\n", "02:00:00:00:00:03\n");
+        add_interface(&scratch, "eib0", "32\n", "80:00:02:08:fe:80:00:00:00:00:00:00:f4:52:14:03:00:1b:b2:51\n");
+        add_interface(&scratch, "ebad", "1\n", "zz\n");
+        add_interface(&scratch, "e\u{202e}", "1\n", "02:00:00:00:00:03\n");
         assert_eq!(names(&scratch), ["veth0"]);
-        put(&scratch, "eno1", "1\n", "02:00:00:00:00:0A\n");
+        add_interface(&scratch, "eno1", "1\n", "02:00:00:00:00:0A\n");
         assert_eq!(names(&scratch), ["eno1"]);
         assert_eq!(gather(&scratch.root(), &[])[0].mac_address.as_str(), "02:00:00:00:00:0a");
     }
 
     // spec: AG-65
     #[test]
-    fn addresses_are_each_once_reachable_first_and_bounded() {
+    fn addresses_are_unique_sorted_and_bounded() {
         let scratch = Scratch::new();
-        put(&scratch, "eno1", "1\n", "02:00:00:00:00:01\n");
-        let on = |interface: &str, ip: &str| Address { interface: interface.into(), ip: ip.parse().unwrap() };
+        add_interface(&scratch, "eno1", "1\n", "02:00:00:00:00:01\n");
+        let on = |interface: &str, ip: &str| InterfaceIp { interface: interface.into(), ip: ip.parse().unwrap() };
         let few = [
             on("eno1", "fe80::1"),
             on("eno1", "2001:db8::1"),

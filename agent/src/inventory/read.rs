@@ -19,7 +19,7 @@ pub(crate) fn bytes(path: &Path, max: u64) -> Option<Vec<u8>> {
     host::read_bytes(path, max).ok()
 }
 
-/// Reads the first `max` bytes as text. Invalid UTF-8 becomes U+FFFD, which [`clean`] removes.
+/// Reads the first `max` bytes as text. Invalid UTF-8 becomes U+FFFD, which [`sanitize`] removes.
 pub(crate) fn text(path: &Path, max: u64) -> Option<String> {
     bytes(path, max).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -47,7 +47,7 @@ pub(crate) fn flag(path: &Path) -> bool {
 }
 
 /// Returns the sorted names in a directory that match `keep`. A missing directory counts as empty.
-pub(crate) fn names(dir: &Path, keep: impl Fn(&str) -> bool) -> Vec<String> {
+pub(crate) fn dir_names(dir: &Path, keep: impl Fn(&str) -> bool) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let names = entries.take(SCAN_MAX).filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let mut names = names.filter(|name| keep(name)).take(NAMES_MAX).collect::<Vec<_>>();
@@ -57,11 +57,11 @@ pub(crate) fn names(dir: &Path, keep: impl Fn(&str) -> bool) -> Vec<String> {
 
 /// Sanitizes device-supplied text for display: removes unprintable characters, collapses whitespace and truncates.
 /// Returns `None` if nothing is left.
-pub(crate) fn clean<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
+pub(crate) fn sanitize<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
     let blanks = text.chars().map(|c| if c.is_whitespace() { ' ' } else { c });
-    let kept = blanks.filter(|c| is_printable_char(*c)).collect::<String>();
-    let words = kept.split_whitespace().collect::<Vec<_>>().join(" ");
-    Text::fitted(words.chars().take(MAX).collect::<String>().trim_end())
+    let printable = blanks.filter(|c| is_printable_char(*c)).collect::<String>();
+    let words = printable.split_whitespace().collect::<Vec<_>>().join(" ");
+    Text::truncated(words.chars().take(MAX).collect::<String>().trim_end())
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
 
     // spec: AG-61
     #[test]
-    fn a_device_s_text_is_made_fit_to_be_shown() {
+    fn hardware_text_is_sanitized_for_display() {
         for (text, want) in [
             ("  Samsung   SSD\t980\n", Some("Samsung SSD 980")),
             ("a\u{1b}[31mb\u{202e}c\u{fffd}", Some("a[31mbc")),
@@ -78,9 +78,9 @@ mod tests {
             ("", None),
             ("Größe", Some("Größe")),
         ] {
-            assert_eq!(clean::<128>(text).as_ref().map(Text::as_str), want, "{text:?}");
+            assert_eq!(sanitize::<128>(text).as_ref().map(Text::as_str), want, "{text:?}");
         }
-        assert_eq!(clean::<4>("abc def").as_ref().map(Text::as_str), Some("abc"));
-        assert_eq!(clean::<128>(&"x".repeat(5000)).map(|t| t.as_str().len()), Some(128));
+        assert_eq!(sanitize::<4>("abc def").as_ref().map(Text::as_str), Some("abc"));
+        assert_eq!(sanitize::<128>(&"x".repeat(5000)).map(|t| t.as_str().len()), Some(128));
     }
 }

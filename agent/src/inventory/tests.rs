@@ -5,7 +5,7 @@ use lucia_proto::node::inventory::{BootMode, Disk};
 use super::*;
 use crate::host::scratch::Scratch;
 
-fn of(machine: &str) -> HardwareInventory {
+fn inventory_of(machine: &str) -> HardwareInventory {
     gather(&fixture::root(machine)).unwrap()
 }
 
@@ -15,8 +15,8 @@ fn disks(inventory: &HardwareInventory) -> Vec<(&str, &str)> {
 
 // spec: AG-60
 #[test]
-fn a_server_is_described_whole() {
-    let found = of("dell-server");
+fn server_is_described_completely() {
+    let found = inventory_of("dell-server");
     assert_eq!(found.architecture.as_str(), "x86_64");
     assert_eq!((found.boot_mode, found.secure_boot), (BootMode::Uefi, Some(true)));
     assert_eq!(found.manufacturer.as_ref().unwrap().as_str(), "Dell Inc.");
@@ -47,7 +47,7 @@ fn a_server_is_described_whole() {
 // spec: AG-60
 #[test]
 fn a_guest_and_a_container_are_described_without_firmware() {
-    let guest = of("firecracker-guest");
+    let guest = inventory_of("firecracker-guest");
     assert_eq!((guest.boot_mode, guest.secure_boot), (BootMode::Bios, None));
     assert_eq!((guest.manufacturer.as_ref(), guest.model.as_ref(), guest.hardware_uuid.as_ref()), (None, None, None));
     assert_eq!(guest.cpu_model.as_ref().unwrap().as_str(), "AMD EPYC");
@@ -55,7 +55,7 @@ fn a_guest_and_a_container_are_described_without_firmware() {
     assert_eq!(guest.interfaces.iter().map(|i| i.name.as_str()).collect::<Vec<_>>(), ["eth0"]);
     assert_eq!(disks(&guest), [("/dev/vda", "virtio-2006642534010000")]);
 
-    let container = of("container");
+    let container = inventory_of("container");
     assert_eq!(container.architecture.as_str(), std::env::consts::ARCH);
     assert_eq!(container.interfaces.iter().map(|i| i.name.as_str()).collect::<Vec<_>>(), ["eth0"]);
     assert_eq!(disks(&container), [("/dev/sda", "path-pci-0000:00:1f.2-ata-1-scsi-0:0:0")]);
@@ -63,8 +63,8 @@ fn a_guest_and_a_container_are_described_without_firmware() {
 
 // spec: AG-61
 #[test]
-fn a_hostile_device_does_not_keep_a_machine_from_being_discovered() {
-    let found = of("hostile");
+fn hostile_hardware_does_not_prevent_discovery() {
+    let found = inventory_of("hostile");
     assert_eq!(
         disks(&found),
         [
@@ -85,8 +85,8 @@ fn a_hostile_device_does_not_keep_a_machine_from_being_discovered() {
 #[test]
 fn the_same_machine_is_described_the_same_way() {
     for machine in fixture::MACHINES {
-        let first = of(machine);
-        assert_eq!(first, of(machine), "{machine}");
+        let first = inventory_of(machine);
+        assert_eq!(first, inventory_of(machine), "{machine}");
         let json = serde_json::to_string(&first).unwrap();
         assert_eq!(serde_json::from_str::<HardwareInventory>(&json).unwrap(), first, "{machine}");
     }
@@ -94,8 +94,8 @@ fn the_same_machine_is_described_the_same_way() {
 
 // spec: AG-62
 #[test]
-fn no_file_with_nonsense_stops_the_inventory_but_those_it_needs() {
-    fixture::spoil(|machine, file, root| {
+fn only_required_files_can_fail_the_inventory() {
+    fixture::for_each_corruption(|machine, file, root| {
         let needed = match file {
             "/proc/meminfo" => true,
             // The only processor, the only interface.
@@ -112,7 +112,7 @@ fn no_file_with_nonsense_stops_the_inventory_but_those_it_needs() {
 
 // spec: AG-62
 #[test]
-fn what_is_missing_is_named_with_its_cure() {
+fn missing_source_is_named_in_the_error() {
     let scratch = Scratch::new();
     let missing = |path: &str| {
         let error = gather(&scratch.root()).unwrap_err();
@@ -131,7 +131,7 @@ fn what_is_missing_is_named_with_its_cure() {
 
 // spec: AG-63
 #[test]
-fn a_machine_with_too_much_of_everything_fits_into_one_report() {
+fn oversized_inventory_is_trimmed_to_one_report() {
     let scratch = Scratch::new();
     scratch.put("proc/cpuinfo", &"processor : 0\n".repeat(5000));
     scratch.put("proc/meminfo", "MemTotal: 99999999999999 kB\n");
@@ -141,7 +141,7 @@ fn a_machine_with_too_much_of_everything_fits_into_one_report() {
         scratch.put(&format!("sys/class/net/eth{n:010}/address"), &format!("02:00:00:00:00:{n:02x}\n"));
         for at in 0..40 {
             let ip = format!("2001:db8:ffff:ffff:ffff:ffff:{n:x}:{at:x}").parse().unwrap();
-            addresses.push(Address { interface: format!("eth{n:010}"), ip });
+            addresses.push(InterfaceIp { interface: format!("eth{n:010}"), ip });
         }
         let disk = format!("sys/block/sd{n:0100}");
         scratch.put(&format!("{disk}/size"), "9\n");

@@ -7,22 +7,22 @@ use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::first_contact::Grant;
 use lucia_proto::node::inventory::{HardwareInventory, RunningSystem};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::chain;
 
 use super::plan::JoinPlan;
 use crate::client::transport::Transport;
-use crate::client::{CallError, Client, cure};
+use crate::client::{CallError, Client, hint};
 use crate::host::failed::Failed;
 use crate::host::root::Root;
-use crate::host::state::State;
-use crate::host::{boot, chain};
+use crate::host::state::StateDir;
+use crate::host::{boot, error_chain};
 use crate::identity::enroll::{self, EnrollError};
-use crate::identity::installed::{InstalledFacts, Joined};
-use crate::identity::{Identity, running};
+use crate::identity::installed::{InstalledFacts, JoinRecord};
+use crate::identity::{Identity, system_marker};
 use crate::install::discover::discover;
-use crate::install::wait::{Failure, WaitError, take_grant};
-use crate::install::{Installation, device_state, stage};
+use crate::install::wait::{StepError, WaitError, obtain_grant};
+use crate::install::{Installation, fetch_machine_state, stage};
 use crate::inventory::{self, read};
 use crate::managed::usage::os_version;
 use crate::owners::policy;
@@ -33,11 +33,11 @@ const RETRY: Duration = Duration::from_secs(2);
 const START_OVER: &str = "To start over with a new key, run `lucia-node-agent leave`, then join again";
 
 /// One run of `join`.
-pub struct Joining<'a, T> {
+pub struct JoinRun<'a, T> {
     /// The file system root.
     pub root: &'a Root,
     /// The locked state directory, which contains a key.
-    pub state: &'a State,
+    pub state: &'a StateDir,
     /// The connection to the controller.
     pub client: &'a mut Client<T>,
     /// The fleet's root certificate.
@@ -54,14 +54,14 @@ enum JoinStep {
     Certified(Box<Grant>),
 }
 
-impl<T: Transport> Joining<'_, T> {
+impl<T: Transport> JoinRun<'_, T> {
     /// Waits until the worker has admitted this machine, then writes the policy and `installed.json`. On a node it only
-    /// applies the plan. `say` gets a line whenever the reason for waiting changes.
+    /// applies the plan. `on_progress` gets a line whenever the reason for waiting changes.
     ///
     /// # Errors
     /// [`Failed`] if waiting cannot help.
-    pub async fn run(mut self, say: impl FnMut(&str)) -> Result<InstalledFacts, Failed> {
-        running::note(self.state)?;
+    pub async fn run(mut self, on_progress: impl FnMut(&str)) -> Result<InstalledFacts, Failed> {
+        system_marker::mark_installed(self.state)?;
         let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
         let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
             if facts.machine_id != self.plan.machine_id {
@@ -72,9 +72,9 @@ impl<T: Transport> Joining<'_, T> {
             }
             InstalledFacts { schema_version: Some(2), joined: Some(joined), ..facts }
         } else {
-            let Grant { task_id, hostname, .. } = self.wait(say).await?;
+            let Grant { task_id, hostname, .. } = self.wait_for_certificate(on_progress).await?;
             // The owner may have admitted it under a different name than it requested.
-            let joined = Some(Joined { name: hostname.clone(), ..joined });
+            let joined = Some(JoinRecord { name: hostname.clone(), ..joined });
             // Read again, since the owner may have asked for a new id before approving.
             let machine_id = boot::machine_id(self.root)?;
             InstalledFacts {
@@ -88,8 +88,8 @@ impl<T: Transport> Joining<'_, T> {
             }
         };
         self.check_still_accepted().await?;
-        policy::edit::lay(self.root)?;
-        policy::edit::accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
+        policy::edit::install_default(self.root)?;
+        policy::edit::update_accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
         facts.write(self.state)?;
         Ok(facts)
     }
@@ -97,42 +97,44 @@ impl<T: Transport> Joining<'_, T> {
     /// A certificate from an earlier run may no longer be accepted. If the controller is down, the daemon will wait for
     /// it.
     async fn check_still_accepted(&mut self) -> Result<(), Failed> {
-        match tokio::time::timeout(RETRY, device_state(self.client)).await {
-            Ok(Ok(device)) if device.phase == DevicePhase::Failed => {
-                Err(dead_end("this machine's approval has expired"))
+        match tokio::time::timeout(RETRY, fetch_machine_state(self.client)).await {
+            Ok(Ok(machine)) if machine.phase == MachinePhase::Failed => {
+                Err(start_over_error("this machine's approval has expired"))
             }
-            Ok(Err(error)) if error.code() == Some(Code::NodeIdentityInvalid) => Err(dead_end(
+            Ok(Err(error)) if error.code() == Some(Code::NodeIdentityInvalid) => Err(start_over_error(
                 "the controller does not accept this machine's key; `luciactl why NAME` shows an owner why",
             )),
             _ => Ok(()),
         }
     }
 
-    async fn wait(&mut self, mut say: impl FnMut(&str)) -> Result<Grant, Failed> {
-        let inventory = self.inventory()?;
-        let (mut said, mut announced) = (String::new(), false);
+    async fn wait_for_certificate(&mut self, mut on_progress: impl FnMut(&str)) -> Result<Grant, Failed> {
+        let inventory = self.gather_inventory()?;
+        let (mut last_line, mut announced) = (String::new(), false);
         loop {
-            let (line, pause) = match self.step(&inventory, &mut announced).await {
+            let (line, pause) = match self.advance(&inventory, &mut announced).await {
                 Ok(JoinStep::Certified(grant)) => return Ok(*grant),
                 // Not zero: a controller that never moves on must not make this loop spin.
-                Ok(JoinStep::Advanced) => (said.clone(), POLL / 10),
+                Ok(JoinStep::Advanced) => (last_line.clone(), POLL / 10),
                 Ok(JoinStep::Waiting(line)) => (line.to_owned(), POLL),
-                Err(Failure::Call(error)) => {
-                    (waiting_after(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
+                Err(StepError::Call(error)) => {
+                    (retry_message(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
                 }
-                Err(Failure::Final(WaitError::Refused { source, .. })) => return Err(dead_end(&chain(&source))),
-                Err(Failure::Final(error)) => return Err(error.into()),
+                Err(StepError::Final(WaitError::Refused { source, .. })) => {
+                    return Err(start_over_error(&error_chain(&source)));
+                }
+                Err(StepError::Final(error)) => return Err(error.into()),
             };
-            if line != said {
-                say(&line);
-                said = line;
+            if line != last_line {
+                on_progress(&line);
+                last_line = line;
             }
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn step(&mut self, inventory: &HardwareInventory, announced: &mut bool) -> Result<JoinStep, Failure> {
-        let grant = Installation::read(self.state).map_err(Failed::from)?.and_then(|kept| kept.grant);
+    async fn advance(&mut self, inventory: &HardwareInventory, announced: &mut bool) -> Result<JoinStep, StepError> {
+        let grant = Installation::read(self.state).map_err(Failed::from)?.and_then(|stored| stored.grant);
         let open = |grant: &Grant| {
             Identity::open(self.state, &self.client.key(), &grant.hostname, &grant.task_id, self.trusted.clone())
         };
@@ -142,51 +144,52 @@ impl<T: Transport> Joining<'_, T> {
         {
             return Ok(JoinStep::Certified(Box::new(grant)));
         }
-        let device = match device_state(self.client).await {
+        let machine = match fetch_machine_state(self.client).await {
             Err(error) if error.code() == Some(Code::NodeIdentityInvalid) => None,
-            device => Some(device?),
+            machine => Some(machine?),
         };
-        let expired = device.as_ref().is_some_and(|device| self.client.server_now() > Some(device.expires_at));
-        match (device.map(|device| device.phase), &mut identity) {
-            (Some(DevicePhase::Discovered), _) if *announced && !expired => {
+        let expired = machine.as_ref().is_some_and(|machine| self.client.server_now() > Some(machine.expires_at));
+        match (machine.map(|machine| machine.phase), &mut identity) {
+            (Some(MachinePhase::Discovered), _) if *announced && !expired => {
                 Ok(JoinStep::Waiting("Waiting for an owner to approve this machine with `luciactl machines approve`."))
             }
-            (None | Some(DevicePhase::Discovered | DevicePhase::Failed), _) => {
+            (None | Some(MachinePhase::Discovered | MachinePhase::Failed), _) => {
                 discover(self.client, inventory, true).await?;
                 *announced = true;
                 Ok(JoinStep::Advanced)
             }
-            (Some(DevicePhase::Approved | DevicePhase::Installing), _) => {
-                if take_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
+            (Some(MachinePhase::Approved | MachinePhase::Installing), _) => {
+                if obtain_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
                     return Ok(JoinStep::Waiting("Approved. Waiting for the controller."));
                 }
-                for phase in [DevicePhase::Installing, DevicePhase::AwaitingEnrollment] {
-                    stage::progress(self.client, phase, "joining").await?;
+                for phase in [MachinePhase::Installing, MachinePhase::AwaitingEnrollment] {
+                    stage::send_progress(self.client, phase, "joining").await?;
                 }
                 Ok(JoinStep::Advanced)
             }
-            (Some(DevicePhase::AwaitingEnrollment), Some(identity)) => {
-                match enroll::turn(self.client, identity, self.state).await {
-                    Ok(enroll::Turn::Accepted) => Ok(JoinStep::Advanced),
-                    Ok(enroll::Turn::Pending) => {
+            (Some(MachinePhase::AwaitingEnrollment), Some(identity)) => {
+                match enroll::request_certificate(self.client, identity, self.state).await {
+                    Ok(enroll::EnrollOutcome::Accepted) => Ok(JoinStep::Advanced),
+                    Ok(enroll::EnrollOutcome::Pending) => {
                         Ok(JoinStep::Waiting("Approved. Waiting for the signed admission and the certificate."))
                     }
                     Err(EnrollError::Call(error)) => Err(error.into()),
                     Err(EnrollError::Accept(error)) => {
-                        Err(Failed::of("cannot use the certificate; run join again", error).into())
+                        Err(Failed::with_context("cannot use the certificate; run join again", error).into())
                     }
                 }
             }
-            (Some(DevicePhase::AwaitingEnrollment | DevicePhase::Managed), _) => {
-                Err(dead_end("the controller already approved this key, but this machine has no record of it").into())
+            (Some(MachinePhase::AwaitingEnrollment | MachinePhase::Managed), _) => {
+                Err(start_over_error("the controller already approved this key, but this machine has no record of it")
+                    .into())
             }
-            (Some(DevicePhase::Rejected), _) => Err(Failure::Final(WaitError::Rejected)),
+            (Some(MachinePhase::Rejected), _) => Err(StepError::Final(WaitError::Rejected)),
         }
     }
 
-    fn inventory(&self) -> Result<HardwareInventory, Failed> {
+    fn gather_inventory(&self) -> Result<HardwareInventory, Failed> {
         let text =
-            |found: Option<String>| found.and_then(|text| read::clean(&text)).map_or_else(|| "unknown".parse(), Ok);
+            |found: Option<String>| found.and_then(|text| read::sanitize(&text)).map_or_else(|| "unknown".parse(), Ok);
         let system = RunningSystem {
             os: text(os_version(self.root).map(|os| os.to_string()))?,
             kernel: text(read::attribute(&self.root.join("proc/sys/kernel/osrelease")))?,
@@ -200,8 +203,8 @@ impl<T: Transport> Joining<'_, T> {
 }
 
 /// Returns the message to show while a failed call is retried, or an error if retrying cannot help.
-fn waiting_after(error: &CallError) -> Result<String, Failed> {
-    let line = format!("{}; {}", chain(error), cure::of(error));
+fn retry_message(error: &CallError) -> Result<String, Failed> {
+    let line = format!("{}; {}", error_chain(error), hint::for_error(error));
     match error.code() {
         Some(Code::AdmissionClosed) => {
             Ok("Discovery is closed. An owner opens it with `luciactl machines approve`.".to_owned())
@@ -215,6 +218,6 @@ fn waiting_after(error: &CallError) -> Result<String, Failed> {
     }
 }
 
-fn dead_end(why: &str) -> Failed {
+fn start_over_error(why: &str) -> Failed {
     Failed::new(format!("{}. {START_OVER}", why.trim_end_matches('.')))
 }

@@ -5,32 +5,32 @@ use std::collections::BTreeSet;
 
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::report::{Purpose, Question};
+use lucia_proto::node::report::{BareReport, Purpose};
 
 use crate::client::transport::Transport;
-use crate::client::{Client, cure};
-use crate::host::chain;
+use crate::client::{Client, hint};
+use crate::host::error_chain;
 use crate::host::etc::EtcDir;
 use crate::host::failed::Failed;
 use crate::host::root::Root;
-use crate::host::state::{State, StateFile};
-use crate::host::status::{Doing, Status, StatusFile};
+use crate::host::state::{StateDir, StateFile};
+use crate::host::status::{AgentPhase, AgentStatus, StatusFile};
 use crate::orders::remove_identity;
 use crate::owners::policy;
-use crate::units::{JobRunner, Runner};
+use crate::systemd::{JobRunner, Runner};
 
 /// Notifies the controller that this node is leaving. Returns false if the controller does not consider it a node
 /// anyway.
 ///
 /// # Errors
 /// [`Failed`] if the controller is unreachable or refuses.
-pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Result<bool, Failed> {
+pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) -> Result<bool, Failed> {
     let Some(certificate) = state.read(StateFile::Certificate)? else { return Ok(false) };
-    let report = Question { node_id: client.node_id().clone(), purpose: Purpose::Leave };
+    let report = BareReport { node_id: client.node_id().clone(), purpose: Purpose::Leave };
     match client.call(Endpoint::Leave, &report, Some(&String::from_utf8_lossy(&certificate))).await {
         Ok(_) => Ok(true),
         Err(error) if matches!(error.code(), Some(Code::NodeIdentityInvalid | Code::NotManaged)) => Ok(false),
-        Err(error) => Err(Failed::new(format!("{}; {}", chain(&error), cure::of(&error)))),
+        Err(error) => Err(Failed::new(format!("{}; {}", error_chain(&error), hint::for_error(&error)))),
     }
 }
 
@@ -39,17 +39,17 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &State) -> Re
 ///
 /// # Errors
 /// [`Failed`] when a file cannot be removed.
-pub async fn wipe(root: &Root, state: &State, runner: &(impl Runner + JobRunner)) -> Result<(), Failed> {
+pub async fn wipe(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failed> {
     state.replace(StateFile::Leaving, b"{}")?;
     // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
     if !policy::read(root).local_accounts.is_empty()
-        && let Err(error) = policy::edit::accounts(root, BTreeSet::clear)
+        && let Err(error) = policy::edit::update_accounts(root, BTreeSet::clear)
     {
-        tracing::warn!("{}", chain(&error));
+        tracing::warn!("{}", error_chain(&error));
     }
     remove_identity::remove(root, state, runner).await?;
     remove_key_directory(root);
-    StatusFile::new(root).write(state, &Status { doing: Doing::Removed, ..Status::default() });
+    StatusFile::new(root).write(state, &AgentStatus { doing: AgentPhase::Removed, ..AgentStatus::default() });
     Ok(())
 }
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use lucia_proto::base::names::{AccountName, Hostname};
 use thiserror::Error;
 
-use crate::directory::files::{self, Found, SetUpFile};
+use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::boot::{self, MachineId};
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
-use crate::identity::installed::{InstalledFacts, Joined, first_label};
+use crate::identity::installed::{InstalledFacts, JoinRecord, first_label};
 use crate::keys::passwd;
 
 /// The options of `join` that describe this machine.
@@ -33,7 +33,7 @@ pub struct JoinChoices {
 #[derive(Clone, Debug)]
 pub struct JoinPlan {
     /// What will be written to `installed.json`.
-    pub joined: Joined,
+    pub joined: JoinRecord,
     /// This system's machine id.
     pub machine_id: MachineId,
     /// Local accounts to add to the node's policy.
@@ -65,12 +65,12 @@ impl JoinPlan {
     pub fn new(root: &Root, choices: &JoinChoices, former: Option<&InstalledFacts>) -> Result<Self, PlanError> {
         let machine_name =
             boot::hostname(root).or_failed("the agent needs /etc/hostname; `hostname >/etc/hostname` creates it")?;
-        let own = former.map_or_else(|| first_label(&machine_name), |former| former.name_for(&machine_name));
+        let own = former.map_or_else(|| first_label(&machine_name), |former| former.node_name_for(&machine_name));
         let name = choices.name.clone().or_else(|| own.parse().ok().filter(|_| own != "localhost"));
         let name = name.ok_or_else(|| PlanError::Name(machine_name.clone()))?;
 
         let accounts: BTreeSet<_> = choices.ssh_account.iter().cloned().collect();
-        let allowed = passwd::local(root, &accounts).unwrap_or_default().allowed;
+        let allowed = passwd::read_local_accounts(root, &accounts).unwrap_or_default().allowed;
         if let Some(account) = accounts.iter().find(|account| !allowed.contains(account.as_str())) {
             return Err(PlanError::Account(account.clone()));
         }
@@ -83,7 +83,7 @@ impl JoinPlan {
         }
         let directory = (former.is_some_and(InstalledFacts::uses_directory) && !choices.no_directory)
             || (choices.directory && !has_own_sssd(root));
-        Ok(Self { joined: Joined { machine_name, name, directory }, machine_id: boot::machine_id(root)?, accounts })
+        Ok(Self { joined: JoinRecord { machine_name, name, directory }, machine_id: boot::machine_id(root)?, accounts })
     }
 }
 
@@ -91,7 +91,7 @@ impl JoinPlan {
 fn has_own_sssd(root: &Root) -> bool {
     let mut snippets = std::fs::read_dir(root.join("etc/sssd/conf.d")).into_iter().flatten().flatten();
     snippets.any(|entry| entry.path().extension().is_some_and(|ending| ending == "conf"))
-        || !matches!(files::find(root, SetUpFile::Sssd), Ok(Found::Missing | Found::Ours(_)))
+        || !matches!(files::read_existing(root, ConfigFile::Sssd), Ok(ExistingFile::Missing | ExistingFile::Ours(_)))
 }
 
 #[cfg(test)]

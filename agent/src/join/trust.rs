@@ -6,7 +6,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
 
-use crate::client::config::{Config, DEFAULT_ROOT_FILE, Trust, split_url};
+use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, split_url};
 use crate::client::proxy::Proxy;
 use crate::client::tls;
 use crate::host::failed::{Failed, OrFailed as _};
@@ -16,24 +16,24 @@ use crate::host::root::Root;
 #[derive(Clone, Debug, clap::Args)]
 pub struct FleetAddress {
     /// The controller's URL, with its port [default: the one in /etc/lucia/agent.toml]
-    #[arg(value_name = "URL", requires = "root_sha256", value_parser = controller_url)]
+    #[arg(value_name = "URL", requires = "root_sha256", value_parser = parse_controller_url)]
     controller: Option<(String, u16)>,
     /// The SHA-256 of the fleet's root certificate, from `lucia-enrollment-worker status`
-    #[arg(long, value_name = "HEX", requires = "controller", value_parser = Digest::typed)]
+    #[arg(long, value_name = "HEX", requires = "controller", value_parser = Digest::parse_lenient)]
     root_sha256: Option<Digest>,
     /// The name in the controller's certificate [default: the host of URL]
     #[arg(long, value_name = "NAME", requires = "controller")]
     controller_name: Option<DnsName>,
     /// Reach the controller through this HTTP proxy
-    #[arg(long, value_name = "URL", requires = "controller", value_parser = proxy_url)]
+    #[arg(long, value_name = "URL", requires = "controller", value_parser = parse_proxy_url)]
     proxy: Option<Proxy>,
 }
 
-fn controller_url(text: &str) -> Result<(String, u16), &'static str> {
+fn parse_controller_url(text: &str) -> Result<(String, u16), &'static str> {
     split_url(&text.to_ascii_lowercase(), "https://").ok_or("expected https://HOST:PORT")
 }
 
-fn proxy_url(text: &str) -> Result<Proxy, &'static str> {
+fn parse_proxy_url(text: &str) -> Result<Proxy, &'static str> {
     split_url(text, "http://").map(|(host, port)| Proxy { host, port, ca: None }).ok_or("expected http://HOST:PORT")
 }
 
@@ -42,17 +42,20 @@ impl FleetAddress {
     ///
     /// # Errors
     /// [`Failed`], with a fix.
-    pub async fn pin(&self, root: &Root) -> Result<(), Failed> {
+    pub async fn pin_root(&self, root: &Root) -> Result<(), Failed> {
         let has_settings = root.config().exists();
         let (Some((host, port)), Some(sha256)) = (self.controller.clone(), &self.root_sha256) else {
-            let cure = "no fleet specified: add https://HOST:PORT --root-sha256 HEX, as printed by `lucia-enrollment-worker \
+            let hint = "no fleet specified: add https://HOST:PORT --root-sha256 HEX, as printed by `lucia-enrollment-worker \
                  setup`";
-            return if has_settings { Ok(()) } else { Err(Failed::new(cure)) };
+            return if has_settings { Ok(()) } else { Err(Failed::new(hint)) };
         };
         let former = has_settings.then(|| Config::load(root)).transpose()?;
         let root_file = former.as_ref().map_or_else(|| DEFAULT_ROOT_FILE.into(), |former| former.root_file.clone());
         let pinned = std::fs::read_to_string(root.join(&root_file.to_string_lossy())).ok();
-        if pinned.as_ref().is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|held| held.sha256() == *sha256)) {
+        if pinned
+            .as_ref()
+            .is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|existing| existing.sha256() == *sha256))
+        {
             return Err(Failed::new(format!(
                 "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
                  `lucia-node-agent leave` and `rm {0}` first",
@@ -68,7 +71,7 @@ impl FleetAddress {
             return Ok(());
         }
         let fetched = tls::fetch_root(&config, sha256).await?;
-        save(root, &Trust { config: Config { root_file: DEFAULT_ROOT_FILE.into(), ..config }, root: fetched })
+        save(root, &TrustConfig { config: Config { root_file: DEFAULT_ROOT_FILE.into(), ..config }, root: fetched })
     }
 }
 
@@ -76,7 +79,7 @@ impl FleetAddress {
 ///
 /// # Errors
 /// [`Failed`] when `/etc/lucia` cannot be written.
-pub fn save(root: &Root, trust: &Trust) -> Result<(), Failed> {
+pub fn save(root: &Root, trust: &TrustConfig) -> Result<(), Failed> {
     let dir = PrivateDir::create(&root.join("etc/lucia"), DirRules { mode: 0o755, owner: Owner::Us, group: None })?;
     let files =
         [(FileName::new("root.pem")?, trust.root.pem()), (FileName::new("agent.toml")?, trust.config.to_text())];

@@ -11,15 +11,15 @@ use lucia_proto::base::names::AccountName;
 use lucia_proto::orders::ssh_key::SshKey;
 use thiserror::Error;
 
-use super::passwd::Local;
-use super::{Dropped, OrderedKeys, Why, short};
+use super::passwd::LocalAccounts;
+use super::{OrderedKeys, SkipReason, SkippedEntry, display_name};
 use crate::host::etc::{self, EtcDir};
 use crate::host::root::Root;
 
 /// World-readable, because sshd reads the file as the user who logs in.
 const MODE: u32 = 0o644;
 /// Maximum file size: ten of the longest keys.
-const MAX: u64 = 64 * 1024;
+const FILE_SIZE_MAX: u64 = 64 * 1024;
 /// Maximum entries scanned; the record of orders holds fewer accounts than this.
 const ENTRIES_MAX: usize = 4096;
 
@@ -39,9 +39,9 @@ pub enum KeysError {
 
 /// What a turn did, and what remains to be done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Brought {
+pub struct KeySyncReport {
     /// Accounts whose file holds their keys now.
-    pub held: BTreeSet<AccountName>,
+    pub synced: BTreeSet<AccountName>,
     /// Accounts that have no file yet and must first be looked up in the directory.
     pub new: BTreeSet<AccountName>,
     /// The names, sanitized for display, of removed files that no order mentions.
@@ -51,19 +51,19 @@ pub struct Brought {
     /// The number of files written or removed.
     pub changed: u32,
     /// The entries that were skipped.
-    pub dropped: Vec<Dropped>,
+    pub dropped: Vec<SkippedEntry>,
 }
 
 /// Renders an account's key file.
 #[must_use]
-pub fn text(keys: &[SshKey]) -> String {
+pub fn render_key_file(keys: &[SshKey]) -> String {
     keys.iter().map(|key| format!("{key}\n")).collect()
 }
 
 /// The directory of key files.
-pub struct Files(PrivateDir);
+pub struct KeyFiles(PrivateDir);
 
-impl Files {
+impl KeyFiles {
     /// Opens the directory.
     ///
     /// # Errors
@@ -87,95 +87,97 @@ impl Files {
     ///
     /// # Errors
     /// [`KeysError`]. Completed changes remain, and the next turn does the rest.
-    pub fn bring(
+    pub fn sync(
         &self,
         ordered: &OrderedKeys,
-        local: Option<&Local>,
+        local: Option<&LocalAccounts>,
         has_directory: bool,
-    ) -> Result<Brought, KeysError> {
-        let mut brought = Brought::default();
+    ) -> Result<KeySyncReport, KeysError> {
+        let mut report = KeySyncReport::default();
         let mut wanted: BTreeMap<&AccountName, &Vec<SshKey>> = BTreeMap::new();
         for (account, keys) in &ordered.accounts {
             let why = match local {
                 Some(local) if local.allowed.contains(account.as_str()) => None,
-                Some(local) if local.refuses(account.as_str()) => Some(Why::Local),
-                _ if !has_directory => Some(Why::NoDirectory),
+                Some(local) if local.denies_keys(account.as_str()) => Some(SkipReason::Local),
+                _ if !has_directory => Some(SkipReason::NoDirectory),
                 _ => None,
             };
             match why {
                 // An account without keys has no file, whatever kind of account it is.
                 _ if keys.is_empty() => {}
-                Some(why) => brought.dropped.push(Dropped::new(account.as_str(), why)),
+                Some(why) => report.dropped.push(SkippedEntry::new(account.as_str(), why)),
                 None => drop(wanted.insert(account, keys)),
             }
         }
         let listing = self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?;
         if listing.ignored > 0 || !listing.complete {
             let what = format!("{} contains files that match no account; remove them", self.0.path().display());
-            brought.dropped.push(Dropped::new("?", Why::File(what)));
+            report.dropped.push(SkippedEntry::new("?", SkipReason::File(what)));
         }
         for name in listing {
             let is_named = ordered.accounts.keys().any(|account| account.as_str() == name.as_str());
             if ordered.is_partial && !is_named {
-                brought.others += 1;
+                report.others += 1;
                 continue;
             }
             if wanted.keys().any(|account| account.as_str() == name.as_str()) {
                 continue;
             }
-            if self.remove(&name, &mut brought) {
-                brought.unordered.extend((!is_named).then(|| short(name.as_str())));
+            if self.remove(&name, &mut report) {
+                report.unordered.extend((!is_named).then(|| display_name(name.as_str())));
             }
         }
         crash_point!("agent/keys-removed", self.0.path()).map_err(KeysError::Crashed)?;
         for (account, keys) in wanted {
-            match self.found(account) {
-                Err(dropped) => brought.dropped.push(dropped),
+            match self.read_existing(account) {
+                Err(dropped) => report.dropped.push(dropped),
                 Ok(None) if local.is_none() => {
-                    let why = Why::File("cannot read /etc/passwd, so no new account gets keys".to_owned());
-                    brought.dropped.push(Dropped::new(account.as_str(), why));
+                    let why = SkipReason::File("cannot read /etc/passwd, so no new account gets keys".to_owned());
+                    report.dropped.push(SkippedEntry::new(account.as_str(), why));
                 }
                 Ok(None) if local.is_some_and(|local| local.allowed.contains(account.as_str())) => {
-                    self.write(account, keys, &mut brought);
+                    self.write(account, keys, &mut report);
                 }
-                Ok(None) => drop(brought.new.insert(account.clone())),
-                Ok(Some(found)) if found == text(keys).as_bytes() => drop(brought.held.insert(account.clone())),
+                Ok(None) => drop(report.new.insert(account.clone())),
+                Ok(Some(found)) if found == render_key_file(keys).as_bytes() => {
+                    report.synced.insert(account.clone());
+                }
                 Ok(Some(found)) => {
-                    self.write(account, keys, &mut brought);
+                    self.write(account, keys, &mut report);
                     // The file could not be rewritten and still contains a revoked key. Anyone with a shell can fill
                     // the disk, and that must not preserve a key. A later turn restores the account's valid keys.
-                    let stays = !brought.held.contains(account) && withdraws(&found, keys);
+                    let stays = !report.synced.contains(account) && has_revoked_key(&found, keys);
                     if let Ok(name) = FileName::new(account.as_str())
                         && stays
                     {
-                        self.remove(&name, &mut brought);
+                        self.remove(&name, &mut report);
                     }
                 }
             }
         }
-        Ok(brought)
+        Ok(report)
     }
 
     /// Writes an account's file.
-    pub fn write(&self, account: &AccountName, keys: &[SshKey], brought: &mut Brought) {
+    pub fn write(&self, account: &AccountName, keys: &[SshKey], report: &mut KeySyncReport) {
         let Ok(name) = FileName::new(account.as_str()) else {
-            return brought.dropped.push(Dropped::new(account.as_str(), Why::Name));
+            return report.dropped.push(SkippedEntry::new(account.as_str(), SkipReason::Name));
         };
-        match self.0.replace(&name, text(keys).as_bytes(), MODE) {
+        match self.0.replace(&name, render_key_file(keys).as_bytes(), MODE) {
             Ok(()) => {
-                brought.changed += 1;
-                brought.held.insert(account.clone());
+                report.changed += 1;
+                report.synced.insert(account.clone());
             }
-            Err(error) => brought.dropped.push(failed(account.as_str(), &error)),
+            Err(error) => report.dropped.push(skipped_for_error(account.as_str(), &error)),
         }
     }
 
     /// Removes a file and returns whether it is gone.
-    fn remove(&self, name: &FileName, brought: &mut Brought) -> bool {
+    fn remove(&self, name: &FileName, report: &mut KeySyncReport) -> bool {
         let gone = self.0.remove(name);
         match &gone {
-            Ok(_) => brought.changed += 1,
-            Err(error) => brought.dropped.push(failed(name.as_str(), error)),
+            Ok(_) => report.changed += 1,
+            Err(error) => report.dropped.push(skipped_for_error(name.as_str(), error)),
         }
         gone.is_ok()
     }
@@ -184,30 +186,32 @@ impl Files {
     ///
     /// # Errors
     /// [`KeysError::Dir`].
-    pub fn without(&self, local: &Local) -> Result<u32, KeysError> {
+    pub fn remove_local_accounts(&self, local: &LocalAccounts) -> Result<u32, KeysError> {
         let mut gone = 0;
         for name in self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)? {
-            if local.refuses(name.as_str()) && self.0.remove(&name).is_ok() {
+            if local.denies_keys(name.as_str()) && self.0.remove(&name).is_ok() {
                 gone += 1;
             }
         }
         Ok(gone)
     }
 
-    fn found(&self, account: &AccountName) -> Result<Option<Vec<u8>>, Dropped> {
-        let name = FileName::new(account.as_str()).map_err(|_| Dropped::new(account.as_str(), Why::Name))?;
-        etc::read(&self.0, &name, MAX, MODE).map_err(|error| failed(account.as_str(), &error))
+    fn read_existing(&self, account: &AccountName) -> Result<Option<Vec<u8>>, SkippedEntry> {
+        let name =
+            FileName::new(account.as_str()).map_err(|_| SkippedEntry::new(account.as_str(), SkipReason::Name))?;
+        etc::read_managed_file(&self.0, &name, FILE_SIZE_MAX, MODE)
+            .map_err(|error| skipped_for_error(account.as_str(), &error))
     }
 }
 
 /// Returns whether a file has a line that is not one of these keys.
-fn withdraws(found: &[u8], keys: &[SshKey]) -> bool {
-    let kept: BTreeSet<String> = keys.iter().map(ToString::to_string).collect();
-    String::from_utf8_lossy(found).lines().any(|line| !kept.contains(line))
+fn has_revoked_key(found: &[u8], keys: &[SshKey]) -> bool {
+    let valid: BTreeSet<String> = keys.iter().map(ToString::to_string).collect();
+    String::from_utf8_lossy(found).lines().any(|line| !valid.contains(line))
 }
 
-fn failed(account: &str, error: &dyn std::error::Error) -> Dropped {
-    Dropped::new(account, Why::File(crate::host::chain(error)))
+fn skipped_for_error(account: &str, error: &dyn std::error::Error) -> SkippedEntry {
+    SkippedEntry::new(account, SkipReason::File(crate::host::error_chain(error)))
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ pub mod passwd;
 use std::collections::BTreeMap;
 
 use lucia_proto::base::names::AccountName;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::ssh_key::SshKey;
 use thiserror::Error;
 
 /// How many entries a message lists by name; the rest are counted.
-const NAMED: usize = 3;
+const LISTED_MAX: usize = 3;
 /// Maximum characters of a name quoted in a message.
 const NAME_MAX: usize = 32;
 
@@ -47,7 +47,7 @@ impl OrderedKeys {
 
 /// Why an account's keys or file were skipped.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
-pub enum Why {
+pub enum SkipReason {
     /// Not a valid account name, or one that never gets keys.
     #[error("that account name cannot be given keys")]
     Name,
@@ -70,34 +70,34 @@ pub enum Why {
 
 /// A skipped entry or file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Dropped {
+pub struct SkippedEntry {
     /// The account name, sanitized for display.
     pub account: String,
     /// Why it was skipped.
-    pub why: Why,
+    pub why: SkipReason,
 }
 
-impl Dropped {
+impl SkippedEntry {
     /// Creates an entry for this account.
     #[must_use]
-    pub fn new(account: &str, why: Why) -> Self {
-        Self { account: short(account), why }
+    pub fn new(account: &str, why: SkipReason) -> Self {
+        Self { account: display_name(account), why }
     }
 }
 
 /// Sanitizes a name for display.
-fn short(name: &str) -> String {
-    shown(&name.chars().take(NAME_MAX).collect::<String>())
+fn display_name(name: &str) -> String {
+    escape(&name.chars().take(NAME_MAX).collect::<String>())
 }
 
 /// Describes the skipped entries in one line, if there are any.
 #[must_use]
-pub fn told(dropped: &[Dropped]) -> Option<String> {
+pub fn describe_skipped(dropped: &[SkippedEntry]) -> Option<String> {
     if dropped.is_empty() {
         return None;
     }
-    let named: Vec<_> = dropped.iter().take(NAMED).map(|one| format!("{}: {}", one.account, one.why)).collect();
-    let rest = dropped.len().saturating_sub(NAMED);
+    let named: Vec<_> = dropped.iter().take(LISTED_MAX).map(|one| format!("{}: {}", one.account, one.why)).collect();
+    let rest = dropped.len().saturating_sub(LISTED_MAX);
     let rest = if rest == 0 { String::new() } else { format!("; and {rest} more") };
     let entries = if dropped.len() == 1 { "entry" } else { "entries" };
     Some(format!("{} SSH key {entries} skipped: {}{rest}", dropped.len(), named.join("; ")))

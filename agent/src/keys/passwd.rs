@@ -8,7 +8,7 @@ use crate::host;
 use crate::host::root::Root;
 
 /// Maximum size of `/etc/passwd`: over ten thousand accounts.
-const MAX: u64 = 1 << 20;
+const FILE_SIZE_MAX: u64 = 1 << 20;
 /// The lowest uid of a regular user.
 const FIRST_UID: u32 = 1000;
 /// `nobody`.
@@ -16,7 +16,7 @@ const NOBODY: u32 = 65534;
 
 /// This machine's own accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Local {
+pub struct LocalAccounts {
     /// Their names.
     pub names: BTreeSet<String>,
     /// Their uids. The kernel and sudo would treat a directory account with one of these uids as the local account.
@@ -25,30 +25,30 @@ pub struct Local {
     pub allowed: BTreeSet<String>,
 }
 
-impl Local {
+impl LocalAccounts {
     /// Returns whether this is a local account that may not get keys.
     #[must_use]
-    pub fn refuses(&self, name: &str) -> bool {
+    pub fn denies_keys(&self, name: &str) -> bool {
         self.names.contains(name) && !self.allowed.contains(name)
     }
 }
 
-const fn is_person(uid: u32) -> bool {
+const fn is_regular_uid(uid: u32) -> bool {
     uid >= FIRST_UID && uid != NOBODY && uid != u32::MAX
 }
 
 /// Reads the accounts in `/etc/passwd`, or returns `None` if it cannot be read in full. `listed` holds the accounts in
 /// the node's policy.
 #[must_use]
-pub fn local(root: &Root, listed: &BTreeSet<AccountName>) -> Option<Local> {
-    let text = whole(root, "etc/passwd")?;
-    let mut local = Local::default();
+pub fn read_local_accounts(root: &Root, listed: &BTreeSet<AccountName>) -> Option<LocalAccounts> {
+    let text = read_complete(root, "etc/passwd")?;
+    let mut local = LocalAccounts::default();
     for line in text.lines() {
         let mut fields = line.split(':');
         if let (Some(name), Some(_)) = (fields.next().filter(|name| !name.is_empty()), fields.next()) {
             let uid = fields.next().and_then(|uid| uid.parse::<u32>().ok());
             let is_first = local.names.insert(name.to_owned());
-            if is_first && uid.is_some_and(is_person) && listed.iter().any(|account| account.as_str() == name) {
+            if is_first && uid.is_some_and(is_regular_uid) && listed.iter().any(|account| account.as_str() == name) {
                 local.allowed.insert(name.to_owned());
             } else {
                 // If two lines have the same name, libc may use either.
@@ -73,8 +73,8 @@ pub struct LocalAccount {
 
 /// Returns the local account with this name. The directory is not consulted, since its host could return any uid.
 #[must_use]
-pub fn account(root: &Root, name: &str) -> Option<LocalAccount> {
-    let text = whole(root, "etc/passwd")?;
+pub fn find_account(root: &Root, name: &str) -> Option<LocalAccount> {
+    let text = read_complete(root, "etc/passwd")?;
     let mut fields = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
     let (uid, gid) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
     // To the kernel, uid -1 means "leave the uid unchanged".
@@ -85,25 +85,25 @@ pub fn account(root: &Root, name: &str) -> Option<LocalAccount> {
 /// (nsswitch.conf: `files sss`), so its members would pass for members of that one.
 #[must_use]
 pub fn has_group(root: &Root, name: &str) -> bool {
-    whole(root, "etc/group").is_some_and(|text| text.lines().any(|line| line.split(':').next() == Some(name)))
+    read_complete(root, "etc/group").is_some_and(|text| text.lines().any(|line| line.split(':').next() == Some(name)))
 }
 
-fn whole(root: &Root, path: &str) -> Option<String> {
-    let bytes = host::read_bytes(&root.join(path), MAX + 1).ok()?;
-    let fits = u64::try_from(bytes.len()).ok()? <= MAX;
+fn read_complete(root: &Root, path: &str) -> Option<String> {
+    let bytes = host::read_bytes(&root.join(path), FILE_SIZE_MAX + 1).ok()?;
+    let fits = u64::try_from(bytes.len()).ok()? <= FILE_SIZE_MAX;
     fits.then(|| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Parses getent's output into accounts and whether each may have keys: its uid must be a regular user's and not in
 /// `local`.
 #[must_use]
-pub fn looked_up(output: &str, local: &BTreeSet<u32>) -> BTreeMap<AccountName, bool> {
+pub fn parse_getent(output: &str, local: &BTreeSet<u32>) -> BTreeMap<AccountName, bool> {
     let account = |line: &str| {
         let mut fields = line.split(':');
         let name = fields.next()?.parse().ok()?;
         let uid: u32 = fields.nth(1)?.parse().ok()?;
         // A passwd line has exactly seven fields.
-        (fields.count() == 4).then_some((name, is_person(uid) && !local.contains(&uid)))
+        (fields.count() == 4).then_some((name, is_regular_uid(uid) && !local.contains(&uid)))
     };
     output.lines().filter_map(account).collect()
 }
@@ -115,8 +115,8 @@ mod tests {
 
     // spec: KF-5
     #[test]
-    fn an_account_below_1000_is_no_persons_nor_one_of_a_local_uid() {
-        let found = looked_up(
+    fn system_and_local_uids_get_no_keys() {
+        let found = parse_getent(
             "alice:*:20001:20001:Alice:/home/alice:/bin/bash\nlow:*:999:999::/:/bin/sh\nroot:*:0:0::/:/bin/sh\n\
              nobody:*:65534:65534::/:/bin/sh\nshort:*:20002:20002\nneg:*:-1:1:::\nlong:*:20003:1::::\n\
              big:*:4294967295:1:::\nBad Name:*:20004:1:::\nmallory:*:1000:20001:::\n",
@@ -130,13 +130,13 @@ mod tests {
     #[test]
     fn local_accounts_are_those_of_etc_passwd() {
         let scratch = Scratch::new();
-        assert_eq!(local(&scratch.root(), &BTreeSet::new()), None);
+        assert_eq!(read_local_accounts(&scratch.root(), &BTreeSet::new()), None);
         scratch
             .put("etc/passwd", "root:x:0:0::/root:/bin/sh\nadmin:x:1000:1000::/home/admin:/bin/sh\n:x:1::\nno line\n");
-        let found = local(&scratch.root(), &BTreeSet::new()).unwrap();
+        let found = read_local_accounts(&scratch.root(), &BTreeSet::new()).unwrap();
         assert_eq!(found.names.iter().collect::<Vec<_>>(), ["admin", "root"]);
         assert_eq!(found.uids, BTreeSet::from([0, 1000]));
         scratch.put("etc/passwd", &"a".repeat((1 << 20) + 1));
-        assert_eq!(local(&scratch.root(), &BTreeSet::new()), None);
+        assert_eq!(read_local_accounts(&scratch.root(), &BTreeSet::new()), None);
     }
 }

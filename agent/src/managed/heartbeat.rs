@@ -11,8 +11,8 @@ use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
-use lucia_proto::node::asks::AskKind;
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, RuntimeState};
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::DETAILS;
@@ -21,37 +21,37 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::names;
-use super::reply::Reply;
-use super::shared::Shared;
+use super::reply::LenientReply;
+use super::shared::DaemonState;
 use super::updates::with_updates;
 use super::usage::Readings;
-use crate::client::retry::{Backoff, Pace};
+use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
-use crate::host::failed::{Failed, tolerate};
+use crate::host::failed::{Failed, tolerate_write_error};
 use crate::host::random;
-use crate::host::status::Doing;
+use crate::host::status::AgentPhase;
 use crate::identity::Certificate;
-use crate::identity::starts::Starts;
-use crate::orders::carry::Facts;
+use crate::identity::starts::StartHistory;
+use crate::orders::execute::NodeContext;
 use crate::owners::offer::Offer;
 use crate::owners::policy::Policy;
-use crate::owners::{Ending, Owners};
+use crate::owners::{ExitReason, OrderInbox};
 
 /// Longest wait for another loop, so that this one is still seen to be alive.
-const LISTEN: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Delay before checking for readings again.
 const NO_READINGS: Duration = Duration::from_secs(5);
 
 /// Interval between attempts to send the final report of a removed identity or a stopping instance.
-const FAREWELL_EVERY: Duration = Duration::from_secs(10);
+const FINAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// After a restart, queued jobs wait for the worker's time, which comes in a later reply.
-const AWAITING_TIME: Pace = Pace { base: Duration::from_secs(1), cap: HEARTBEAT_INTERVAL, jitter: false };
+const AWAITING_TIME: RetryPolicy = RetryPolicy { base: Duration::from_secs(1), cap: HEARTBEAT_INTERVAL, jitter: false };
 
 /// The fix for a start that cannot be written.
-const STARTS_CURE: &str = "free up disk space for /var/lib/lucia; the agent retries";
+const STARTS_HINT: &str = "free up disk space for /var/lib/lucia; the agent retries";
 
 /// Tests on container nodes shorten the interval with a file of seconds. Release builds do not contain that code.
 fn heartbeat_interval() -> Duration {
@@ -68,11 +68,11 @@ fn heartbeat_interval() -> Duration {
 ///
 /// # Errors
 /// If a reading is out of bounds; the error names it.
-pub fn heartbeat(
+pub fn build_heartbeat(
     node_id: &NodeId,
     hostname: &Hostname,
     (readings, details): (&Readings, bool),
-    starts: Option<&Starts>,
+    starts: Option<&StartHistory>,
     directory: Option<DirectoryReport>,
     (orders, extensions): (Option<OrdersReport>, Extensions),
 ) -> Result<Heartbeat, OutOfBounds> {
@@ -80,7 +80,7 @@ pub fn heartbeat(
         node_id: node_id.clone(),
         purpose: Purpose::Heartbeat,
         hostname: hostname.clone(),
-        new_hostname: names::other(hostname, readings.machine_name.as_deref()),
+        new_hostname: names::differing_hostname(hostname, readings.machine_name.as_deref()),
         os_version: readings.os_version.clone(),
         uptime_seconds: readings.uptime_seconds,
         load_average: readings.load_average,
@@ -107,7 +107,7 @@ pub fn heartbeat(
         features: agent::features(),
         start_id: starts.map(|starts| starts.start_id().clone()),
         former_starts: starts.map_or_else(Vec::new, |starts| starts.former_starts().to_vec()),
-        chain: starts.and_then(Starts::chain),
+        chain: starts.and_then(StartHistory::chain),
         boot_id: readings.boot_id.clone(),
         directory,
         orders,
@@ -119,17 +119,17 @@ pub fn heartbeat(
 pub struct HeartbeatLoop<'a, T> {
     client: Client<T>,
     backoff: Backoff,
-    shared: &'a Shared,
-    owners: &'a RefCell<Owners>,
+    shared: &'a DaemonState,
+    inbox: &'a RefCell<OrderInbox>,
     /// The current start, set just before the first heartbeat is sent.
-    starts: Option<Starts>,
+    starts: Option<StartHistory>,
     /// Whether the last reply said that the controller accepts [`DETAILS`].
     details: bool,
 }
 
 /// Why a turn's heartbeat was not sent or not accepted.
 #[derive(Debug, Error)]
-enum Unheard {
+enum HeartbeatError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
@@ -139,31 +139,36 @@ enum Unheard {
 impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// Creates the loop for the node that `client` represents.
     #[must_use]
-    pub const fn new(client: Client<T>, backoff: Backoff, shared: &'a Shared, owners: &'a RefCell<Owners>) -> Self {
-        Self { client, backoff, shared, owners, starts: None, details: false }
+    pub const fn new(
+        client: Client<T>,
+        backoff: Backoff,
+        shared: &'a DaemonState,
+        inbox: &'a RefCell<OrderInbox>,
+    ) -> Self {
+        Self { client, backoff, shared, inbox, starts: None, details: false }
     }
 
     /// Runs one turn and returns the delay until the next.
     ///
     /// # Errors
     /// If the contents of the disk are uncertain. The daemon exits, and its next start reads what is really there.
-    pub async fn turn(&mut self) -> Result<Duration, Failed> {
+    pub async fn tick(&mut self) -> Result<Duration, Failed> {
         let mut certificates = self.shared.certificate.subscribe();
         let Some(certificate) = certificates.borrow_and_update().clone() else {
             // Wake when the certificate arrives, so that the first heartbeat follows immediately.
-            let _ = timeout(LISTEN, certificates.changed()).await;
+            let _ = timeout(WAIT_MAX, certificates.changed()).await;
             return Ok(Duration::ZERO);
         };
         let mut gate = self.shared.directory_gate.subscribe();
         if !gate.borrow_and_update().open {
             // Owners must be able to log in before the node first reports itself.
-            if self.shared.status().doing == Doing::Certified {
-                self.shared.update(|status| status.doing = Doing::AwaitingDirectory);
+            if self.shared.status().doing == AgentPhase::Certified {
+                self.shared.update_status(|status| status.doing = AgentPhase::AwaitingDirectory);
             }
-            let _ = timeout(LISTEN, gate.changed()).await;
+            let _ = timeout(WAIT_MAX, gate.changed()).await;
             return Ok(Duration::ZERO);
         }
-        let beaten = self.beat(&certificate).await;
+        let beaten = self.send_heartbeat(&certificate).await;
         if !matches!(beaten, Ok(Some(_))) {
             self.details = false;
             self.shared.contact.send_replace(None);
@@ -172,135 +177,153 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             Ok(Some(pause)) => Ok(pause),
             Ok(None) => {
                 // The certificate loop recovers it; until then only renewals are sent.
-                let _ = timeout(LISTEN, certificates.changed()).await;
+                let _ = timeout(WAIT_MAX, certificates.changed()).await;
                 Ok(Duration::ZERO)
             }
-            Err(Unheard::Call(error)) => {
-                self.shared.failed("heartbeat", &error);
-                Ok(self.backoff.next(Pace::after(&error), error.retry_after()))
+            Err(HeartbeatError::Call(error)) => {
+                self.shared.record_call_error("heartbeat", &error);
+                Ok(self.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after()))
             }
-            Err(Unheard::Disk(error)) => {
-                self.shared.refused("heartbeat", crate::host::chain(&*error), STARTS_CURE);
-                if error.is_doubtful() { Err(error) } else { Ok(self.backoff.around(HEARTBEAT_INTERVAL)) }
+            Err(HeartbeatError::Disk(error)) => {
+                self.shared.record_refusal("heartbeat", crate::host::error_chain(&*error), STARTS_HINT);
+                if error.disk_state_unknown() { Err(error) } else { Ok(self.backoff.with_jitter(HEARTBEAT_INTERVAL)) }
             }
         }
     }
 
     /// Sends one heartbeat if there are readings and returns the delay until the next, or `None` if the certificate has
     /// expired.
-    async fn beat(&mut self, certificate: &Certificate) -> Result<Option<Duration>, Unheard> {
-        names::note(self.shared, &certificate.hostname);
+    async fn send_heartbeat(&mut self, certificate: &Certificate) -> Result<Option<Duration>, HeartbeatError> {
+        names::refresh_mismatch(self.shared, &certificate.hostname);
         // The challenge held or fetched here gives the controller's time, which alone decides whether the certificate
         // has expired.
         let now = self.client.prepare(Endpoint::Heartbeat).await?;
         if now > certificate.not_after {
             return Ok(None);
         }
-        let policy = self.owners.borrow().policy();
-        let Some(report) = self.report(&certificate.hostname, &policy)? else { return Ok(Some(NO_READINGS)) };
+        let policy = self.inbox.borrow().policy();
+        let Some(report) = self.prepare_report(&certificate.hostname, &policy)? else { return Ok(Some(NO_READINGS)) };
         let answer = self.client.call(Endpoint::Heartbeat, &report, Some(&certificate.pem)).await?;
-        let Reply { chain, frozen, hostname, orders, extensions, .. } = answer.json()?;
-        names::told(self.shared, &certificate.hostname, hostname);
-        let offer = orders.as_ref().map(Offer::of).unwrap_or_default();
-        self.owners(&certificate.hostname, report.orders.as_ref(), offer)?;
-        let owners = self.owners.borrow().status(&policy);
+        let LenientReply { chain, frozen, hostname, orders, extensions, .. } = answer.json()?;
+        names::record_approved_name(self.shared, &certificate.hostname, hostname);
+        let offer = orders.as_ref().map(Offer::parse).unwrap_or_default();
+        self.process_orders(&certificate.hostname, report.orders.as_ref(), offer)?;
+        let owners_status = self.inbox.borrow().status(&policy);
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
-        self.shared.keys.send_replace(self.owners.borrow().keys());
+        self.shared.keys.send_replace(self.inbox.borrow().keys());
         let at = self.client.server_now();
         let (start_id, first_start) = (report.start_id.clone(), report.former_starts.is_empty());
         let since_boot = self.shared.clock.since_boot();
-        self.shared.succeeded("heartbeat", |status| {
+        self.shared.record_success("heartbeat", |status| {
             if let Some(run) = &mut status.run {
                 run.heartbeat = Some(since_boot.as_secs());
             }
             status.ended = None;
-            status.owners = Some(owners);
-            status.doing = Doing::Heartbeating;
+            status.owners = Some(owners_status);
+            status.doing = AgentPhase::Heartbeating;
             status.heartbeats = status.heartbeats.saturating_add(1);
             status.last_heartbeat = at;
             (status.start_id, status.first_start) = (start_id, first_start);
             if frozen && !status.frozen {
-                tracing::warn!("{}", status.frozen_words());
+                tracing::warn!("{}", status.describe_frozen());
             }
             status.frozen = frozen;
         });
         if let Some(starts) = &mut self.starts {
-            let noted = starts.answered(&self.shared.state, chain);
+            let noted = starts.record_reply(&self.shared.state, chain);
             // Keep this start while frozen: it is the one that an owner is deciding about.
             let grown =
-                noted.and_then(|()| if frozen { Ok(()) } else { starts.grow_old(&self.shared.state, since_boot) });
+                noted.and_then(|()| if frozen { Ok(()) } else { starts.rotate_if_due(&self.shared.state, since_boot) });
             // A full disk is harmless here: this start continues, either as unanswered or unchanged.
-            grown.or_else(tolerate)?;
+            grown.or_else(tolerate_write_error)?;
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         self.details = extensions.get(DETAILS).is_some();
-        Ok(Some(self.pause(since_boot)))
+        Ok(Some(self.next_delay(since_boot)))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.
-    fn pause(&mut self, since_boot: Duration) -> Duration {
-        let mut owners = self.owners.borrow_mut();
-        if owners.take_news() {
+    fn next_delay(&mut self, since_boot: Duration) -> Duration {
+        let mut inbox = self.inbox.borrow_mut();
+        if inbox.take_news() {
             HEARTBEAT_GAP
-        } else if owners.jobs_need_time(since_boot) {
-            self.backoff.next(AWAITING_TIME, None)
+        } else if inbox.jobs_need_time(since_boot) {
+            self.backoff.next_delay(AWAITING_TIME, None)
         } else {
             self.backoff.reset();
-            self.backoff.around(heartbeat_interval())
+            self.backoff.with_jitter(heartbeat_interval())
         }
     }
 
     /// Builds the heartbeat, with a start that is already on disk.
-    fn report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failed> {
+    fn prepare_report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failed> {
         let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
             Some(starts) => starts,
-            none => none.insert(Starts::begin(&self.shared.state, self.shared.clock.since_boot())?),
+            none => none.insert(StartHistory::begin(&self.shared.state, self.shared.clock.since_boot())?),
         };
         let since_boot = self.shared.clock.since_boot();
-        let mut owners = self.owners.borrow_mut();
+        let mut inbox = self.inbox.borrow_mut();
         // Without random bytes the worker time is not requested, so no order is accepted, but the heartbeat is still
         // sent.
-        let drawn = owners.asks(since_boot).then(random::bytes).transpose();
-        let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::chain(error))).ok().flatten();
-        let orders = owners.report(drawn.as_deref(), since_boot);
+        let drawn = inbox.needs_nonce(since_boot).then(random::bytes).transpose();
+        let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
+        let orders = inbox.build_report(drawn.as_deref(), since_boot);
         let mut extensions = agent::extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
         }
         let failed = *self.shared.failed_units.borrow();
-        if failed > 0 && policy.asks.contains(&AskKind::Services) {
+        if failed > 0 && policy.queries.contains(&QueryKind::Services) {
             extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
         }
         let skipped = self.shared.keys_skipped.borrow();
-        let told = (
+        let orders_and_extensions = (
             Some(orders),
             if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
         );
-        let report =
-            heartbeat(self.client.node_id(), hostname, (&readings, self.details), Some(starts), directory, told);
+        let report = build_heartbeat(
+            self.client.node_id(),
+            hostname,
+            (&readings, self.details),
+            Some(starts),
+            directory,
+            orders_and_extensions,
+        );
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");
         let updates = self.shared.updates.summary.borrow().clone();
         Ok(report.inspect_err(unsent).ok().map(|report| with_updates(report, updates, self.details)))
     }
 
-    /// Processes the orders part of the reply to `said` and records the outcome.
-    fn owners(&self, hostname: &Hostname, said: Option<&OrdersReport>, offer: Offer) -> Result<(), Failed> {
+    /// Processes the orders part of the reply to `sent_report` and records the outcome.
+    fn process_orders(
+        &self,
+        hostname: &Hostname,
+        sent_report: Option<&OrdersReport>,
+        offer: Offer,
+    ) -> Result<(), Failed> {
         let (state, clock) = (&self.shared.state, &self.shared.clock);
-        let start_id = self.starts.as_ref().map(Starts::start_id);
-        let former_starts = self.starts.as_ref().map_or(&[][..], Starts::former_starts);
-        let mut owners = self.owners.borrow_mut();
-        if let Some(said) = said {
-            owners.told(state, said).or_else(tolerate)?;
+        let start_id = self.starts.as_ref().map(StartHistory::start_id);
+        let former_starts = self.starts.as_ref().map_or(&[][..], StartHistory::former_starts);
+        let mut inbox = self.inbox.borrow_mut();
+        if let Some(sent_report) = sent_report {
+            inbox.acknowledge(state, sent_report).or_else(tolerate_write_error)?;
         }
-        let machine = names::machine(self.shared).and_then(|name| name.parse::<Hostname>().ok());
+        let machine = names::machine_name(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();
-        let me = Facts { hostname, machine, start_id, former_starts, since_boot: clock.since_boot(), now: clock.now() };
-        for note in owners.take(state, offer, me)? {
+        let me = NodeContext {
+            hostname,
+            machine,
+            start_id,
+            former_starts,
+            since_boot: clock.since_boot(),
+            now: clock.now(),
+        };
+        for note in inbox.process_offer(state, offer, me)? {
             match note.refused {
-                Some(error) => self.shared.refused(note.call, crate::host::chain(&error), error.cure()),
-                None => self.shared.recovered(note.call),
+                Some(error) => self.shared.record_refusal(note.call, crate::host::error_chain(&error), error.hint()),
+                None => self.shared.record_recovery(note.call),
             }
         }
         Ok(())
@@ -309,20 +332,20 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// Runs forever, or until an owner's order ends the daemon.
     ///
     /// # Errors
-    /// As [`HeartbeatLoop::turn`], formatted as one line.
-    pub async fn run(mut self) -> Result<Ending, String> {
+    /// As [`HeartbeatLoop::tick`], formatted as one line.
+    pub async fn run(mut self) -> Result<ExitReason, String> {
         loop {
-            self.shared.expect_within("heartbeat", LISTEN);
-            if self.owners.borrow().is_leaving() {
-                self.owners.borrow_mut().count_farewell();
+            self.shared.expect_within("heartbeat", WAIT_MAX);
+            if self.inbox.borrow().is_leaving() {
+                self.inbox.borrow_mut().count_final_report_attempt();
             }
-            let done = self.turn().await.map_err(|error| crate::host::chain(&*error));
-            if let Some(ending) = self.owners.borrow().ending() {
+            let done = self.tick().await.map_err(|error| crate::host::error_chain(&*error));
+            if let Some(ending) = self.inbox.borrow().exit_reason() {
                 return Ok(ending);
             }
             let pause = done.map_err(|why| format!("{why}; the agent is restarting to reload its state"))?;
             // The final report is sent soon or not at all.
-            let pause = if self.owners.borrow().is_leaving() { pause.min(FAREWELL_EVERY) } else { pause };
+            let pause = if self.inbox.borrow().is_leaving() { pause.min(FINAL_REPORT_INTERVAL) } else { pause };
             self.shared.expect_within("heartbeat", pause);
             // However often the controller wakes it, the node sends at most five heartbeats a second.
             sleep(pause.min(HEARTBEAT_GAP)).await;

@@ -9,32 +9,32 @@ use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{OrderId, OrderKind};
 use tokio::time::timeout;
 
-use super::shared::Shared;
-use crate::host::failed::{Failed, tolerate};
+use super::shared::DaemonState;
+use crate::host::failed::{Failed, tolerate_write_error};
 use crate::host::root::Root;
-use crate::host::{boot, chain};
+use crate::host::{boot, error_chain};
 use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
 use crate::orders::job::{Clearance, JobPhase, JobStep, next_step};
 use crate::orders::job_of;
-use crate::orders::record::{Record, signed_body};
-use crate::owners::Owners;
-use crate::units::JobRunner;
-use crate::units::job::Job;
+use crate::orders::record::{OrderRecord, signed_body};
+use crate::owners::OrderInbox;
+use crate::systemd::JobRunner;
+use crate::systemd::job::Job;
 
 /// The polling interval grows from the first value to the second, since most scripts are short.
 const POLL: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
 const IDLE: Duration = Duration::from_secs(60);
 /// Maximum attempts to have PID 1 start a job's unit.
 const STARTS_MAX: u8 = 5;
-pub(super) const JOBS_CURE: &str =
+pub(super) const JOBS_HINT: &str =
     "check `systemctl status dbus` and the disk space for /var/lib/lucia; the agent retries";
 
 pub(super) struct JobsLoop<'a, R> {
     runner: &'a R,
     root: &'a Root,
-    shared: &'a Shared,
-    owners: &'a RefCell<Owners>,
-    starts: BTreeMap<OrderId, u8>,
+    shared: &'a DaemonState,
+    inbox: &'a RefCell<OrderInbox>,
+    start_attempts: BTreeMap<OrderId, u8>,
     pause: Duration,
 }
 
@@ -49,8 +49,13 @@ struct OpenJob {
 }
 
 impl<'a, R: JobRunner> JobsLoop<'a, R> {
-    pub(super) const fn new(runner: &'a R, root: &'a Root, shared: &'a Shared, owners: &'a RefCell<Owners>) -> Self {
-        Self { runner, root, shared, owners, starts: BTreeMap::new(), pause: POLL.0 }
+    pub(super) const fn new(
+        runner: &'a R,
+        root: &'a Root,
+        shared: &'a DaemonState,
+        inbox: &'a RefCell<OrderInbox>,
+    ) -> Self {
+        Self { runner, root, shared, inbox, start_attempts: BTreeMap::new(), pause: POLL.0 }
     }
 
     pub(super) async fn run(mut self) -> String {
@@ -58,17 +63,17 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         loop {
             self.shared.expect_within("jobs", IDLE);
             self.pause = (self.pause * 3 / 2).min(POLL.1);
-            match self.turn().await {
-                Ok(()) => self.shared.recovered("jobs"),
-                Err(error) if error.is_doubtful() => return chain(&*error),
-                Err(error) => self.shared.refused("jobs", chain(&*error), JOBS_CURE),
+            match self.tick().await {
+                Ok(()) => self.shared.record_recovery("jobs"),
+                Err(error) if error.disk_state_unknown() => return error_chain(&*error),
+                Err(error) => self.shared.record_refusal("jobs", error_chain(&*error), JOBS_HINT),
             }
             let _ = timeout(self.pause, heartbeats.changed()).await;
         }
     }
 
-    async fn turn(&mut self) -> Result<(), Failed> {
-        let open = self.survey().await?;
+    async fn tick(&mut self) -> Result<(), Failed> {
+        let open = self.open_jobs().await?;
         let running = open.iter().filter(|one| one.phase == JobPhase::Running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
         let is_active = |one: &&OpenJob| matches!(one.phase, JobPhase::Starting | JobPhase::Running);
@@ -76,26 +81,26 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         self.shared.updates.installing.send_replace(active.contains(&OrderKind::InstallUpdates));
         for OpenJob { order, job, unit, phase, mut file } in open {
             let stopped =
-                self.owners.borrow().record().zip(job).is_some_and(|(record, job)| record.is_stopped(job.kind, order));
+                self.inbox.borrow().record().zip(job).is_some_and(|(record, job)| record.is_stopped(job.kind, order));
             match (next_step(phase, stopped, || self.clearance(job, &active)), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
                     active.push(job.kind);
-                    *self.starts.entry(order).or_default() += 1;
+                    *self.start_attempts.entry(order).or_default() += 1;
                     self.runner.start_job(&job).await?;
                 }
-                (JobStep::Stop, _) => self.runner.stop_job(&unit).await.or_else(tolerate)?,
+                (JobStep::Stop, _) => self.runner.stop_job(&unit).await.or_else(tolerate_write_error)?,
                 (JobStep::End(end, reason), _) => {
                     file.summary = Some(JobSummary {
                         exit_code: (end == JobEnd::Done).then_some(0),
-                        reason: Message::fitted(&reason),
+                        reason: Message::truncated(&reason),
                         started_at: file.start.as_ref().map(|start| start.at),
                         ..JobSummary::new(end, self.shared.clock.now())
                     });
                     JobFiles::open(self.root)?.write(order, &file)?;
-                    self.report(order, &file)?;
+                    self.queue_result(order, &file)?;
                 }
-                (JobStep::Report, _) => self.report(order, &file)?,
+                (JobStep::Report, _) => self.queue_result(order, &file)?,
             }
             self.pause = POLL.0;
         }
@@ -103,8 +108,8 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     /// Returns the state of each open job, in queue order. Queries PID 1 only if there is an open job.
-    async fn survey(&mut self) -> Result<Vec<OpenJob>, Failed> {
-        let orders = self.unreported()?;
+    async fn open_jobs(&mut self) -> Result<Vec<OpenJob>, Failed> {
+        let orders = self.unreported_jobs()?;
         if orders.is_empty() {
             self.pause = IDLE;
             return Ok(Vec::new());
@@ -115,19 +120,19 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         for (order, job) in orders.into_iter().filter(|_| !units.shutting_down) {
             let file = files.read(order)?;
             let unit = job
-                .map(|job| job.unit())
+                .map(|job| job.unit_name())
                 .or_else(|| Some(file.as_ref()?.start.as_ref()?.unit.clone()))
                 .unwrap_or_default();
-            let phase = JobPhase::of(file.as_ref(), units.live.get(&unit).map(String::as_str), &boot);
+            let phase = JobPhase::from_observed(file.as_ref(), units.live.get(&unit).map(String::as_str), &boot);
             open.push(OpenJob { order, job, unit, phase, file: file.unwrap_or_default() });
         }
         Ok(open)
     }
 
     /// Returns the queued jobs, then those that have only a file, excluding any in the outbox.
-    fn unreported(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failed> {
-        let owners = self.owners.borrow();
-        let queued = owners.record().into_iter().flat_map(Record::jobs);
+    fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failed> {
+        let inbox = self.inbox.borrow();
+        let queued = inbox.record().into_iter().flat_map(OrderRecord::jobs);
         let queued =
             queued.map(|signed| (signed.id(), signed_body(signed).and_then(|body| job_of(signed.id(), &body))));
         let filed = if self.root.jobs().exists() { JobFiles::open(self.root)?.list()? } else { Vec::new() };
@@ -145,18 +150,18 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         // A reboot would cut the job off, and the other instance of a frozen identity may have the same queue.
         if is_full || active.contains(&OrderKind::Restart) || self.shared.status().frozen {
             Clearance::Later
-        } else if self.starts.get(&job.order) >= Some(&STARTS_MAX) {
+        } else if self.start_attempts.get(&job.order) >= Some(&STARTS_MAX) {
             Clearance::Unstartable
         } else {
-            self.owners.borrow().clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
+            self.inbox.borrow().clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
         }
     }
 
     /// Hands a job that has ended to the results loop.
-    fn report(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
+    fn queue_result(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
         let Some(summary) = &file.summary else { return Ok(()) };
         tracing::info!("the job for order {} ended: {}", order.code(), summary.end);
-        self.starts.remove(&order);
+        self.start_attempts.remove(&order);
         if file.start.as_ref().is_some_and(|start| start.unit.contains(OrderKind::InstallUpdates.as_str())) {
             self.shared.updates.check.notify_one();
         }
@@ -167,7 +172,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             let last_too_old = outbox.ended.len().checked_sub(OUTPUTS_WAITING_MAX + 1);
             too_old = last_too_old.and_then(|last| outbox.ended.get(last.min(place)).copied());
         });
-        self.owners.borrow_mut().dequeue(&self.shared.state, order).or_else(tolerate)?;
+        self.inbox.borrow_mut().dequeue(&self.shared.state, order).or_else(tolerate_write_error)?;
         too_old.map_or(Ok(()), |(_, order)| JobFiles::open(self.root)?.drop_output(order))
     }
 }

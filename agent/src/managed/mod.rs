@@ -36,8 +36,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_proto::base::limits::ASKS_MAX;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::base::limits::QUERIES_MAX;
+use lucia_proto::pki::key::PrivateKey;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
@@ -46,23 +46,23 @@ use self::directory::DirectoryLoop;
 use self::heartbeat::HeartbeatLoop;
 use self::jobs::JobsLoop;
 use self::keys::KeysLoop;
-use self::shared::Shared;
+use self::shared::DaemonState;
 use self::start::Installed;
 use self::usage::Sampler;
-use crate::asks::AskSources;
 use crate::client::Client;
 use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
-use crate::directory::change::Ground;
+use crate::directory::change::ChangeContext;
 use crate::directory::ldap::Directory;
-use crate::host::failed::tolerate;
+use crate::host::failed::tolerate_write_error;
 use crate::host::root::Root;
-use crate::host::status::{Doing, Status};
+use crate::host::status::{AgentPhase, AgentStatus};
 use crate::identity::Identity;
 use crate::orders::remove_identity;
-pub use crate::owners::Ending;
-use crate::owners::Owners;
-use crate::units::{JobRunner, Runner};
+pub use crate::owners::ExitReason;
+use crate::owners::OrderInbox;
+use crate::queries::QuerySources;
+use crate::systemd::{JobRunner, Runner};
 
 /// Interval between readings.
 const SAMPLE_EVERY: Duration = Duration::from_secs(30);
@@ -74,9 +74,9 @@ const WATCH_EVERY: Duration = Duration::from_secs(60);
 /// The parts of a daemon. `transport` creates a connection for each loop that needs one.
 pub struct Daemon<F, R, D> {
     /// Shared by the loops.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<DaemonState>,
     /// The node's key.
-    pub key: Arc<NodeKey>,
+    pub key: Arc<PrivateKey>,
     /// The node's identity.
     pub identity: Identity,
     /// Creates a transport.
@@ -99,7 +99,7 @@ pub struct Daemon<F, R, D> {
 pub async fn run<T: Transport>(
     installed: &Installed,
     daemon: Daemon<impl Fn() -> T, impl Runner + JobRunner, impl Directory>,
-) -> Ending {
+) -> ExitReason {
     let Daemon { shared, key, mut identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
     if !installed.facts().uses_directory() {
         identity.decline_directory();
@@ -110,39 +110,41 @@ pub async fn run<T: Transport>(
         |connection| Client::new(connection, Arc::clone(&key), Arc::clone(&shared.clock), Arc::clone(&shared.server));
     let backoff = |factor, offset| Backoff::new(seed.wrapping_mul(factor).wrapping_add(offset));
     let (trust, node_id) = (identity.root().clone(), identity.node_id().clone());
-    let mut owners = Owners::open(&shared.state, &root, trust, node_id, identity.bundle().cloned());
+    let mut inbox = OrderInbox::open(&shared.state, &root, trust, node_id, identity.bundle().cloned());
     // The controller has the roster as well.
-    if let Err(error) = owners.answered(&shared.state, None, identity.take_roster()).or_else(tolerate) {
-        return Ending::Broke(crate::host::chain(&*error));
+    if let Err(error) =
+        inbox.accept_enrollment(&shared.state, None, identity.take_roster()).or_else(tolerate_write_error)
+    {
+        return ExitReason::LoopFailed(crate::host::error_chain(&*error));
     }
-    shared.update(|status| status.owners = Some(owners.status(&owners.policy())));
-    let owners = RefCell::new(owners);
+    shared.update_status(|status| status.owners = Some(inbox.status(&inbox.policy())));
+    let inbox = RefCell::new(inbox);
 
-    let certificate = CertificateLoop::new(client(&for_certificate), identity, backoff(3, 0), &shared, &owners);
-    let ground = Ground { root: &root, state: &shared.state, runner: &runner, directory: &directory };
-    let directory = DirectoryLoop::new(ground, &root_file, &key, backoff(7, 2), &shared);
+    let certificate = CertificateLoop::new(client(&for_certificate), identity, backoff(3, 0), &shared, &inbox);
+    let context = ChangeContext { root: &root, state: &shared.state, runner: &runner, directory: &directory };
+    let directory = DirectoryLoop::new(context, &root_file, &key, backoff(7, 2), &shared);
     if installed.facts().joined.is_some() {
         // A joined server was already usable, so it is managed whether or not the directory works.
         shared.directory_gate.send_modify(|gate| gate.open = true);
     }
     let keys = KeysLoop::new(&runner, &root, &shared);
     // What owners signed, even if that is nothing, applies whether or not the controller responds.
-    shared.keys.send_replace(owners.borrow().keys());
-    let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &owners);
-    let (new_asks, open_asks) = mpsc::channel(ASKS_MAX);
-    let requests = requests::run(client(&for_requests), backoff(11, 3), &shared, new_asks);
-    let asks = requests::answer(
-        AskSources { root: &root, runner: &runner, owners: &owners, updates: &shared.updates },
+    shared.keys.send_replace(inbox.borrow().keys());
+    let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
+    let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
+    let requests = requests::run(client(&for_requests), backoff(11, 3), &shared, query_sender);
+    let queries = requests::answer_queries(
+        QuerySources { root: &root, runner: &runner, inbox: &inbox, updates: &shared.updates },
         &shared,
-        open_asks,
+        query_receiver,
     );
-    let jobs = JobsLoop::new(&runner, &root, &shared, &owners);
+    let jobs = JobsLoop::new(&runner, &root, &shared, &inbox);
     let updates = updates::run(&runner, &root, backoff(17, 5), &shared.updates, || shared.clock.now(), &shared.wake);
-    let results = results::run(client(&for_reports), backoff(13, 4), &root, &shared, &owners);
+    let results = results::run(client(&for_reports), backoff(13, 4), &root, &shared, &inbox);
 
     shared.notify.ready();
     shared.notify.status(shared.status().headline());
-    let broke = |name: &str, why: String| Ending::Broke(format!("the {name} loop ended: {why}"));
+    let broke = |name: &str, why: String| ExitReason::LoopFailed(format!("the {name} loop ended: {why}"));
     // The order ensures that the first heartbeat has its readings. Once one loop ends, no other writes again.
     let ending = tokio::select! {
         biased;
@@ -152,29 +154,33 @@ pub async fn run<T: Transport>(
         ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
         why = Box::pin(keys.run()) => broke("keys", why),
         why = Box::pin(requests) => broke("requests", why),
-        why = Box::pin(asks) => broke("asks", why),
+        why = Box::pin(queries) => broke("asks", why),
         why = Box::pin(jobs.run()) => broke("jobs", why),
         why = Box::pin(results) => broke("results", why),
         why = Box::pin(updates) => broke("updates", why),
         why = watchdog(&shared) => broke("watchdog", why),
     };
     match ending {
-        Ending::Broke(_) => {}
-        Ending::Stopped(_) => shared.update(|status| status.doing = Doing::Stopped),
-        Ending::Removed => match remove_identity::remove(&root, &shared.state, &runner).await {
-            Ok(()) => shared.update(|status| *status = Status { doing: Doing::Removed, ..Status::default() }),
+        ExitReason::LoopFailed(_) => {}
+        ExitReason::Stopped(_) => shared.update_status(|status| status.doing = AgentPhase::Stopped),
+        ExitReason::Removed => match remove_identity::remove(&root, &shared.state, &runner).await {
+            Ok(()) => shared
+                .update_status(|status| *status = AgentStatus { doing: AgentPhase::Removed, ..AgentStatus::default() }),
             Err(error) => {
-                return Ending::Broke(format!("{}; removal resumes at the next start", crate::host::chain(&*error)));
+                return ExitReason::LoopFailed(format!(
+                    "{}; removal resumes at the next start",
+                    crate::host::error_chain(&*error)
+                ));
             }
         },
     }
     ending
 }
 
-async fn usage_loop(mut sampler: Sampler, runner: &impl Runner, installed: &Installed, shared: &Shared) -> String {
+async fn usage_loop(mut sampler: Sampler, runner: &impl Runner, installed: &Installed, shared: &DaemonState) -> String {
     loop {
         if let Some(mut readings) = sampler.sample() {
-            readings.machine_name = readings.machine_name.map(|name| installed.facts().name_for(&name));
+            readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
             shared.readings.send_replace(Some(readings));
         }
         shared.expect_within("usage", COUNT_WITHIN + SAMPLE_EVERY);
@@ -184,11 +190,11 @@ async fn usage_loop(mut sampler: Sampler, runner: &impl Runner, installed: &Inst
     }
 }
 
-async fn watchdog(shared: &Shared) -> String {
-    let every = shared.notify.watchdog().unwrap_or(WATCH_EVERY);
+async fn watchdog(shared: &DaemonState) -> String {
+    let every = shared.notify.watchdog_interval().unwrap_or(WATCH_EVERY);
     loop {
-        match shared.overdue() {
-            None => shared.notify.alive(),
+        match shared.overdue_loop() {
+            None => shared.notify.ping_watchdog(),
             Some(name) => tracing::error!("the {name} loop is stuck; no longer notifying systemd's watchdog"),
         }
         sleep(every).await;

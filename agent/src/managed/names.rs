@@ -5,35 +5,35 @@
 
 use lucia_proto::base::names::Hostname;
 
-use super::shared::Shared;
-use crate::host::status::{NameState, OtherName};
+use super::shared::DaemonState;
+use crate::host::status::{NameMismatch, NameState};
 
 /// Returns the machine's hostname if it is valid and differs from `own`.
-pub(super) fn other(own: &Hostname, machine: Option<&str>) -> Option<Hostname> {
+pub(super) fn differing_hostname(own: &Hostname, machine: Option<&str>) -> Option<Hostname> {
     machine.and_then(|name| name.parse().ok()).filter(|name| name != own)
 }
 
 /// Reports that the machine's hostname differs, or that it no longer does.
-pub(super) fn note(shared: &Shared, own: &Hostname) {
-    let approved = shared.approved.borrow().clone();
-    set(shared, own, approved.as_ref());
+pub(super) fn refresh_mismatch(shared: &DaemonState, own: &Hostname) {
+    let approved = shared.approved_name.borrow().clone();
+    update_mismatch(shared, own, approved.as_ref());
 }
 
 /// Records the controller's approved name, which is present only while it differs from the certificate's.
-pub(super) fn told(shared: &Shared, own: &Hostname, approved: Option<Hostname>) {
-    let machine = machine(shared);
+pub(super) fn record_approved_name(shared: &DaemonState, own: &Hostname, approved: Option<Hostname>) {
+    let machine = machine_name(shared);
     let ours = approved.clone().filter(|name| machine.as_deref() == Some(name.as_str()));
-    shared.approved.send_if_modified(|known| std::mem::replace(known, ours) != *known);
-    set(shared, own, approved.as_ref());
+    shared.approved_name.send_if_modified(|known| std::mem::replace(known, ours) != *known);
+    update_mismatch(shared, own, approved.as_ref());
 }
 
 /// Returns the machine's hostname.
-pub(super) fn machine(shared: &Shared) -> Option<String> {
+pub(super) fn machine_name(shared: &DaemonState) -> Option<String> {
     shared.readings.borrow().as_ref().and_then(|readings| readings.machine_name.clone())
 }
 
-fn set(shared: &Shared, own: &Hostname, approved: Option<&Hostname>) {
-    let machine = machine(shared);
+fn update_mismatch(shared: &DaemonState, own: &Hostname, approved: Option<&Hostname>) {
+    let machine = machine_name(shared);
     let fleet = approved.unwrap_or(own);
     let differs = machine.filter(|name| name != fleet.as_str() || approved.is_some());
     let other = differs.map(|name| {
@@ -44,12 +44,12 @@ fn set(shared: &Shared, own: &Hostname, approved: Option<&Hostname>) {
         };
         // This is displayed whatever it contains; a valid name has at most 63 characters.
         let machine = name.chars().take(64).collect();
-        OtherName { machine, fleet: own.clone(), approved: approved.cloned(), standing }
+        NameMismatch { machine, fleet: own.clone(), approved: approved.cloned(), standing }
     });
-    shared.update(|status| {
+    shared.update_status(|status| {
         status.hostname = Some(own.clone());
         if let Some(other) = other.as_ref().filter(|other| status.other_name.as_ref() != Some(*other)) {
-            tracing::warn!("{}", other.sentence());
+            tracing::warn!("{}", other.describe());
         }
         status.other_name = other;
     });
@@ -63,18 +63,24 @@ mod tests {
     use crate::client::fake::TestClock;
     use crate::host::root::Root;
     use crate::host::scratch::Scratch;
-    use crate::host::state::State;
-    use crate::host::status::{Status, StatusFile};
+    use crate::host::state::StateDir;
+    use crate::host::status::{AgentStatus, StatusFile};
     use crate::managed::usage::{Readings, Sampler};
     use lucia_daemon::notify::Notifier;
 
     // spec: NN-14
     #[test]
-    fn a_name_is_taken_only_where_both_say_it() {
+    fn rename_needs_both_approval_and_matching_hostname() {
         let scratch = Scratch::new();
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let clock = TestClock::at(lucia_proto::base::time::UnixTime::from_secs(1_800_000_000));
-        let shared = Shared::new(state, StatusFile::new(&scratch.root()), Status::default(), clock, Notifier::silent());
+        let shared = DaemonState::new(
+            state,
+            StatusFile::new(&scratch.root()),
+            AgentStatus::default(),
+            clock,
+            Notifier::disabled(),
+        );
         let shared = Arc::new(shared);
         let readings = Sampler::new(&Root::system()).sample().unwrap();
         let own: Hostname = "n7".parse().unwrap();
@@ -91,18 +97,18 @@ mod tests {
         ] {
             let machine_name = Some(machine.to_owned());
             shared.readings.send_replace(Some(Readings { machine_name, ..readings.clone() }));
-            note(&shared, &own);
-            told(&shared, &own, approved.clone());
+            refresh_mismatch(&shared, &own);
+            record_approved_name(&shared, &own, approved.clone());
             let status = shared.status();
-            assert_eq!(*shared.approved.borrow(), taken, "{machine}, {approved:?}");
+            assert_eq!(*shared.approved_name.borrow(), taken, "{machine}, {approved:?}");
             assert_eq!(status.other_name.as_ref().map(|other| other.standing), standing, "{machine}, {approved:?}");
             assert_eq!(status.hostname.as_ref(), Some(&own));
-            assert_eq!(other(&own, Some(machine)), sent, "{machine}");
+            assert_eq!(differing_hostname(&own, Some(machine)), sent, "{machine}");
         }
         // Whatever the file contains, at most one line of it is shown.
         let machine_name = Some("x".repeat(4000));
         shared.readings.send_replace(Some(Readings { machine_name, ..readings }));
-        note(&shared, &own);
+        refresh_mismatch(&shared, &own);
         assert_eq!(shared.status().other_name.unwrap().machine.len(), 64);
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// [`lucia_proto::node::heartbeat::HeartbeatReply`], with its orders still unparsed.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct Reply {
+pub(super) struct LenientReply {
     /// Always true.
     #[serde(rename = "accepted")]
     _accepted: bool,
@@ -37,36 +37,38 @@ mod tests {
     use lucia_proto::node::heartbeat::HeartbeatReply;
 
     use super::*;
-    use crate::keys::tests::line;
+    use crate::keys::tests::key_line;
 
-    fn read(text: &str) -> Result<Reply, JsonError> {
+    fn parse_reply(text: &str) -> Result<LenientReply, JsonError> {
         json::from_str(text, 64 * 1024, JSON_DEPTH_MAX)
     }
 
     // spec: AO-400
     // spec: VE-402
     #[test]
-    fn unsigned_keys_of_an_older_controller_cost_the_reply_nothing() {
+    fn unsigned_keys_from_older_controller_are_ignored() {
         let old = include_str!("../../../tests/vectors/heartbeat-reply-keys.json");
         assert!(old.contains("sshKeys"));
-        assert!(read(old).is_ok_and(|reply| reply._accepted && reply.orders.is_none()));
+        assert!(parse_reply(old).is_ok_and(|reply| reply._accepted && reply.orders.is_none()));
         for keys in ["null", "1", "[]", r#""root""#, "{}", r#"{"root":["../x"]}"#, r#"{"alice":{"alice":[]}}"#] {
-            let reply = read(&format!(r#"{{"accepted":true,"sshKeys":{keys},"frozen":true}}"#));
+            let reply = parse_reply(&format!(r#"{{"accepted":true,"sshKeys":{keys},"frozen":true}}"#));
             assert!(reply.is_ok_and(|reply| reply._accepted && reply.frozen), "{keys}");
         }
         // Text that the protocol forbids invalidates the whole reply, even in this member.
-        let good = line(1);
+        let good = key_line(1);
         for bad in [
             format!(r#"{{"al\u0000ice":["{good}"]}}"#),
             format!(r#"{{"alice":["{good}"],"alice":[]}}"#),
             format!(r#"{{}},"sshKeys":{{"alice":["{good}"]}}"#),
         ] {
-            assert!(read(&format!(r#"{{"accepted":true,"sshKeys":{bad}}}"#)).is_err(), "{bad}");
+            assert!(parse_reply(&format!(r#"{{"accepted":true,"sshKeys":{bad}}}"#)).is_err(), "{bad}");
         }
         // A newer controller's additions go in their own member and are harmless.
-        assert!(read(r#"{"accepted":true,"extensions":{"version":"9.0.0"}}"#).is_ok_and(|reply| reply._accepted));
+        assert!(
+            parse_reply(r#"{"accepted":true,"extensions":{"version":"9.0.0"}}"#).is_ok_and(|reply| reply._accepted)
+        );
         for bad in [r#"{"accepted":true,"extensions":[]}"#, r#"{"accepted":true,"more":1}"#, r#"{"sshKeys":{}}"#] {
-            assert!(read(bad).is_err(), "{bad}");
+            assert!(parse_reply(bad).is_err(), "{bad}");
         }
     }
 
@@ -80,7 +82,7 @@ mod tests {
             include_str!("../../../tests/vectors/heartbeat-reply-renamed.json"),
         ] {
             let theirs: HeartbeatReply = json::from_str(text, 64 * 1024, JSON_DEPTH_MAX).unwrap();
-            let ours = read(text).unwrap();
+            let ours = parse_reply(text).unwrap();
             assert_eq!((ours._accepted, ours.chain, ours.frozen), (theirs.accepted, theirs.chain, theirs.frozen));
             assert_eq!(ours.hostname, theirs.hostname);
         }

@@ -1,55 +1,55 @@
 //! The requests loop: long-polls the controller, wakes the heartbeat loop and answers asks. Orders never arrive this
 //! way.
 
-use lucia_proto::base::limits::{ASKS_MAX, REQUESTS_GAP};
+use lucia_proto::base::limits::{QUERIES_MAX, REQUESTS_GAP};
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::asks::Ask;
+use lucia_proto::node::queries::Query;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{sleep, timeout};
 
-use super::shared::Shared;
-use crate::asks::AskSources;
+use super::shared::DaemonState;
 use crate::client::Client;
-use crate::client::retry::{Backoff, Pace};
+use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
-use crate::host::chain;
+use crate::host::error_chain;
 use crate::orders::record::keep_last;
-use crate::units::Runner;
+use crate::queries::QuerySources;
+use crate::systemd::Runner;
 
 pub(super) async fn run(
     mut client: Client<impl Transport>,
     mut backoff: Backoff,
-    shared: &Shared,
-    open_asks: Sender<Ask>,
+    shared: &DaemonState,
+    open_queries: Sender<Query>,
 ) -> String {
     let mut works = true;
     loop {
-        let (start_id, certificate) = shared.in_contact().await;
+        let (start_id, certificate) = shared.wait_for_contact().await;
         let gap = sleep(REQUESTS_GAP);
         let running = shared.outbox.borrow().running.iter().copied().collect();
         let report =
             RequestsReport { node_id: client.node_id().clone(), purpose: Purpose::Requests, start_id, running };
         match client.call(Endpoint::Requests, &report, Some(&certificate.pem)).await.and_then(|answer| answer.json()) {
-            Ok(RequestsReply { wake, asks }) => {
+            Ok(RequestsReply { wake, asks: queries }) => {
                 works = true;
                 backoff.reset();
                 if wake {
                     shared.wake.notify_one();
                 }
                 // Asks beyond eight open ones are dropped.
-                asks.iter().for_each(|ask| drop(open_asks.try_send(ask.clone())));
+                queries.iter().for_each(|query| drop(open_queries.try_send(query.clone())));
             }
             // The node stays healthy: the heartbeat loop reports a controller that is down.
             Err(error) => {
                 if std::mem::take(&mut works) {
                     tracing::info!(
                         "requests: {}; until they work again, orders wait for the next heartbeat",
-                        chain(&error)
+                        error_chain(&error)
                     );
                 }
-                let pause = backoff.next(Pace::after(&error), error.retry_after());
+                let pause = backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
             }
         }
@@ -58,16 +58,16 @@ pub(super) async fn run(
 }
 
 /// Answers asks one at a time, concurrently with the long poll, so that a slow read delays no order.
-pub(super) async fn answer(
-    sources: AskSources<'_, impl Runner>,
-    shared: &Shared,
-    mut open_asks: Receiver<Ask>,
+pub(super) async fn answer_queries(
+    sources: QuerySources<'_, impl Runner>,
+    shared: &DaemonState,
+    mut open_queries: Receiver<Query>,
 ) -> String {
-    while let Some(ask) = open_asks.recv().await {
-        let answer = sources.answer(ask, shared.status().frozen).await;
+    while let Some(query) = open_queries.recv().await {
+        let answer = sources.answer(query, shared.status().frozen).await;
         shared.outbox.send_modify(|outbox| {
             outbox.answers.push(answer);
-            keep_last(&mut outbox.answers, ASKS_MAX);
+            keep_last(&mut outbox.answers, QUERIES_MAX);
         });
     }
     "the requests loop has stopped".to_owned()

@@ -8,21 +8,21 @@ use lucia_daemon::notify::Notifier;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
-use lucia_proto::node::asks::AskAnswer;
 use lucia_proto::node::heartbeat::DirectoryReport;
+use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::asks::updates::SharedUpdates;
 use crate::client::clock::ServerClock;
-use crate::client::{CallError, cure};
-use crate::directory::Orders;
-use crate::host::state::State;
-use crate::host::status::{Reason, Refusal, Status, StatusFile, gist};
+use crate::client::{CallError, hint};
+use crate::directory::DirectorySettings;
+use crate::host::state::StateDir;
+use crate::host::status::{AgentStatus, CallRefusal, RefusalReason, StatusFile, error_gist};
 use crate::identity::Certificate;
 use crate::keys::OrderedKeys;
 use crate::managed::usage::Readings;
+use crate::queries::updates::SharedUpdates;
 
 /// A loop counts as stuck if it works this long, or sleeps this much longer than it announced.
 pub const SLACK: Duration = Duration::from_secs(150);
@@ -44,13 +44,13 @@ pub struct Outbox {
     /// Jobs whose results are unacknowledged, with their end times, oldest first.
     pub ended: Vec<(UnixTime, OrderId)>,
     /// Answers to asks, oldest first.
-    pub answers: Vec<AskAnswer>,
+    pub answers: Vec<QueryAnswer>,
 }
 
 /// Shared by all loops of one daemon.
-pub struct Shared {
+pub struct DaemonState {
     /// The state directory, locked for as long as the daemon runs.
-    pub state: State,
+    pub state: StateDir,
     /// The machine's clocks.
     pub clock: Arc<dyn Clock>,
     /// The controller's clock.
@@ -60,13 +60,13 @@ pub struct Shared {
     /// The usage loop's latest readings.
     pub readings: watch::Sender<Option<Readings>>,
     /// The directory settings in the worker's answer.
-    pub orders: watch::Sender<Orders>,
+    pub directory_settings: watch::Sender<DirectorySettings>,
     /// The node's directory status.
     pub directory_gate: watch::Sender<DirectoryGate>,
     /// The keys that owners ordered. Republished with each reply, so that a newly created account gets its keys.
     pub keys: watch::Sender<Arc<OrderedKeys>>,
     /// The name in `/etc/hostname`, once the controller has approved it and until a certificate is issued for it.
-    pub approved: watch::Sender<Option<Hostname>>,
+    pub approved_name: watch::Sender<Option<Hostname>>,
     /// Accounts whose ordered SSH keys are not installed, as heartbeats report them.
     pub keys_skipped: watch::Sender<String>,
     /// How many systemd units have failed, or 0 if that is unknown.
@@ -82,24 +82,30 @@ pub struct Shared {
     pub updates: SharedUpdates,
     /// Notifies systemd.
     pub notify: Notifier,
-    status: Mutex<(StatusFile, Status)>,
+    status: Mutex<(StatusFile, AgentStatus)>,
     due: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
-impl Shared {
+impl DaemonState {
     /// Creates the shared state of a daemon that starts with `status`.
     #[must_use]
-    pub fn new(state: State, file: StatusFile, status: Status, clock: Arc<dyn Clock>, notify: Notifier) -> Self {
+    pub fn new(
+        state: StateDir,
+        file: StatusFile,
+        status: AgentStatus,
+        clock: Arc<dyn Clock>,
+        notify: Notifier,
+    ) -> Self {
         Self {
             state,
             clock,
             server: Arc::new(ServerClock::new()),
             certificate: watch::Sender::new(None),
             readings: watch::Sender::new(None),
-            orders: watch::Sender::new(Orders::Unknown),
+            directory_settings: watch::Sender::new(DirectorySettings::Unknown),
             directory_gate: watch::Sender::new(DirectoryGate::default()),
             keys: watch::Sender::new(Arc::new(OrderedKeys::unknown())),
-            approved: watch::Sender::new(None),
+            approved_name: watch::Sender::new(None),
             keys_skipped: watch::Sender::default(),
             failed_units: watch::Sender::default(),
             contact: watch::Sender::default(),
@@ -113,7 +119,7 @@ impl Shared {
     }
 
     /// Waits until the controller accepts requests and results, and returns what those calls carry.
-    pub async fn in_contact(&self) -> (StartId, Arc<Certificate>) {
+    pub async fn wait_for_contact(&self) -> (StartId, Arc<Certificate>) {
         let mut contact = self.contact.subscribe();
         loop {
             let both = contact.borrow_and_update().clone().zip(self.certificate.borrow().clone());
@@ -126,21 +132,21 @@ impl Shared {
     }
 
     /// Records that a call works. Writes the status only if the call had been failing.
-    pub fn recovered(&self, call: &'static str) {
+    pub fn record_recovery(&self, call: &'static str) {
         let had_failed = lock(&self.status).1.refusals.iter().any(|last| last.call == call);
         if had_failed {
-            self.succeeded(call, |_| {});
+            self.record_success(call, |_| {});
         }
     }
 
     /// Returns the current status.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> AgentStatus {
         lock(&self.status).1.clone()
     }
 
     /// Changes the status and writes it.
-    pub fn update(&self, change: impl FnOnce(&mut Status)) {
+    pub fn update_status(&self, change: impl FnOnce(&mut AgentStatus)) {
         let mut status = lock(&self.status);
         let (file, status) = &mut *status;
         let before = status.headline();
@@ -157,33 +163,33 @@ impl Shared {
     }
 
     /// Records that a call was refused or unanswered, and logs it if that is new.
-    pub fn refused(&self, call: &'static str, what: String, cure: &str) {
-        self.held_up(call, what, cure, None);
+    pub fn record_refusal(&self, call: &'static str, what: String, hint: &str) {
+        self.record_problem(call, what, hint, None);
     }
 
-    fn held_up(&self, call: &'static str, what: String, cure: &str, reason: Option<Reason>) {
-        self.update(|status| {
+    fn record_problem(&self, call: &'static str, what: String, hint: &str, reason: Option<RefusalReason>) {
+        self.update_status(|status| {
             let before = status.refusals.extract_if(.., |last| last.call == call).next();
-            if before.as_ref().is_none_or(|last| gist(&last.what) != gist(&what)) {
-                tracing::warn!("{call}: {what}; {cure}");
+            if before.as_ref().is_none_or(|last| error_gist(&last.what) != error_gist(&what)) {
+                tracing::warn!("{call}: {what}; {hint}");
             }
             let at = self.clock.now();
             // Keep the time of the first failure, even if the reason has changed.
             let since = before.and_then(|last| last.since).or(Some(at));
-            let refusal = Refusal { at, since, call: call.to_owned(), reason, what, cure: cure.to_owned() };
+            let refusal = CallRefusal { at, since, call: call.to_owned(), reason, what, hint: hint.to_owned() };
             status.refusals.push(refusal);
             status.refusals.sort_by(|one, two| one.call.cmp(&two.call));
         });
     }
 
     /// Records a failed call.
-    pub fn failed(&self, call: &'static str, error: &CallError) {
-        self.held_up(call, crate::host::chain(error), cure::of(error), cure::reason(error));
+    pub fn record_call_error(&self, call: &'static str, error: &CallError) {
+        self.record_problem(call, crate::host::error_chain(error), hint::for_error(error), hint::reason(error));
     }
 
     /// Records that a call succeeded, clearing its refusal.
-    pub fn succeeded(&self, call: &'static str, change: impl FnOnce(&mut Status)) {
-        self.update(|status| {
+    pub fn record_success(&self, call: &'static str, change: impl FnOnce(&mut AgentStatus)) {
+        self.update_status(|status| {
             if status.refusals.extract_if(.., |last| last.call == call).count() > 0 {
                 tracing::info!("{call}: recovered");
             }
@@ -198,7 +204,7 @@ impl Shared {
 
     /// Returns the first overdue loop.
     #[must_use]
-    pub fn overdue(&self) -> Option<&'static str> {
+    pub fn overdue_loop(&self) -> Option<&'static str> {
         let now = Instant::now();
         lock(&self.due).iter().find(|(_, due)| **due < now).map(|(name, _)| *name)
     }

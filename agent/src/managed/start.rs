@@ -11,26 +11,26 @@ use thiserror::Error;
 use crate::host::boot::{self, BootId, MachineId};
 use crate::host::failed::Failed;
 use crate::host::root::{AGENT_BINARY, Root};
-use crate::host::state::{State, StateError, StateFile};
+use crate::host::state::{StateDir, StateError, StateFile};
 use crate::identity::installed::InstalledFacts;
 
 /// A file's identity: device and inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
-    device: u64,
+    dev: u64,
     inode: u64,
 }
 
 impl FileId {
-    fn of(path: &Path) -> Option<Self> {
+    fn from_path(path: &Path) -> Option<Self> {
         let facts = fs::metadata(path).ok()?;
-        facts.is_file().then(|| Self { device: facts.dev(), inode: facts.ino() })
+        facts.is_file().then(|| Self { dev: facts.dev(), inode: facts.ino() })
     }
 }
 
 /// The inputs to the checks, read once.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct StartFacts {
     /// The running executable.
     pub running: Option<FileId>,
     /// The file at the agent's path.
@@ -98,20 +98,20 @@ impl Installed {
     }
 }
 
-impl Facts {
+impl StartFacts {
     /// Reads the facts from the machine.
     ///
     /// # Errors
     /// [`Failed`] if a required fact cannot be read.
     pub fn read(root: &Root) -> Result<Self, Failed> {
         Ok(Self {
-            running: FileId::of(&root.running_binary()),
-            at_path: FileId::of(&root.agent_binary()),
-            of_pid_1: FileId::of(&root.agent_binary_of_pid_1()),
+            running: FileId::from_path(&root.running_binary()),
+            at_path: FileId::from_path(&root.agent_binary()),
+            of_pid_1: FileId::from_path(&root.agent_binary_of_pid_1()),
             machine_id: boot::machine_id(root).ok(),
             boot_id: boot::boot_id(root)?,
             hostname: boot::hostname(root)?,
-            certified: State::open(root).is_ok_and(|state| state.exists(StateFile::Certificate).unwrap_or(false)),
+            certified: StateDir::open(root).is_ok_and(|state| state.exists(StateFile::Certificate).unwrap_or(false)),
         })
     }
 }
@@ -120,8 +120,8 @@ impl Facts {
 ///
 /// # Errors
 /// [`Failed`] if the record exists but cannot be used.
-pub fn installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failed> {
-    match State::open(root) {
+pub fn read_installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failed> {
+    match StateDir::open(root) {
         Ok(state) => Ok(InstalledFacts::read(&state)?),
         Err(StateError::Dir(DirError::Missing { .. })) => Ok(None),
         Err(error) => Err(error.into()),
@@ -132,7 +132,7 @@ pub fn installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failed> {
 ///
 /// # Errors
 /// [`NotInstalled::NotAtItsPath`].
-pub fn check_program(facts: &Facts) -> Result<(), NotInstalled> {
+pub fn check_program(facts: &StartFacts) -> Result<(), NotInstalled> {
     if facts.running.is_none() || facts.running != facts.at_path { Err(NotInstalled::NotAtItsPath) } else { Ok(()) }
 }
 
@@ -140,7 +140,7 @@ pub fn check_program(facts: &Facts) -> Result<(), NotInstalled> {
 ///
 /// # Errors
 /// The first condition that does not hold.
-pub fn check(facts: &Facts, installed: Option<InstalledFacts>) -> Result<Installed, NotInstalled> {
+pub fn check(facts: &StartFacts, installed: Option<InstalledFacts>) -> Result<Installed, NotInstalled> {
     check_program(facts)?;
     let elsewhere = |what| Err(NotInstalled::NotTheInstalledRoot(what));
     if facts.of_pid_1 != facts.running {
@@ -155,7 +155,7 @@ pub fn check(facts: &Facts, installed: Option<InstalledFacts>) -> Result<Install
     if installed.install_boot_id.as_ref() == Some(&facts.boot_id) {
         return Err(NotInstalled::InstallersBoot);
     }
-    if !facts.certified && installed.name_for(&facts.hostname) != installed.hostname.as_str() {
+    if !facts.certified && installed.node_name_for(&facts.hostname) != installed.hostname.as_str() {
         let approved = installed.hostname.to_string();
         return Err(NotInstalled::Hostname { found: facts.hostname.clone(), approved });
     }
@@ -177,7 +177,7 @@ mod tests {
     const MACHINE: &str = "22222222222242228222222222222222";
 
     /// A system on which all four conditions hold.
-    fn good() -> (Scratch, InstalledFacts) {
+    fn installed_system() -> (Scratch, InstalledFacts) {
         let scratch = Scratch::new();
         scratch.put(AGENT_BINARY, "the agent");
         for link in ["proc/self/exe", "run/lucia/boot/agent/lucia-node-agent"] {
@@ -201,91 +201,91 @@ mod tests {
         (scratch, installed)
     }
 
-    fn judge(scratch: &Scratch, installed: Option<InstalledFacts>) -> Result<(), u8> {
-        let facts = Facts::read(&scratch.root()).unwrap();
+    fn check_start(scratch: &Scratch, installed: Option<InstalledFacts>) -> Result<(), u8> {
+        let facts = StartFacts::read(&scratch.root()).unwrap();
         check(&facts, installed).map(|_| ()).map_err(|error| error.exit_code())
     }
 
     // spec: MR-1
     #[test]
     fn it_starts_when_all_four_hold() {
-        let (scratch, installed) = good();
-        assert_eq!(judge(&scratch, Some(installed)), Ok(()));
+        let (scratch, installed) = installed_system();
+        assert_eq!(check_start(&scratch, Some(installed)), Ok(()));
     }
 
     // spec: MR-2
     #[test]
     fn a_copy_elsewhere_is_refused() {
-        let (scratch, installed) = good();
+        let (scratch, installed) = installed_system();
         fs::remove_file(scratch.root().running_binary()).unwrap();
         scratch.put("proc/self/exe", "the agent");
-        assert_eq!(judge(&scratch, Some(installed.clone())), Err(10));
+        assert_eq!(check_start(&scratch, Some(installed.clone())), Err(10));
         fs::remove_file(scratch.root().running_binary()).unwrap();
-        assert_eq!(judge(&scratch, Some(installed)), Err(10));
+        assert_eq!(check_start(&scratch, Some(installed)), Err(10));
     }
 
     // spec: MR-2
     #[test]
     fn two_missing_programs_are_not_the_same_one() {
-        let (scratch, installed) = good();
+        let (scratch, installed) = installed_system();
         let root = scratch.root();
         for path in [root.running_binary(), root.agent_binary(), root.agent_binary_of_pid_1()] {
             fs::remove_file(path).unwrap();
         }
-        assert_eq!(judge(&scratch, Some(installed)), Err(10));
+        assert_eq!(check_start(&scratch, Some(installed)), Err(10));
     }
 
     // spec: MR-3
     #[test]
     fn another_root_is_refused() {
-        let (scratch, installed) = good();
-        assert_eq!(judge(&scratch, None), Err(11));
+        let (scratch, installed) = installed_system();
+        assert_eq!(check_start(&scratch, None), Err(11));
         let other =
             InstalledFacts { machine_id: "2".repeat(32).replace('2', "4").parse().unwrap(), ..installed.clone() };
-        assert_eq!(judge(&scratch, Some(other)), Err(11));
+        assert_eq!(check_start(&scratch, Some(other)), Err(11));
         scratch.put("etc/machine-id", "uninitialized\n");
-        assert_eq!(judge(&scratch, Some(installed.clone())), Err(11));
+        assert_eq!(check_start(&scratch, Some(installed.clone())), Err(11));
         scratch.put("etc/machine-id", MACHINE);
         let bound = scratch.root().agent_binary_of_pid_1();
         fs::remove_file(&bound).unwrap();
-        assert_eq!(judge(&scratch, Some(installed.clone())), Err(11));
+        assert_eq!(check_start(&scratch, Some(installed.clone())), Err(11));
         fs::write(&bound, "another agent").unwrap();
-        assert_eq!(judge(&scratch, Some(installed)), Err(11));
+        assert_eq!(check_start(&scratch, Some(installed)), Err(11));
     }
 
     // spec: MR-4
     #[test]
     fn the_installers_boot_is_refused() {
-        let (scratch, installed) = good();
+        let (scratch, installed) = installed_system();
         let same = InstalledFacts { install_boot_id: Some(BOOT.parse().unwrap()), ..installed };
-        assert_eq!(judge(&scratch, Some(same)), Err(12));
+        assert_eq!(check_start(&scratch, Some(same)), Err(12));
     }
 
     // spec: NN-3
     #[test]
-    fn a_node_that_had_a_certificate_starts_under_any_name() {
-        let (scratch, installed) = good();
-        let state = State::hold(&scratch.root(), "test").unwrap();
+    fn enrolled_node_starts_under_any_hostname() {
+        let (scratch, installed) = installed_system();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         for name in ["n2", "", "N1", "n1.example"] {
             scratch.put("etc/hostname", name);
-            assert_eq!(judge(&scratch, Some(installed.clone())), Err(13), "{name:?}");
+            assert_eq!(check_start(&scratch, Some(installed.clone())), Err(13), "{name:?}");
         }
         state.replace(StateFile::Certificate, b"one").unwrap();
         for name in ["n2", "", "N1", "n1.example"] {
             scratch.put("etc/hostname", name);
-            assert_eq!(judge(&scratch, Some(installed.clone())), Ok(()), "{name:?}");
+            assert_eq!(check_start(&scratch, Some(installed.clone())), Ok(()), "{name:?}");
         }
         // The other three still hold.
-        assert_eq!(judge(&scratch, None), Err(11));
+        assert_eq!(check_start(&scratch, None), Err(11));
     }
 
     // spec: MR-5
     #[test]
     fn another_hostname_is_refused() {
-        let (scratch, installed) = good();
+        let (scratch, installed) = installed_system();
         for name in ["n2", "", "N1", "n1.example"] {
             scratch.put("etc/hostname", name);
-            assert_eq!(judge(&scratch, Some(installed.clone())), Err(13), "{name:?}");
+            assert_eq!(check_start(&scratch, Some(installed.clone())), Err(13), "{name:?}");
         }
     }
 }

@@ -14,20 +14,20 @@ use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::test_support::{TestCa, TestNode, key};
 
 use super::*;
-use crate::client::fake::{Fake, Reply, START, SeenCall, TestClock, with_challenges};
+use crate::client::fake::{FakeController, FakeReply, START, SeenCall, TestClock, with_challenges};
 use crate::directory::ldap::tests::FakeDirectory;
-use crate::directory::ldap::{LdapError, Reader};
+use crate::directory::ldap::{LdapError, ReaderAccount};
 use crate::host::root::Root;
 use crate::host::scratch::Scratch;
-use crate::host::state::State;
-use crate::host::status::{Reason, Refusal, StatusFile};
+use crate::host::state::StateDir;
+use crate::host::status::{CallRefusal, RefusalReason, StatusFile};
 use crate::identity::installed::InstalledFacts;
-use crate::units::fake::FakeRunner;
+use crate::systemd::fake::FakeRunner;
 
 const DAY: u64 = 86_400;
 
 /// One node and its disk; each run is one start of the daemon.
-struct World {
+struct DaemonFixture {
     scratch: Scratch,
     ca: Rc<TestCa>,
     node: Rc<TestNode>,
@@ -37,30 +37,30 @@ struct World {
     down: std::ops::Range<u64>,
 }
 
-struct Ran {
-    fake: Fake,
-    status: Status,
+struct RunResult {
+    fake: FakeController,
+    status: AgentStatus,
     /// What ended the daemon, if it ended.
-    ended: Option<Ending>,
+    ended: Option<ExitReason>,
 }
 
 fn start_time() -> UnixTime {
     UnixTime::from_secs(START)
 }
 
-impl World {
+impl DaemonFixture {
     fn new() -> Self {
         let world = Self {
             scratch: Scratch::new(),
             ca: Rc::new(TestCa::new(start_time().minus(Duration::from_secs(30 * DAY)))),
             node: Rc::new(TestNode::new(7)),
             wall: start_time(),
-            runner: FakeRunner::nobody(),
+            runner: FakeRunner::expecting_no_calls(),
             down: 0..0,
         };
         // Disable the status copy in /run: here it is on a real disk, which would slow down hours of heartbeats.
         world.scratch.put("run/lucia/agent", "");
-        let mut state = State::hold(&world.root(), "test").unwrap();
+        let mut state = StateDir::lock(&world.root(), "test").unwrap();
         crate::identity::key::store(&mut state, &world.node.key).unwrap();
         world
     }
@@ -75,30 +75,30 @@ impl World {
         let lifetime = i64::try_from(7 * DAY).unwrap();
         let age = u64::try_from(lifetime - seconds_left).unwrap();
         let issued = start_time().minus(Duration::from_secs(age));
-        let state = State::hold(&world.root(), "test").unwrap();
+        let state = StateDir::lock(&world.root(), "test").unwrap();
         let mut identity = world.identity(&state);
-        let signed = signed(&world.ca, &world.node, issued);
+        let signed = signed_answer(&world.ca, &world.node, issued);
         identity.accept(&state, &signed, issued).unwrap();
         world
     }
 
-    fn identity(&self, state: &State) -> Identity {
+    fn identity(&self, state: &StateDir) -> Identity {
         let node = &self.node;
         Identity::open(state, &node.key, &node.hostname, &node.task_id, self.ca.root()).unwrap()
     }
 
     /// Opens the state as a start does, on a disk that may crash.
-    fn open(&self) -> Result<(State, Identity), String> {
-        let text = |error: &dyn std::error::Error| crate::host::chain(error);
-        let state = State::hold(&self.root(), "managed-run").map_err(|error| text(&error))?;
+    fn open(&self) -> Result<(StateDir, Identity), String> {
+        let text = |error: &dyn std::error::Error| crate::host::error_chain(error);
+        let state = StateDir::lock(&self.root(), "managed-run").map_err(|error| text(&error))?;
         let node = &self.node;
         let identity = Identity::open(&state, &node.key, &node.hostname, &node.task_id, self.ca.root());
         Ok((state, identity.map_err(|error| text(&*error))?))
     }
 
-    fn answer_at(&self) -> impl Fn(UnixTime) -> Reply + 'static {
+    fn answer_factory(&self) -> impl Fn(UnixTime) -> FakeReply + 'static {
         let (ca, node) = (Rc::clone(&self.ca), Rc::clone(&self.node));
-        move |now| Reply::Ok(lucia_proto::base::json::to_string(&signed(&ca, &node, now)).unwrap())
+        move |now| FakeReply::Ok(lucia_proto::base::json::to_string(&signed_answer(&ca, &node, now)).unwrap())
     }
 
     fn installed(&self) -> InstalledFacts {
@@ -114,21 +114,26 @@ impl World {
     }
 
     /// Runs the daemon for this many seconds.
-    async fn run(&self, seconds: u64, decide: impl FnMut(&SeenCall) -> Reply + 'static) -> Ran {
+    async fn run(&self, seconds: u64, decide: impl FnMut(&SeenCall) -> FakeReply + 'static) -> RunResult {
         self.run_opened(self.open().unwrap(), seconds, decide).await
     }
 
     async fn run_opened(
         &self,
-        (state, identity): (State, Identity),
+        (state, identity): (StateDir, Identity),
         seconds: u64,
-        decide: impl FnMut(&SeenCall) -> Reply + 'static,
-    ) -> Ran {
+        decide: impl FnMut(&SeenCall) -> FakeReply + 'static,
+    ) -> RunResult {
         let node_key = Arc::new(key(7));
-        let fake = Fake::new(&node_key, decide);
+        let fake = FakeController::new(&node_key, decide);
         let clock: Arc<dyn Clock> = TestClock::at(self.wall);
-        let shared =
-            Arc::new(Shared::new(state, StatusFile::new(&self.root()), Status::default(), clock, Notifier::silent()));
+        let shared = Arc::new(DaemonState::new(
+            state,
+            StatusFile::new(&self.root()),
+            AgentStatus::default(),
+            clock,
+            Notifier::disabled(),
+        ));
         let installed = start::installed_for_tests(self.installed());
         let transport = fake.clone();
         let (begun, down) = (tokio::time::Instant::now(), self.down.clone());
@@ -139,18 +144,18 @@ impl World {
             identity,
             transport: move || transport.clone(),
             runner: self.runner.clone(),
-            directory: FakeDirectory(move |_: &Reader| down().map_or(Ok(()), Err)),
+            directory: FakeDirectory(move |_: &ReaderAccount| down().map_or(Ok(()), Err)),
             root: self.root(),
             root_file: crate::client::config::DEFAULT_ROOT_FILE.into(),
             sampler: Sampler::new(&Root::system()),
             seed: 42,
         };
         let ended = timeout(Duration::from_secs(seconds), run(&installed, daemon)).await.ok();
-        Ran { fake, status: shared.status(), ended }
+        RunResult { fake, status: shared.status(), ended }
     }
 
     /// Returns all of the node's files except those that change on their own.
-    fn files(&self) -> BTreeMap<String, Vec<u8>> {
+    fn state_files(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = std::fs::read_dir(self.root().state()).unwrap().map(Result::unwrap);
         entries
             .map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap()))
@@ -162,36 +167,36 @@ impl World {
 mod directory;
 mod owners;
 
-type MakeReply = fn() -> Reply;
+type MakeReply = fn() -> FakeReply;
 
 /// Returns the worker's answer at `at`, with the only bundle.
-fn signed(ca: &TestCa, node: &TestNode, at: UnixTime) -> SignedAnswer {
+fn signed_answer(ca: &TestCa, node: &TestNode, at: UnixTime) -> SignedAnswer {
     let mut answer = ca.answer(node, at);
     answer.bundle = ca.signed_bundle(1, start_time());
     ca.sign_answer(&answer)
 }
 
-fn accepted() -> Reply {
-    Reply::Ok(r#"{"accepted":true}"#.into())
+fn accepted_reply() -> FakeReply {
+    FakeReply::Ok(r#"{"accepted":true}"#.into())
 }
 
-fn times(ran: &Ran, call: Endpoint) -> Vec<u64> {
+fn call_times(ran: &RunResult, call: Endpoint) -> Vec<u64> {
     let seen = ran.fake.seen().into_iter().filter(|seen| seen.call == call);
     seen.map(|seen| seen.now.secs() - START).collect()
 }
 
 // spec: HB-560
 #[tokio::test(start_paused = true)]
-async fn a_count_and_a_second_of_rounding_are_no_news() {
-    let after = |heartbeats| Status { doing: Doing::Heartbeating, heartbeats, ..Status::default() };
+async fn heartbeat_count_and_clock_rounding_change_nothing() {
+    let after = |heartbeats| AgentStatus { doing: AgentPhase::Heartbeating, heartbeats, ..AgentStatus::default() };
     assert_eq!(after(1).headline(), after(2).headline());
-    assert_ne!(after(1).headline(), Status { frozen: true, ..after(1) }.headline());
-    let world = World::new();
+    assert_ne!(after(1).headline(), AgentStatus { frozen: true, ..after(1) }.headline());
+    let world = DaemonFixture::new();
     let (state, file) = (world.open().unwrap().0, StatusFile::new(&world.root()));
-    let shared = Shared::new(state, file, after(1), TestClock::at(world.wall), Notifier::silent());
+    let shared = DaemonState::new(state, file, after(1), TestClock::at(world.wall), Notifier::disabled());
     for (ahead, shown) in [(5, 5), (6, 5), (4, 5), (7, 7)] {
         shared.server.measure(world.wall.plus(Duration::from_secs(ahead)), shared.clock.as_ref());
-        shared.update(|_| {});
+        shared.update_status(|_| {});
         assert_eq!(shared.status().clock_offset_seconds, Some(shown));
     }
 }
@@ -200,27 +205,27 @@ async fn a_count_and_a_second_of_rounding_are_no_news() {
 // spec: HB-10
 #[tokio::test(start_paused = true)]
 async fn from_no_certificate_to_heartbeats() {
-    let world = World::new();
-    let (answer, asked) = (world.answer_at(), Cell::new(0));
+    let world = DaemonFixture::new();
+    let (answer, attempts) = (world.answer_factory(), Cell::new(0));
     let ran = world
         .run(
             200,
             with_challenges(move |seen| match seen.call {
                 Endpoint::Enroll => {
-                    asked.set(asked.get() + 1);
-                    if asked.get() < 3 { Reply::Pending } else { answer(seen.now) }
+                    attempts.set(attempts.get() + 1);
+                    if attempts.get() < 3 { FakeReply::Pending } else { answer(seen.now) }
                 }
-                Endpoint::Heartbeat => accepted(),
+                Endpoint::Heartbeat => accepted_reply(),
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
-    assert_eq!(times(&ran, Endpoint::Enroll), [0, 5, 15]);
-    let beats = times(&ran, Endpoint::Heartbeat);
+    assert_eq!(call_times(&ran, Endpoint::Enroll), [0, 5, 15]);
+    let beats = call_times(&ran, Endpoint::Heartbeat);
     assert_eq!(beats[0], 15, "the first heartbeat follows the certificate at once");
     assert!((6..=8).contains(&beats.len()), "{beats:?}");
     assert!(beats.windows(2).all(|pair| (27..=33).contains(&(pair[1] - pair[0]))), "{beats:?}");
-    assert_eq!(ran.status.doing, Doing::Heartbeating);
+    assert_eq!(ran.status.doing, AgentPhase::Heartbeating);
     assert_eq!(usize::try_from(ran.status.heartbeats).unwrap(), beats.len());
     // Each client fetches one challenge; all later ones arrive with responses.
     assert_eq!(ran.fake.count(Endpoint::NodeChallenge), 1, "{:?}", ran.fake.calls());
@@ -232,20 +237,22 @@ async fn from_no_certificate_to_heartbeats() {
 // spec: AG-31
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_reported_before_the_first_heartbeat() {
-    for (world, call) in [(World::new(), Endpoint::Enroll), (World::with_certificate(-3600), Endpoint::Renew)] {
-        let answer = world.answer_at();
+    for (world, call) in
+        [(DaemonFixture::new(), Endpoint::Enroll), (DaemonFixture::with_certificate(-3600), Endpoint::Renew)]
+    {
+        let answer = world.answer_factory();
         let ran = world
             .run(
                 90,
                 with_challenges(move |seen| match seen.call {
-                    asked if asked == call => answer(seen.now),
-                    Endpoint::Heartbeat => Reply::Lost,
+                    endpoint if endpoint == call => answer(seen.now),
+                    Endpoint::Heartbeat => FakeReply::Lost,
                     call => panic!("{call:?} was not scripted"),
                 }),
             )
             .await;
         assert!(ran.fake.count(Endpoint::Heartbeat) > 0);
-        assert_eq!(ran.status.doing, Doing::Certified, "{call:?}");
+        assert_eq!(ran.status.doing, AgentPhase::Certified, "{call:?}");
         assert!(ran.status.certificate_until.is_some());
     }
 }
@@ -254,143 +261,143 @@ async fn a_certificate_is_reported_before_the_first_heartbeat() {
 // spec: RN-4
 #[tokio::test(start_paused = true)]
 async fn renewal_waits_in_steps_while_heartbeats_go_on() {
-    let world = World::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
     let ran = world
         .run(
             2_800,
             with_challenges(|seen| match seen.call {
-                Endpoint::Renew => Reply::Pending,
-                Endpoint::Heartbeat => accepted(),
+                Endpoint::Renew => FakeReply::Pending,
+                Endpoint::Heartbeat => accepted_reply(),
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
-    assert_eq!(times(&ran, Endpoint::Renew), [0, 30, 90, 210, 450, 930, 1830, 2730]);
-    assert!(times(&ran, Endpoint::Heartbeat).len() > 80);
+    assert_eq!(call_times(&ran, Endpoint::Renew), [0, 30, 90, 210, 450, 930, 1830, 2730]);
+    assert!(call_times(&ran, Endpoint::Heartbeat).len() > 80);
     assert!(ran.fake.seen().iter().filter(|seen| seen.call == Endpoint::Renew).all(|seen| seen.certificate.is_some()));
 }
 
 // spec: RN-1
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_renewed_about_once_a_day() {
-    let world = World::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
-    let answer = world.answer_at();
-    let before = world.files();
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
+    let answer = world.answer_factory();
+    let before = world.state_files();
     let ran = world
         .run(
             DAY + 1200,
             with_challenges(move |seen| match seen.call {
                 Endpoint::Renew => answer(seen.now),
-                Endpoint::Heartbeat => accepted(),
+                Endpoint::Heartbeat => accepted_reply(),
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
-    let renewals = times(&ran, Endpoint::Renew);
+    let renewals = call_times(&ran, Endpoint::Renew);
     assert_eq!(renewals.len(), 2, "{renewals:?}");
     assert!(renewals[0].abs_diff(600) < 120 && (renewals[1] - renewals[0]).abs_diff(DAY) < 120, "{renewals:?}");
-    assert_ne!(world.files()["certificate.pem"], before["certificate.pem"]);
-    assert_eq!(world.files()["node.csr"], before["node.csr"]);
+    assert_ne!(world.state_files()["certificate.pem"], before["certificate.pem"]);
+    assert_eq!(world.state_files()["node.csr"], before["node.csr"]);
 }
 
 /// In the last days of an issuing CA, no longer-lived certificate is available.
 // spec: CE-200
 #[tokio::test(start_paused = true)]
 async fn a_short_certificate_is_renewed_with_growing_pauses() {
-    let world = World::with_certificate(i64::try_from(5 * DAY).unwrap());
-    let answer = world.answer_at();
+    let world = DaemonFixture::with_certificate(i64::try_from(5 * DAY).unwrap());
+    let answer = world.answer_factory();
     let ran = world
         .run(
             4 * 3600,
             with_challenges(move |seen| match seen.call {
                 Endpoint::Renew => answer(seen.now.minus(Duration::from_secs(2 * DAY))),
-                Endpoint::Heartbeat => accepted(),
+                Endpoint::Heartbeat => accepted_reply(),
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
-    let renewals = times(&ran, Endpoint::Renew);
+    let renewals = call_times(&ran, Endpoint::Renew);
     assert!((10..30).contains(&renewals.len()), "{renewals:?}");
 }
 
 /// A node was suspended until its certificate expired, so its heartbeat refusals no longer apply.
 // spec: AG-283
 #[tokio::test(start_paused = true)]
-async fn an_ended_certificate_leaves_only_what_its_renewal_is_refused_for() {
-    let world = World::with_certificate(600);
+async fn expired_certificate_reports_only_the_renewal_refusal() {
+    let world = DaemonFixture::with_certificate(600);
     let script = || {
         with_challenges(|seen| match seen.call {
-            Endpoint::Heartbeat => Reply::Refuse(Code::NodeIdentityInvalid),
-            Endpoint::Renew => Reply::Refuse(Code::NodeEnrollmentFailed),
+            Endpoint::Heartbeat => FakeReply::Refuse(Code::NodeIdentityInvalid),
+            Endpoint::Renew => FakeReply::Refuse(Code::NodeEnrollmentFailed),
             call => panic!("{call:?} was not scripted"),
         })
     };
-    let held_up = |ran: &Ran| {
-        let told = |last: &Refusal| (last.call.clone(), last.reason);
-        ran.status.refusals.iter().map(told).collect::<Vec<_>>()
+    let refusals = |ran: &RunResult| {
+        let summarize = |last: &CallRefusal| (last.call.clone(), last.reason);
+        ran.status.refusals.iter().map(summarize).collect::<Vec<_>>()
     };
-    let renew = ("renew".to_owned(), Some(Reason::Worker));
+    let renew = ("renew".to_owned(), Some(RefusalReason::Worker));
     let ran = world.run(300, script()).await;
-    assert_eq!(held_up(&ran), [("heartbeat".to_owned(), Some(Reason::Identity)), renew.clone()]);
+    assert_eq!(refusals(&ran), [("heartbeat".to_owned(), Some(RefusalReason::Identity)), renew.clone()]);
     let ran = world.run(4_000, script()).await;
-    assert_eq!((ran.status.doing, held_up(&ran)), (Doing::Lapsed, vec![renew]));
+    assert_eq!((ran.status.doing, refusals(&ran)), (AgentPhase::Lapsed, vec![renew]));
 }
 
 /// S-12, node side.
 // spec: RN-5
 #[tokio::test(start_paused = true)]
 async fn a_lapsed_certificate_renews_and_does_nothing_else() {
-    let world = World::with_certificate(-3600);
+    let world = DaemonFixture::with_certificate(-3600);
     let ran = world
         .run(
             4_000,
             with_challenges(|seen| match seen.call {
-                Endpoint::Renew => Reply::Pending,
+                Endpoint::Renew => FakeReply::Pending,
                 call => panic!("{call:?} is not for a lapsed certificate"),
             }),
         )
         .await;
-    assert_eq!(ran.status.doing, Doing::Lapsed);
+    assert_eq!(ran.status.doing, AgentPhase::Lapsed);
     assert!(ran.fake.count(Endpoint::Renew) >= 8);
 
-    let (answer, asked) = (world.answer_at(), Cell::new(0));
+    let (answer, attempts) = (world.answer_factory(), Cell::new(0));
     let ran = world
         .run(
             120,
             with_challenges(move |seen| match seen.call {
                 Endpoint::Renew => {
-                    asked.set(asked.get() + 1);
-                    if asked.get() == 1 { Reply::Lost } else { answer(seen.now) }
+                    attempts.set(attempts.get() + 1);
+                    if attempts.get() == 1 { FakeReply::Lost } else { answer(seen.now) }
                 }
-                Endpoint::Heartbeat => accepted(),
+                Endpoint::Heartbeat => accepted_reply(),
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
-    assert_eq!(ran.status.doing, Doing::Heartbeating);
-    assert_eq!(times(&ran, Endpoint::Heartbeat)[0], *times(&ran, Endpoint::Renew).last().unwrap());
+    assert_eq!(ran.status.doing, AgentPhase::Heartbeating);
+    assert_eq!(call_times(&ran, Endpoint::Heartbeat)[0], *call_times(&ran, Endpoint::Renew).last().unwrap());
 }
 
 /// F-8, B-41: the machine's own clock decides nothing.
 // spec: AG-7
 #[tokio::test(start_paused = true)]
-async fn f_8_a_clock_wrong_by_ten_years_changes_nothing() {
+async fn f_8_clock_wrong_by_ten_years_changes_nothing() {
     let ten_years = Duration::from_secs(3650 * DAY);
     for wall in [start_time().plus(ten_years), start_time().minus(ten_years), UnixTime::EPOCH] {
-        let mut world = World::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
+        let mut world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
         world.wall = wall;
-        let answer = world.answer_at();
+        let answer = world.answer_factory();
         let ran = world
             .run(
                 900,
                 with_challenges(move |seen| match seen.call {
                     Endpoint::Renew => answer(seen.now),
-                    Endpoint::Heartbeat => accepted(),
+                    Endpoint::Heartbeat => accepted_reply(),
                     call => panic!("{call:?} was not scripted"),
                 }),
             )
             .await;
-        let renewals = times(&ran, Endpoint::Renew);
+        let renewals = call_times(&ran, Endpoint::Renew);
         assert!(renewals.len() == 1 && renewals[0].abs_diff(600) < 70, "{renewals:?}");
         assert!(ran.fake.count(Endpoint::Heartbeat) > 25);
         let offset = i64::try_from(START).unwrap() - i64::try_from(wall.secs()).unwrap();
@@ -401,34 +408,34 @@ async fn f_8_a_clock_wrong_by_ten_years_changes_nothing() {
 /// B-4: whatever the response, nothing is deleted and the agent keeps running.
 // spec: AG-14
 #[tokio::test(start_paused = true)]
-async fn b_4_strangers_and_refusals_cost_neither_key_nor_certificate() {
+async fn b_4_bad_responses_never_delete_key_or_certificate() {
     let strange: Vec<(&str, MakeReply)> = vec![
-        ("301", || Reply::Html(301)),
-        ("401", || Reply::Html(401)),
-        ("403", || Reply::Html(403)),
-        ("404", || Reply::Html(404)),
-        ("410", || Reply::Html(410)),
-        ("502", || Reply::Html(502)),
-        ("page", || Reply::Html(200)),
-        ("json", || Reply::OtherJson(403)),
-        ("down", || Reply::Down),
-        ("lost", || Reply::Lost),
-        ("words", || Reply::Ok(r#"{"error":1}"#.into())),
+        ("301", || FakeReply::Html(301)),
+        ("401", || FakeReply::Html(401)),
+        ("403", || FakeReply::Html(403)),
+        ("404", || FakeReply::Html(404)),
+        ("410", || FakeReply::Html(410)),
+        ("502", || FakeReply::Html(502)),
+        ("page", || FakeReply::Html(200)),
+        ("json", || FakeReply::OtherJson(403)),
+        ("down", || FakeReply::Down),
+        ("lost", || FakeReply::Lost),
+        ("words", || FakeReply::Ok(r#"{"error":1}"#.into())),
     ];
     for (name, reply) in strange {
-        let world = World::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
-        let before = world.files();
+        let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
+        let before = world.state_files();
         let ran = world.run(1_200, move |_: &SeenCall| reply()).await;
-        assert_eq!((ran.ended, world.files() == before), (None, true), "{name}");
+        assert_eq!((ran.ended, world.state_files() == before), (None, true), "{name}");
         assert!(!ran.status.refusals.is_empty(), "{name}");
         assert!(ran.fake.calls().len() < 700, "{name}: {} calls in twenty minutes", ran.fake.calls().len());
     }
     for code in Code::ALL {
-        let world = World::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
-        let before = world.files();
+        let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
+        let before = world.state_files();
         let code = *code;
-        let ran = world.run(1_200, with_challenges(move |_| Reply::Refuse(code))).await;
-        assert_eq!((ran.ended, world.files() == before), (None, true), "{code:?}");
+        let ran = world.run(1_200, with_challenges(move |_| FakeReply::Refuse(code))).await;
+        assert_eq!((ran.ended, world.state_files() == before), (None, true), "{code:?}");
         let what = &ran.status.refusals[0].what;
         assert!(what.contains(code.as_str()), "{what}");
         let most = if code.agent_action() == lucia_proto::base::code::AgentAction::SignAgain { 600 } else { 300 };
@@ -438,32 +445,37 @@ async fn b_4_strangers_and_refusals_cost_neither_key_nor_certificate() {
 
 // spec: AG-17
 #[tokio::test(start_paused = true)]
-async fn a_refused_identity_is_asked_for_about_once_an_hour_and_recovers_alone() {
-    let world = World::with_certificate(i64::try_from(6 * DAY + 5 * DAY / 6).unwrap());
-    let before = world.files();
+async fn refused_identity_retries_hourly_and_recovers() {
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 5 * DAY / 6).unwrap());
+    let before = world.state_files();
     let well = Rc::new(Cell::new(false));
     let flag = Rc::clone(&well);
     let ran = world
         .run(
             5 * DAY / 6,
-            with_challenges(move |_| if flag.get() { accepted() } else { Reply::Refuse(Code::NodeIdentityInvalid) }),
+            with_challenges(
+                move |_| if flag.get() { accepted_reply() } else { FakeReply::Refuse(Code::NodeIdentityInvalid) },
+            ),
         )
         .await;
-    let beats = times(&ran, Endpoint::Heartbeat);
+    let beats = call_times(&ran, Endpoint::Heartbeat);
     let late = beats.iter().filter(|at| **at > DAY / 3).count();
     assert!((12..60).contains(&late), "{late} in half a day");
-    assert_eq!(world.files(), before);
-    assert!(ran.status.refusals[0].cure.contains("luciactl why"));
+    assert_eq!(world.state_files(), before);
+    assert!(ran.status.refusals[0].hint.contains("luciactl why"));
 }
 
 // spec: AG-18
 #[tokio::test(start_paused = true)]
-async fn a_controller_that_returns_hears_every_node_within_a_minute() {
-    let world = World::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
+async fn node_reconnects_within_a_minute_of_controller_return() {
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
     let ran = world
-        .run(1_800, with_challenges(|seen| if seen.now.secs() - START < 1_200 { Reply::Down } else { accepted() }))
+        .run(
+            1_800,
+            with_challenges(|seen| if seen.now.secs() - START < 1_200 { FakeReply::Down } else { accepted_reply() }),
+        )
         .await;
-    let beats = times(&ran, Endpoint::Heartbeat);
+    let beats = call_times(&ran, Endpoint::Heartbeat);
     let first = beats.iter().find(|at| **at >= 1_200).unwrap();
     assert!(first - 1_200 <= 60, "{first}");
     assert!(ran.status.refusals.is_empty());
@@ -472,19 +484,19 @@ async fn a_controller_that_returns_hears_every_node_within_a_minute() {
 /// F-26: 5% of valid challenges refused, 5% busy, 1% cut off.
 // spec: AG-19
 #[tokio::test(start_paused = true)]
-async fn f_26_an_unruly_controller_is_borne() {
-    let world = World::new();
-    let answer = world.answer_at();
+async fn f_26_flaky_controller_is_tolerated() {
+    let world = DaemonFixture::new();
+    let answer = world.answer_factory();
     let mut draw = Backoff::new(26);
     let ran = world
         .run(DAY / 4, move |seen: &SeenCall| {
-            let challenge = matches!(seen.call, Endpoint::DeviceChallenge | Endpoint::NodeChallenge);
-            match draw.spread(Duration::from_millis(99)).as_millis() {
-                0..5 if !challenge => Reply::Refuse(Code::ChallengeRefused),
-                5..10 => Reply::Refuse(Code::Busy),
-                10 => Reply::Lost,
-                _ if challenge => Reply::Challenge,
-                _ if seen.call == Endpoint::Heartbeat => accepted(),
+            let challenge = matches!(seen.call, Endpoint::MachineChallenge | Endpoint::NodeChallenge);
+            match draw.random_up_to(Duration::from_millis(99)).as_millis() {
+                0..5 if !challenge => FakeReply::Refuse(Code::ChallengeRefused),
+                5..10 => FakeReply::Refuse(Code::Busy),
+                10 => FakeReply::Lost,
+                _ if challenge => FakeReply::Challenge,
+                _ if seen.call == Endpoint::Heartbeat => accepted_reply(),
                 _ => answer(seen.now),
             }
         })
@@ -496,15 +508,15 @@ async fn f_26_an_unruly_controller_is_borne() {
 /// F-1 for the daemon: a crash at each durable step from the first start to the renewed certificate.
 // spec: AG-15
 #[tokio::test(start_paused = true)]
-async fn f_1_a_daemon_that_dies_at_any_durable_step_is_managed_after_its_next_start() {
+async fn f_1_daemon_recovers_from_a_crash_at_any_step() {
     for nth in 0.. {
-        let world = World::new();
-        let answer = Rc::new(world.answer_at());
+        let world = DaemonFixture::new();
+        let answer = Rc::new(world.answer_factory());
         let serve = |answer: &Rc<_>| {
-            let answer: Rc<dyn Fn(UnixTime) -> Reply> = Rc::clone(answer) as Rc<_>;
+            let answer: Rc<dyn Fn(UnixTime) -> FakeReply> = Rc::clone(answer) as Rc<_>;
             with_challenges(move |seen| match seen.call {
                 Endpoint::Enroll | Endpoint::Renew => answer(seen.now),
-                _ => accepted(),
+                _ => accepted_reply(),
             })
         };
         let plan = lucia_durable::crash_point::crash_at(&world.root().state(), nth);
@@ -528,8 +540,8 @@ async fn f_1_a_daemon_that_dies_at_any_durable_step_is_managed_after_its_next_st
 /// received, and by no other start.
 // spec: AG-46
 #[tokio::test(start_paused = true)]
-async fn a_restarted_daemon_keeps_its_predecessors_and_says_the_chain() {
-    let world = World::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
+async fn restarted_daemon_reports_predecessors_and_chain() {
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
     let mut former: Vec<String> = Vec::new();
     for round in 0..10 {
         let given = Cell::new(0_u8);
@@ -539,7 +551,7 @@ async fn a_restarted_daemon_keeps_its_predecessors_and_says_the_chain() {
                 with_challenges(move |_| {
                     given.set(given.get() + 1);
                     let chain = format!("{:02x}", given.get()).repeat(32);
-                    Reply::Ok(format!(r#"{{"accepted":true,"chain":"{chain}"}}"#))
+                    FakeReply::Ok(format!(r#"{{"accepted":true,"chain":"{chain}"}}"#))
                 }),
             )
             .await;

@@ -11,15 +11,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::apt::check::{UNCHECKED, UpdateFindings};
 use crate::apt::machine::{DpkgStamp, require_apt, restart_required};
-use crate::asks::updates::SharedUpdates;
-use crate::client::retry::{Backoff, Pace};
-use crate::host::chain;
+use crate::client::retry::{Backoff, RetryPolicy};
+use crate::host::error_chain;
 use crate::host::root::Root;
-use crate::units::{Program, Runner};
+use crate::queries::updates::SharedUpdates;
+use crate::systemd::{Program, Runner};
 
 const FIRST_CHECK: Duration = Duration::from_secs(120);
 const CHECK_EVERY: Duration = Duration::from_secs(6 * 3600);
-const AFTER_FAILURE: Pace = Pace { base: Duration::from_secs(300), cap: CHECK_EVERY, jitter: false };
+const AFTER_FAILURE: RetryPolicy = RetryPolicy { base: Duration::from_secs(300), cap: CHECK_EVERY, jitter: false };
 
 pub(super) async fn run(
     runner: &impl Runner,
@@ -52,7 +52,7 @@ pub(super) async fn run(
         }
         publish(Updates { state: UpdateState::Checking, ..last() });
         shared.counted.send_replace(DpkgStamp::read(root));
-        let found = check(runner, shared.refresh.send_replace(false)).await;
+        let found = run_check(runner, shared.refresh.send_replace(false)).await;
         if *installing.borrow() {
             continue;
         }
@@ -64,19 +64,19 @@ pub(super) async fn run(
             Ok(summary) => {
                 publish(Updates { checked_at, ..summary });
                 backoff.reset();
-                pause = backoff.around(CHECK_EVERY);
+                pause = backoff.with_jitter(CHECK_EVERY);
             }
             Err(why) => {
-                let (message, restart_required) = (Message::fitted(&why), restart_required(root));
+                let (message, restart_required) = (Message::truncated(&why), restart_required(root));
                 publish(Updates { state: UpdateState::Failed, checked_at, message, restart_required, ..last() });
-                pause = backoff.next(AFTER_FAILURE, None);
+                pause = backoff.next_delay(AFTER_FAILURE, None);
             }
         }
     }
 }
 
-async fn check(runner: &impl Runner, refresh: bool) -> UpdateFindings {
-    let ended = runner.run(&Program::CheckUpdates { refresh }).await.map_err(|error| chain(&error))?;
+async fn run_check(runner: &impl Runner, refresh: bool) -> UpdateFindings {
+    let ended = runner.run(&Program::CheckUpdates { refresh }).await.map_err(|error| error_chain(&error))?;
     serde_json::from_str(&ended.output)
         .map_err(|_| "the check ended without a result; run `lucia-node-agent check-updates` on the node to see why")?
 }
@@ -98,23 +98,27 @@ mod tests {
     use lucia_proto::node::heartbeat::Package;
 
     use super::*;
-    use crate::asks::updates::read;
     use crate::host::scratch::Scratch;
-    use crate::units::fake::{FakeQuestion, FakeRunner, Said};
+    use crate::queries::updates::request_check;
+    use crate::systemd::fake::{FakeRunner, RunnerCall, ScriptedResult};
 
     // spec: UP-1
     #[tokio::test(start_paused = true)]
-    async fn checks_follow_the_clock_asks_and_installations() {
+    async fn checks_follow_the_schedule_queries_and_installations() {
         let (scratch, shared, wake, mut count) = (Scratch::new(), SharedUpdates::default(), Notify::new(), 0);
-        let runner = FakeRunner::new(move |asked| {
+        let runner = FakeRunner::new(move |request| {
             count += 1;
-            assert_eq!(*asked, FakeQuestion::Run(Program::CheckUpdates { refresh: (3..=6).contains(&count) }));
+            assert_eq!(*request, RunnerCall::Run(Program::CheckUpdates { refresh: (3..=6).contains(&count) }));
             let found: UpdateFindings = Ok(Updates { count, ..UNCHECKED });
-            if count == 6 { Said::Ends(1, "killed") } else { Said::Says(json::to_string(&found).unwrap()) }
+            if count == 6 {
+                ScriptedResult::Exit(1, "killed")
+            } else {
+                ScriptedResult::Output(json::to_string(&found).unwrap())
+            }
         });
         let root = scratch.root();
         let start = || run(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake);
-        assert!(timeout(CHECK_EVERY, start()).await.is_err() && read(&root, &shared).is_err());
+        assert!(timeout(CHECK_EVERY, start()).await.is_err() && request_check(&root, &shared).is_err());
         assert_eq!(*shared.summary.borrow(), None, "without apt");
 
         scratch.put("usr/bin/apt-get", "");
@@ -134,26 +138,26 @@ mod tests {
             ("", 300, "Idle 7"),
         ] {
             match event {
-                "ask" | "early ask" => assert_eq!(read(&root, &shared).unwrap().started, event == "ask"),
+                "ask" | "early ask" => assert_eq!(request_check(&root, &shared).unwrap().started, event == "ask"),
                 _ => drop(shared.installing.send_replace(event == "install")),
             }
             assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
             let summary = shared.summary.borrow().clone().unwrap_or(UNCHECKED);
             assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
         }
-        assert_eq!(read(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
+        assert_eq!(request_check(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
     }
 
     // spec: UP-51
     #[tokio::test(start_paused = true)]
-    async fn an_early_ask_counts_again_after_a_change_or_a_failure_but_only_five_times() {
+    async fn early_query_recounts_at_most_five_times() {
         let (scratch, shared, wake, mut count) = (Scratch::new(), SharedUpdates::default(), Notify::new(), 0);
-        let runner = FakeRunner::new(move |asked| {
+        let runner = FakeRunner::new(move |request| {
             count += 1;
-            assert_eq!(*asked, FakeQuestion::Run(Program::CheckUpdates { refresh: count == 1 || count == 7 }));
+            assert_eq!(*request, RunnerCall::Run(Program::CheckUpdates { refresh: count == 1 || count == 7 }));
             let found: UpdateFindings =
                 if count == 2 { Err("locked".into()) } else { Ok(Updates { count, ..UNCHECKED }) };
-            Said::Says(json::to_string(&found).unwrap())
+            ScriptedResult::Output(json::to_string(&found).unwrap())
         });
         let (root, mut status) = (scratch.root(), String::new());
         scratch.put("usr/bin/apt-get", "");
@@ -175,7 +179,7 @@ mod tests {
                 status.push('x');
                 scratch.put("var/lib/dpkg/status", &status);
             }
-            assert_eq!(read(&root, &shared).unwrap().started, started, "{expected}");
+            assert_eq!(request_check(&root, &shared).unwrap().started, started, "{expected}");
             assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
             let summary = shared.summary.borrow().clone().unwrap();
             assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
@@ -184,7 +188,7 @@ mod tests {
 
     // spec: UP-5
     #[test]
-    fn no_summary_costs_a_heartbeat() {
+    fn update_summary_never_breaks_a_heartbeat() {
         let report = serde_json::json!({"nodeId": "0".repeat(32), "purpose": "heartbeat", "hostname": "n1", "osVersion": "x",
             "uptimeSeconds": 1, "memoryTotalBytes": 1, "memoryAvailableBytes": 1});
         let report: Heartbeat = serde_json::from_value(report).unwrap();

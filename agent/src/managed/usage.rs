@@ -11,7 +11,7 @@ use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
 use lucia_proto::node::usage::UsageDetail;
 
 pub(crate) use self::system::os_version;
-use crate::engine::Engine;
+use crate::docker::DockerClient;
 use crate::host::boot::{self, BootId};
 use crate::host::root::Root;
 use crate::inventory::{memory, read};
@@ -58,27 +58,27 @@ pub struct Readings {
 #[derive(Debug)]
 pub struct Sampler {
     root: Root,
-    former: Option<Ticks>,
+    previous_ticks: Option<CpuTicks>,
     traffic: detail::Traffic,
     /// Read once, since it cannot change while the process runs.
     boot_id: Option<BootId>,
     /// Whether the failure to read has already been logged.
-    told: bool,
+    failure_logged: bool,
 }
 
 impl Sampler {
     /// Creates a sampler that reads under `root`. The first reading has no processor usage.
     #[must_use]
     pub fn new(root: &Root) -> Self {
-        if gpu::is_silent(root) {
+        if gpu::has_nvidia_driver(root) {
             tracing::info!("NVIDIA GPUs are not measured: their driver reports only to NVIDIA's own tools");
         }
         Self {
             root: root.clone(),
-            former: None,
+            previous_ticks: None,
             traffic: detail::Traffic::default(),
             boot_id: boot::boot_id(root).ok(),
-            told: false,
+            failure_logged: false,
         }
     }
 
@@ -86,25 +86,25 @@ impl Sampler {
     /// heartbeat requires.
     pub fn sample(&mut self) -> Option<Readings> {
         let readings = self.read();
-        if readings.is_none() && !self.told {
+        if readings.is_none() && !self.failure_logged {
             tracing::warn!("cannot read {} or /proc/uptime; is /proc mounted?", memory::MEMINFO);
         }
-        self.told = readings.is_none();
+        self.failure_logged = readings.is_none();
         readings
     }
 
     fn read(&mut self) -> Option<Readings> {
         let line = |path: &str| read::text(&self.root.join(path), LINE_MAX);
-        let ticks = line("proc/stat").as_deref().and_then(Ticks::parse);
-        let former = std::mem::replace(&mut self.former, ticks);
+        let ticks = line("proc/stat").as_deref().and_then(CpuTicks::parse);
+        let former = std::mem::replace(&mut self.previous_ticks, ticks);
         let memory = memory::gather(&self.root)?;
-        let storage = detail::disk(&self.root, "/").map(|disk| (disk.total_bytes, disk.available_bytes));
-        let uptime_seconds = uptime(&line("proc/uptime")?)?;
-        let gpus = gpu::gpus(&self.root);
+        let storage = detail::disk_usage(&self.root, "/").map(|disk| (disk.total_bytes, disk.available_bytes));
+        let uptime_seconds = parse_uptime(&line("proc/uptime")?)?;
+        let gpus = gpu::read_gpu_usage(&self.root);
         Some(Readings {
             os_version: os_version(&self.root)?,
             uptime_seconds,
-            load_average: line("proc/loadavg").as_deref().and_then(load),
+            load_average: line("proc/loadavg").as_deref().and_then(parse_load),
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
             storage_total_bytes: storage.map(|(total, _)| total),
@@ -116,22 +116,22 @@ impl Sampler {
             boot_id: self.boot_id.clone(),
             machine_name: boot::hostname(&self.root).ok(),
             detail: UsageDetail {
-                disks: detail::disks(&self.root).into_iter().collect(),
+                disks: detail::all_disk_usage(&self.root).into_iter().collect(),
                 network: self.traffic.rates(&self.root, uptime_seconds).into_iter().collect(),
             },
-            has_engine: Engine::of(&self.root).is_some(),
+            has_engine: DockerClient::if_running(&self.root).is_some(),
         })
     }
 }
 
 /// Time spent by all processors since boot, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ticks {
+struct CpuTicks {
     idle: u64,
     all: u64,
 }
 
-impl Ticks {
+impl CpuTicks {
     /// Parses the first line of `/proc/stat`: `cpu user nice system idle iowait irq softirq steal guest guest_nice`
     /// (proc_stat(5)). Guest time is already included in `user` and `nice`.
     fn parse(stat: &str) -> Option<Self> {
@@ -151,23 +151,23 @@ impl Ticks {
         let all = self.all.checked_sub(former.all).filter(|all| *all > 0)?;
         let idle = self.idle.checked_sub(former.idle)?;
         let busy = all.checked_sub(idle)?;
-        Some(tenths(busy as f64 / all as f64 * 100.0))
+        Some(round_to_tenths(busy as f64 / all as f64 * 100.0))
     }
 }
 
 /// Rounds to one decimal; more would be noise.
-fn tenths(value: f64) -> f64 {
+fn round_to_tenths(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
 /// Parses the first number of `/proc/uptime`, in whole seconds.
-fn uptime(text: &str) -> Option<u64> {
+fn parse_uptime(text: &str) -> Option<u64> {
     let seconds = text.split(['.', ' ', '\n']).next()?.parse::<u64>().ok()?;
     Some(seconds.min(UPTIME_MAX))
 }
 
 /// Parses the first number of `/proc/loadavg`.
-fn load(text: &str) -> Option<f64> {
+fn parse_load(text: &str) -> Option<f64> {
     let word = text.split_ascii_whitespace().next()?;
     // Reject "inf", "nan" and "1e5", which Rust would also parse as numbers.
     let plain = word.bytes().all(|b| b.is_ascii_digit() || b == b'.');

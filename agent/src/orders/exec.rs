@@ -8,21 +8,21 @@ use lucia_proto::base::limits::SCRIPTS_AT_ONCE;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
-use super::job::process::{JobProcess, Work};
-use crate::host::command::command;
+use super::job::process::{JobProcess, RunAsJob};
+use crate::host::command::clean_command;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::keys::passwd::{self, LocalAccount};
-use crate::units::job::{JobLimits, Sandbox};
+use crate::systemd::job::{JobLimits, Sandbox};
 
-impl Work for Exec {
+impl RunAsJob for Exec {
     fn limits(&self) -> JobLimits {
         let time = Duration::from_secs(self.timeout_seconds.into());
         JobLimits { sandbox: Sandbox::Script, time, at_once: SCRIPTS_AT_ONCE }
     }
 
-    async fn work(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
         let user = self.user();
-        let LocalAccount { uid, gid, home } = passwd::account(&process.root, user)
+        let LocalAccount { uid, gid, home } = passwd::find_account(&process.root, user)
             .ok_or_else(|| Failed::new(format!("this node has no local account named {user}")))?;
         // The owner signed for an account name other than root.
         if uid == 0 && self.account.is_some() {
@@ -41,11 +41,11 @@ impl Work for Exec {
             )));
         }
         // PID 1 creates and removes the directory, and the unit's umask keeps the file private.
-        let script = Path::new("/run").join(process.job.unit()).join("script");
+        let script = Path::new("/run").join(process.job.unit_name()).join("script");
         std::fs::write(&script, self.script.as_str())
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
-        let mut command = command("/usr/bin/nice");
+        let mut command = clean_command("/usr/bin/nice");
         command.args(["-n", "20", "/usr/bin/setpriv"]);
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args(["--init-groups", "--", interpreter]);
         command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);

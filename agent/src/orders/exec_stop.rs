@@ -2,10 +2,10 @@
 
 use lucia_proto::orders::ExecStop;
 
-use super::carry::{Carry, Facts, NotDone, OrderPlan};
+use super::execute::{Execute, NodeContext, OrderError, OrderPlan};
 
-impl Carry for ExecStop {
-    fn plan(&self, _: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+impl Execute for ExecStop {
+    fn plan(&self, _: &NodeContext<'_>) -> Result<OrderPlan, OrderError> {
         Ok(OrderPlan::Stop(self.order))
     }
 }

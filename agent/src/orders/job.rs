@@ -36,7 +36,7 @@ impl JobPhase {
     /// Derives the phase. `unit` is the InvocationID of the job's unit. List the units before reading the file: once a
     /// unit is gone, its file is final.
     #[must_use]
-    pub fn of(file: Option<&JobFile>, unit: Option<&str>, boot: &BootId) -> Self {
+    pub fn from_observed(file: Option<&JobFile>, unit: Option<&str>, boot: &BootId) -> Self {
         let Some(file) = file else { return if unit.is_some() { Self::Starting } else { Self::Queued } };
         match &file.start {
             _ if file.summary.is_some() => Self::Ended,
@@ -140,7 +140,7 @@ mod tests {
             (Some(JobFile::default()), None, false, Granted, "End(Lost"),
             (ended, None, true, Granted, "Report"),
         ] {
-            let step = next_step(JobPhase::of(file.as_ref(), unit, &boot(2)), stopped, || clearance);
+            let step = next_step(JobPhase::from_observed(file.as_ref(), unit, &boot(2)), stopped, || clearance);
             assert!(format!("{step:?}").starts_with(expected), "{file:?} {unit:?} {stopped}: {step:?}");
         }
     }

@@ -2,15 +2,15 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`carry`] | the trait of a kind, and what an order can leave to do |
+//! | [`execute`] | the trait of a kind, and what an order can leave to do |
 //! | [`job`] | orders that outlive the daemon: their states, their files and their process |
 //! | [`record`] | `orders.json`: states in force, and one-shot orders that leave something to do |
 //! | [`remove_identity`] | the way back to a plain machine |
 
-pub mod carry;
 pub mod clone_decision;
 mod exec;
 mod exec_stop;
+pub mod execute;
 pub mod job;
 pub mod record;
 pub mod remove_identity;
@@ -23,20 +23,20 @@ mod updates;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Actor, Body, OrderId, OrderRefusal};
 
-use self::carry::{Carry as _, Facts, InForce, NotDone, OrderPlan};
-use self::job::process::{JobProcess, Work as _};
-use self::record::Record;
+use self::execute::{DesiredState, Execute as _, NodeContext, OrderError, OrderPlan};
+use self::job::process::{JobProcess, RunAsJob as _};
+use self::record::OrderRecord;
 use crate::host::failed::Failed;
-use crate::units::job::Job;
+use crate::systemd::job::Job;
 
 /// The table of which kinds this node carries out and which it does not.
-macro_rules! carried {
+macro_rules! executors {
     ($($kind:ident)*; jobs $($job:ident)*; elsewhere $($other:ident)*) => {
-        /// See [`carry::Carry::plan`].
+        /// See [`execute::Execute::plan`].
         ///
         /// # Errors
         /// If the order cannot be carried out here.
-        pub fn plan(body: &Body, facts: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+        pub fn plan(body: &Body, facts: &NodeContext<'_>) -> Result<OrderPlan, OrderError> {
             match body {
                 $(Body::$kind(body) => body.plan(facts),)*
                 $(Body::$job(_))|* => Ok(OrderPlan::Job),
@@ -46,9 +46,9 @@ macro_rules! carried {
             }
         }
 
-        fn run(body: Body, to: &mut InForce) {
+        fn apply_state(body: Body, to: &mut DesiredState) {
             match body {
-                $(Body::$kind(body) => body.run(to),)*
+                $(Body::$kind(body) => body.apply(to),)*
                 $(| Body::$job(_))* $(| Body::$other(_))* => {}
             }
         }
@@ -62,20 +62,20 @@ macro_rules! carried {
             }
         }
 
-        /// See [`job::process::Work::work`].
+        /// See [`job::process::RunAsJob::run_job`].
         ///
         /// # Errors
         /// If nothing was done.
-        pub async fn work(body: &Body, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+        pub async fn run_job(body: &Body, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
             match body {
-                $(Body::$job(body) => body.work(process).await,)*
+                $(Body::$job(body) => body.run_job(process).await,)*
                 $(| Body::$kind(_))* $(| Body::$other(_))* => Err(Failed::new("this kind of order has no job")),
             }
         }
     };
 }
 
-carried! {
+executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
     jobs Exec Restart RestartService InstallUpdates;
     elsewhere Admit ReleaseLapse
@@ -84,12 +84,12 @@ carried! {
 /// Returns the states in force for the loops. If an order is no longer readable, what it set up stays on disk
 /// unchanged.
 #[must_use]
-pub fn in_force(record: &Record) -> InForce {
-    let mut all = InForce { keys: crate::keys::OrderedKeys::none() };
+pub fn desired_state(record: &OrderRecord) -> DesiredState {
+    let mut all = DesiredState { keys: crate::keys::OrderedKeys::none() };
     all.keys.is_partial = record.is_after_loss();
     for state in record.states() {
         match state {
-            Ok(body) => run(body, &mut all),
+            Ok(body) => apply_state(body, &mut all),
             Err(id) => {
                 tracing::error!("order {} in orders.json is damaged; sign its next revision", id.code());
                 all.keys.is_partial = true;

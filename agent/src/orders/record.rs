@@ -20,29 +20,29 @@ use lucia_proto::orders::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::carry::{Act, NotDone, OrderPlan};
-use crate::host::state::{State, StateError, StateFile};
+use super::execute::{OrderError, OrderPlan, Shutdown};
+use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status::ORDERS_SHOWN;
 
 /// The fix for a file that cannot be written.
-pub const CURE: &str =
+pub const WRITE_HINT: &str =
     "free up disk space for /var/lib/lucia; the controller resends the order with the next heartbeat";
 
 /// Maximum queued or running jobs. Their orders must leave room in the file for orders that stop or revoke.
 const QUEUE_MAX: usize = 64;
 /// How long a stop is remembered: twice the maximum lifetime of an order.
-const STOP_KEPT: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
+const STOP_RETENTION: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
 
 /// A refused order, with the record that remembers the refusal if it must be remembered.
 #[derive(Debug)]
-pub struct Refused {
+pub struct RefusedOrder {
     /// Why it was refused.
-    pub why: NotDone,
+    pub why: OrderError,
     /// The record to store before reporting the refusal.
-    pub next: Option<Box<Record>>,
+    pub next: Option<Box<OrderRecord>>,
 }
 
-impl From<OrderRefusal> for Refused {
+impl From<OrderRefusal> for RefusedOrder {
     fn from(refusal: OrderRefusal) -> Self {
         Self { why: refusal.into(), next: None }
     }
@@ -51,11 +51,12 @@ impl From<OrderRefusal> for Refused {
 /// The pending work of a one-shot order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct OpenOrder {
+pub struct PendingShutdown {
     /// The order's id.
-    pub intent: OrderId,
+    #[serde(rename = "intent")]
+    pub order_id: OrderId,
     /// The pending action.
-    pub act: Act,
+    pub act: Shutdown,
 }
 
 /// A script that an owner stopped. The script may arrive after its stop.
@@ -69,9 +70,10 @@ struct ScriptStop {
 /// An order that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Done {
+pub struct ExecutedOrder {
     /// The order's id.
-    pub intent: OrderId,
+    #[serde(rename = "intent")]
+    pub order_id: OrderId,
     /// The order's kind.
     pub kind: OrderKind,
     /// When it was carried out, by the agent's own clock.
@@ -81,7 +83,7 @@ pub struct Done {
 /// `orders.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Record {
+pub struct OrderRecord {
     /// 2 until the first job order, then 3.
     schema_version: u8,
     memory: OrderMemory,
@@ -90,16 +92,17 @@ pub struct Record {
     lost_at: Option<UnixTime>,
     /// The signed order for each state in force.
     states: Vec<SignedOrder>,
-    once: Vec<OpenOrder>,
+    once: Vec<PendingShutdown>,
     /// Jobs that are queued or running, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<SignedOrder>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stops: Vec<ScriptStop>,
     /// Outcomes of executed orders that have not been reported yet.
-    untold: Vec<NodeOutcome>,
+    #[serde(rename = "untold")]
+    unreported: Vec<NodeOutcome>,
     /// The most recently executed orders, oldest first.
-    done: Vec<Done>,
+    done: Vec<ExecutedOrder>,
 }
 
 /// Format 1, which had the kinds built in by name.
@@ -113,8 +116,9 @@ struct RecordV1 {
     keys: Vec<SignedOrder>,
     leaving: Option<LeavingV1>,
     stopped: Option<StoppedV1>,
-    untold: Vec<NodeOutcome>,
-    done: Vec<Done>,
+    #[serde(rename = "untold")]
+    unreported: Vec<NodeOutcome>,
+    done: Vec<ExecutedOrder>,
 }
 
 #[derive(Deserialize)]
@@ -127,47 +131,55 @@ struct LeavingV1 {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoppedV1 {
-    intent: OrderId,
+    #[serde(rename = "intent")]
+    order_id: OrderId,
     decision: Decision,
 }
 
-impl From<RecordV1> for Record {
+impl From<RecordV1> for OrderRecord {
     fn from(old: RecordV1) -> Self {
         let act = |decision| match decision {
-            Decision::Keep => Act::OtherGoesOn,
-            Decision::Split => Act::NoneGoesOn,
+            Decision::Keep => Shutdown::OtherGoesOn,
+            Decision::Split => Shutdown::NoneGoesOn,
         };
-        let stopped = old.stopped.map(|old| OpenOrder { intent: old.intent, act: act(old.decision) });
-        let leaving = old
-            .leaving
-            .map(|old| OpenOrder { intent: old.order.id(), act: if old.wiping { Act::Wipe } else { Act::Remove } });
+        let stopped = old.stopped.map(|old| PendingShutdown { order_id: old.order_id, act: act(old.decision) });
+        let leaving = old.leaving.map(|old| PendingShutdown {
+            order_id: old.order.id(),
+            act: if old.wiping { Shutdown::Wipe } else { Shutdown::Remove },
+        });
         let once = stopped.into_iter().chain(leaving).collect();
-        Self { states: old.keys, once, untold: old.untold, done: old.done, ..Self::new(old.memory, old.lost_at) }
+        Self {
+            states: old.keys,
+            once,
+            unreported: old.unreported,
+            done: old.done,
+            ..Self::new(old.memory, old.lost_at)
+        }
     }
 }
 
 /// The result of loading the record.
 #[derive(Debug)]
-pub enum Loaded {
+pub enum LoadedRecord {
     /// There is no file.
     Missing,
     /// The file cannot be read.
     Broken,
     /// The record.
-    Held(Box<Record>),
+    Found(Box<OrderRecord>),
 }
 
-impl Record {
+impl OrderRecord {
     /// Returns the record of a node that has never received an order.
     #[must_use]
-    pub const fn first() -> Self {
-        Self::new(OrderMemory::begin(UnixTime::EPOCH), None)
+    pub const fn empty() -> Self {
+        Self::new(OrderMemory::starting_at(UnixTime::EPOCH), None)
     }
 
     /// Returns the record of a node that lost its previous one. It accepts no order issued before `now`.
     #[must_use]
     pub const fn after_loss(now: UnixTime) -> Self {
-        Self::new(OrderMemory::begin(now), Some(now))
+        Self::new(OrderMemory::starting_at(now), Some(now))
     }
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
@@ -179,28 +191,28 @@ impl Record {
             once: Vec::new(),
             jobs: Vec::new(),
             stops: Vec::new(),
-            untold: Vec::new(),
+            unreported: Vec::new(),
             done: Vec::new(),
         }
     }
 
     /// Loads the record.
     #[must_use]
-    pub fn load(state: &State) -> Loaded {
-        let told = |what: String| {
+    pub fn load(state: &StateDir) -> LoadedRecord {
+        let broken = |what: String| {
             tracing::warn!("cannot use {}: {what}", StateFile::Orders.as_str());
-            Loaded::Broken
+            LoadedRecord::Broken
         };
         match state.read(StateFile::Orders) {
-            Ok(None) => Loaded::Missing,
+            Ok(None) => LoadedRecord::Missing,
             Ok(Some(bytes)) => {
                 let old = json::from_slice::<RecordV1>(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX).map(Self::from);
                 match old.or_else(|_| json::from_slice(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX)) {
-                    Ok(record) => Loaded::Held(Box::new(record)),
-                    Err(error) => told(error.to_string()),
+                    Ok(record) => LoadedRecord::Found(Box::new(record)),
+                    Err(error) => broken(error.to_string()),
                 }
             }
-            Err(error) => told(crate::host::chain(&error)),
+            Err(error) => broken(crate::host::error_chain(&error)),
         }
     }
 
@@ -208,7 +220,7 @@ impl Record {
     ///
     /// # Errors
     /// [`StateError`]. The previous record remains, unless the state of the disk is uncertain.
-    pub fn write(&self, state: &State) -> Result<(), StateError> {
+    pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
         state.replace_json(StateFile::Orders, self)
     }
 
@@ -222,36 +234,36 @@ impl Record {
     ///
     /// # Errors
     /// If the order cannot be carried out after all.
-    pub fn after(
+    pub fn with_order(
         &self,
         signed: &SignedOrder,
         verified: VerifiedOrder,
-        plan: impl FnOnce(&Body) -> Result<OrderPlan, NotDone>,
+        plan: impl FnOnce(&Body) -> Result<OrderPlan, OrderError>,
         at: UnixTime,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, RefusedOrder> {
         // The memory of one-shot orders restarts by itself, but which states were in force is no longer known.
-        if let Some(lost) = self.lost_at.filter(|lost| verified.intent().issued_at < *lost) {
+        if let Some(lost) = self.lost_at.filter(|lost| verified.head().issued_at < *lost) {
             return Err(OrderRefusal::BeforeMemory(lost).into());
         }
         let mut next = self.clone();
         let order = next.memory.remember(verified)?;
-        let is_state = matches!(order.intent().terms, Terms::State { .. });
+        let is_state = matches!(order.head().terms, Terms::State { .. });
         let plan = plan(order.body()).and_then(|plan| match plan {
-            OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(NotDone::QueueFull),
+            OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(OrderError::QueueFull),
             plan => Ok(plan),
         });
         match plan {
             // A state that is not put in force is not remembered, so that it can be sent again.
-            Err(why) if is_state => return Err(Refused { why, next: None }),
+            Err(why) if is_state => return Err(RefusedOrder { why, next: None }),
             Err(why) => {
-                next.memory.note_refused(order.id(), order.intent(), why.code());
-                return Err(Refused { why, next: Some(Box::new(next.fitting()?)) });
+                next.memory.note_refused(order.id(), order.head(), why.code());
+                return Err(RefusedOrder { why, next: Some(Box::new(next.check_size()?)) });
             }
             Ok(OrderPlan::Nothing) => {}
-            Ok(OrderPlan::End(act)) => next.once.push(OpenOrder { intent: order.id(), act }),
+            Ok(OrderPlan::Shutdown(act)) => next.once.push(PendingShutdown { order_id: order.id(), act }),
             Ok(OrderPlan::Job) => next.jobs.push(signed.clone()),
             Ok(OrderPlan::Stop(order)) => {
-                next.stops.push(ScriptStop { order, until: next.memory.floor().plus(STOP_KEPT) })
+                next.stops.push(ScriptStop { order, until: next.memory.floor().plus(STOP_RETENTION) })
             }
         }
         let floor = next.memory.floor();
@@ -261,57 +273,57 @@ impl Record {
         }
         if is_state {
             next.states.push(signed.clone());
-            let held: BTreeSet<_> = next.memory.states().collect();
-            next.states.retain(|order| held.contains(&order.id()));
+            let in_force: BTreeSet<_> = next.memory.orders_in_force().collect();
+            next.states.retain(|order| in_force.contains(&order.id()));
         }
-        next.untold.push(NodeOutcome { intent: order.id(), refused: None });
-        keep_last(&mut next.untold, OUTCOMES_MAX);
-        next.done.push(Done { intent: order.id(), kind: order.intent().kind, at });
+        next.unreported.push(NodeOutcome { order_id: order.id(), refused: None });
+        keep_last(&mut next.unreported, OUTCOMES_MAX);
+        next.done.push(ExecutedOrder { order_id: order.id(), kind: order.head().kind, at });
         keep_last(&mut next.done, ORDERS_SHOWN);
-        Ok(next.fitting()?)
+        Ok(next.check_size()?)
     }
 
     /// Returns the record with this memory.
     ///
     /// # Errors
     /// [`OrderRefusal::MemoryFull`] if it does not fit.
-    pub fn remembering(&self, memory: OrderMemory) -> Result<Self, OrderRefusal> {
-        Self { memory, ..self.clone() }.fitting()
+    pub fn with_memory(&self, memory: OrderMemory) -> Result<Self, OrderRefusal> {
+        Self { memory, ..self.clone() }.check_size()
     }
 
     /// Returns the record if the next start can read it. An oversized file counts as damaged, and all orders would be
     /// lost with it.
-    fn fitting(self) -> Result<Self, OrderRefusal> {
-        let length = StateFile::Orders.text(&self).map_or(usize::MAX, |text| text.len());
+    fn check_size(self) -> Result<Self, OrderRefusal> {
+        let length = StateFile::Orders.to_json(&self).map_or(usize::MAX, |text| text.len());
         if length > NODE_ORDERS_MAX { Err(OrderRefusal::MemoryFull) } else { Ok(self) }
     }
 
     /// Returns the record without these reported outcomes, or `None` if nothing changes.
     #[must_use]
-    pub fn told(&self, outcomes: &[NodeOutcome]) -> Option<Self> {
+    pub fn without_outcomes(&self, outcomes: &[NodeOutcome]) -> Option<Self> {
         let mut next = self.clone();
-        next.untold.retain(|outcome| !outcomes.contains(outcome));
-        (next.untold.len() < self.untold.len()).then_some(next)
+        next.unreported.retain(|outcome| !outcomes.contains(outcome));
+        (next.unreported.len() < self.unreported.len()).then_some(next)
     }
 
     /// Returns the outcomes that have not been reported yet.
     #[must_use]
-    pub fn untold(&self) -> &[NodeOutcome] {
-        &self.untold
+    pub fn unreported(&self) -> &[NodeOutcome] {
+        &self.unreported
     }
 
     /// Returns the most recently executed orders, oldest first.
     #[must_use]
-    pub fn done(&self) -> &[Done] {
+    pub fn recently_executed(&self) -> &[ExecutedOrder] {
         &self.done
     }
 
     /// Returns the outcome for an order that is sent again: done, if this same order was carried out.
     #[must_use]
-    pub fn repeated(&self, intent: OrderId, code: OrderCode) -> Option<OrderCode> {
+    pub fn outcome_of_repeat(&self, order_id: OrderId, code: OrderCode) -> Option<OrderCode> {
         match code {
-            OrderCode::AlreadyHeld => None,
-            OrderCode::AlreadyDone if self.done.iter().any(|done| done.intent == intent) => None,
+            OrderCode::AlreadyInForce => None,
+            OrderCode::AlreadyDone if self.done.iter().any(|done| done.order_id == order_id) => None,
             code => Some(code),
         }
     }
@@ -344,16 +356,16 @@ impl Record {
 
     /// Returns the order that ends this instance, if any. No further orders are accepted after it.
     #[must_use]
-    pub fn ending(&self) -> Option<OpenOrder> {
+    pub fn pending_shutdown(&self) -> Option<PendingShutdown> {
         self.once.first().copied()
     }
 
     /// Returns the record with which the removal proceeds, or `None` if no removal is in progress.
     #[must_use]
-    pub fn wiping(&self) -> Option<Self> {
+    pub fn with_wipe_started(&self) -> Option<Self> {
         let mut next = self.clone();
-        let open = next.once.iter_mut().find(|open| matches!(open.act, Act::Remove | Act::Wipe))?;
-        open.act = Act::Wipe;
+        let open = next.once.iter_mut().find(|open| matches!(open.act, Shutdown::Remove | Shutdown::Wipe))?;
+        open.act = Shutdown::Wipe;
         Some(next)
     }
 
@@ -365,7 +377,7 @@ impl Record {
 
     /// Returns every state in force as it was signed, or only the order if its text is no longer readable.
     pub fn states(&self) -> impl Iterator<Item = Result<Body, OrderId>> {
-        self.memory.states().map(|id| {
+        self.memory.orders_in_force().map(|id| {
             let order = self.states.iter().find(|order| order.id() == id);
             order.and_then(signed_body).ok_or(id)
         })
@@ -375,9 +387,9 @@ impl Record {
 /// Returns an order's body, if it matches the one that was signed.
 #[must_use]
 pub fn signed_body(order: &SignedOrder) -> Option<Body> {
-    let intent = OrderHead::parse(&order.intent_json).ok()?;
-    let is_signed = intent.body_sha256 == Digest::of(order.body.as_bytes());
-    Body::parse(intent.kind, &order.body).ok().filter(|_| is_signed)
+    let head = OrderHead::parse(&order.head_json).ok()?;
+    let is_signed = head.body_sha256 == Digest::of(order.body.as_bytes());
+    Body::parse(head.kind, &order.body).ok().filter(|_| is_signed)
 }
 
 /// Drops the oldest entries of a list longer than `most`.
@@ -391,19 +403,19 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    fn load(text: &str) -> Record {
+    fn load(text: &str) -> OrderRecord {
         let scratch = Scratch::new();
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         state.replace(StateFile::Orders, text.as_bytes()).unwrap();
-        match Record::load(&state) {
-            Loaded::Held(record) => *record,
+        match OrderRecord::load(&state) {
+            LoadedRecord::Found(record) => *record,
             other => panic!("{other:?}"),
         }
     }
 
     // spec: OR-440
     #[test]
-    fn the_first_format_is_read_and_the_second_written() {
+    fn format_one_is_read_and_format_two_written() {
         let at = "1970-01-01T00:00:00Z";
         let id = "0123456789abcdef".repeat(4);
         let text = r#"{"intentJson":"{}","body":"{}","signatures":[]}"#;
@@ -430,7 +442,7 @@ mod tests {
                 r#"{{"schemaVersion":2,"memory":{memory},"lostAt":"{at}","states":[{text}],"once":[{once}],{rest}}}"#
             );
             assert_eq!(first, load(&second));
-            let (written, want) = (StateFile::Orders.text(&first).unwrap(), second.as_bytes());
+            let (written, want) = (StateFile::Orders.to_json(&first).unwrap(), second.as_bytes());
             let value = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
             assert_eq!(value(written.as_bytes()), value(want));
             assert!(first.states().all(|state| state.is_err()), "its text is not the one that was signed");

@@ -2,16 +2,16 @@
 
 use lucia_proto::orders::RenameNode;
 
-use super::carry::{Carry, Facts, NotDone, OrderPlan};
+use super::execute::{Execute, NodeContext, OrderError, OrderPlan};
 
-impl Carry for RenameNode {
-    fn plan(&self, facts: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+impl Execute for RenameNode {
+    fn plan(&self, node: &NodeContext<'_>) -> Result<OrderPlan, OrderError> {
         // By then the certificate may be under either name.
-        if ![&self.hostname, &self.new_hostname].contains(&facts.hostname) {
-            return Err(NotDone::OtherNode(self.hostname.clone()));
+        if ![&self.hostname, &self.new_hostname].contains(&node.hostname) {
+            return Err(OrderError::OtherNode(self.hostname.clone()));
         }
-        if facts.machine != Some(&self.new_hostname) {
-            return Err(NotDone::MachineName(self.new_hostname.clone()));
+        if node.machine != Some(&self.new_hostname) {
+            return Err(OrderError::MachineName(self.new_hostname.clone()));
         }
         Ok(OrderPlan::Nothing)
     }
@@ -28,7 +28,7 @@ mod tests {
 
     // spec: OR-443
     #[test]
-    fn the_machine_has_to_call_itself_so_whichever_name_its_certificate_has() {
+    fn rename_requires_the_new_hostname_on_the_machine() {
         let name = |text: &str| text.parse::<Hostname>().unwrap();
         let order = RenameNode { hostname: name("old"), new_hostname: name("new") };
         for (hostname, machine, want) in [
@@ -41,8 +41,9 @@ mod tests {
             let (hostname, machine) = (name(hostname), machine.map(name));
             let (since_boot, now) = (Duration::ZERO, UnixTime::EPOCH);
             let machine = machine.as_ref();
-            let facts = Facts { hostname: &hostname, machine, start_id: None, former_starts: &[], since_boot, now };
-            let found = format!("{:?}", order.plan(&facts));
+            let node =
+                NodeContext { hostname: &hostname, machine, start_id: None, former_starts: &[], since_boot, now };
+            let found = format!("{:?}", order.plan(&node));
             assert!(found.starts_with(want), "{hostname} {machine:?}: {found}");
         }
     }

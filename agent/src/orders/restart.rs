@@ -9,12 +9,12 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-use super::job::process::{JobProcess, Work};
+use super::job::process::{JobProcess, RunAsJob};
 use crate::apt::machine::APT_LOCKS;
 use crate::host::failed::{Failed, OrFailed as _};
-use crate::units::JobRunner as _;
-use crate::units::job::{JobLimits, Sandbox};
-use crate::units::pid1::Pid1;
+use crate::systemd::JobRunner as _;
+use crate::systemd::dbus::Systemd;
+use crate::systemd::job::{JobLimits, Sandbox};
 
 /// Lets the daemon report that the job is running before the network goes down.
 const NOTICE: Duration = Duration::from_secs(1);
@@ -22,26 +22,26 @@ const NOTICE: Duration = Duration::from_secs(1);
 const SHUTDOWN: Duration = Duration::from_secs(120);
 const WAIT_OR_FORCE: &str = "restart once it has finished, or use --anyway";
 
-impl Work for Restart {
+impl RunAsJob for Restart {
     fn limits(&self) -> JobLimits {
-        JobLimits { sandbox: Sandbox::Look, time: Duration::from_secs(300), at_once: 1 }
+        JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(300), at_once: 1 }
     }
 
-    async fn work(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
         // Held to the end, so that apt cannot start between the check and the shutdown.
         let _locks = if self.anyway { Vec::new() } else { lock_apt()? };
         if process.is_stopped_within(NOTICE).await {
             return Ok(Some(process.summary(JobEnd::Stopped)));
         }
         if !self.anyway
-            && let Some(other) = Pid1.job_units().await?.live.keys().find(|unit| **unit != process.job.unit())
+            && let Some(other) = Systemd.job_units().await?.live.keys().find(|unit| **unit != process.job.unit_name())
         {
             return Err(Failed::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
         }
         process.record_reboot()?;
-        let asked = Pid1::reboot().await;
+        let requested = Systemd::reboot().await;
         // The shutdown may take the bus away before PID 1's answer arrives.
-        if process.is_stopped_within(SHUTDOWN).await { Ok(None) } else { asked.map(|()| None) }
+        if process.is_stopped_within(SHUTDOWN).await { Ok(None) } else { requested.map(|()| None) }
     }
 }
 

@@ -5,32 +5,32 @@ use std::time::Duration;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{RestartService, ServiceName};
 
-use super::job::process::{JobProcess, Work};
-use crate::host::command::command;
+use super::job::process::{JobProcess, RunAsJob};
+use crate::host::command::clean_command;
 use crate::host::failed::Failed;
-use crate::units::job::{JobLimits, Sandbox};
-use crate::units::pid1::{Pid1, ServiceFacts};
+use crate::systemd::dbus::{ServiceState, Systemd};
+use crate::systemd::job::{JobLimits, Sandbox};
 
-impl Work for RestartService {
+impl RunAsJob for RestartService {
     fn limits(&self) -> JobLimits {
-        JobLimits { sandbox: Sandbox::Look, time: Duration::from_secs(600), at_once: 1 }
+        JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(600), at_once: 1 }
     }
 
-    async fn work(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
-        if let Some(why) = obstacle(&Pid1::service(&self.service).await?) {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+        if let Some(why) = refusal_reason(&Systemd::service_state(&self.service).await?) {
             return Err(Failed::new(format!("{} {why}", self.service)));
         }
-        let mut command = command("/bin/systemctl");
+        let mut command = clean_command("/bin/systemctl");
         command.args(["restart", "--", self.service.as_str()]);
         process.run(command).await.map(Some)
     }
 }
 
 /// A restart also starts a stopped unit, and `systemd-poweroff.service` or `debug-shell.service` would bypass the policy.
-fn obstacle(service: &ServiceFacts) -> Option<&'static str> {
+fn refusal_reason(service: &ServiceState) -> Option<&'static str> {
     if service.load != "loaded" {
         Some("does not exist on this node, or is masked")
-    } else if !service.id.parse::<ServiceName>().is_ok_and(|id| !id.is_the_agents()) {
+    } else if !service.id.parse::<ServiceName>().is_ok_and(|id| !id.is_agent_unit()) {
         Some("is an alias of a service that cannot be restarted by an order")
     } else if service.active == "inactive" && service.file != "enabled" {
         Some("is neither running nor enabled; to start it, run `systemctl start` in a script")

@@ -2,14 +2,14 @@
 
 use lucia_proto::orders::SshKeys;
 
-use super::carry::{Carry, Facts, InForce, NotDone, OrderPlan};
+use super::execute::{DesiredState, Execute, NodeContext, OrderError, OrderPlan};
 
-impl Carry for SshKeys {
-    fn plan(&self, _: &Facts<'_>) -> Result<OrderPlan, NotDone> {
+impl Execute for SshKeys {
+    fn plan(&self, _: &NodeContext<'_>) -> Result<OrderPlan, OrderError> {
         Ok(OrderPlan::Nothing)
     }
 
-    fn run(self, to: &mut InForce) {
+    fn apply(self, to: &mut DesiredState) {
         let keys = self.keys.into_iter().map(|key| key.key.key().clone()).collect();
         to.keys.accounts.insert(self.account, keys);
     }

@@ -10,12 +10,12 @@ use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::InstallUpdates;
 use tokio::time::Instant;
 
-use super::job::process::{JobProcess, Work};
+use super::job::process::{JobProcess, RunAsJob};
 use crate::apt::machine;
-use crate::apt::output::{changes, plain, values};
-use crate::apt::plan::{AptSurvey, UpgradePlan, installed, query, services_to_restart};
+use crate::apt::output::{diff_packages, to_plain_ascii, values_with_prefix};
+use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
 use crate::host::failed::Failed;
-use crate::units::job::{JobLimits, Sandbox};
+use crate::systemd::job::{JobLimits, Sandbox};
 
 const LOCK_WAIT: Duration = Duration::from_secs(600);
 /// Only the download has a time limit.
@@ -25,16 +25,16 @@ const DOWNLOAD_FAILED: &str =
 const NOTHING_LISTED: &str =
     "its package lists offer nothing to install; they can be a day old, and `luciactl updates check` refreshes them";
 
-impl Work for InstallUpdates {
+impl RunAsJob for InstallUpdates {
     fn limits(&self) -> JobLimits {
-        JobLimits { sandbox: Sandbox::Change, time: DOWNLOAD_LIMIT, at_once: 1 }
+        JobLimits { sandbox: Sandbox::PackageManager, time: DOWNLOAD_LIMIT, at_once: 1 }
     }
 
-    async fn work(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
         let (root, deadline) = (process.root.clone(), Instant::now() + LOCK_WAIT);
         machine::require_apt(&root)?;
-        if let Some(holder) = machine::lock_holder(&root) {
-            process.say(&format!("Waiting up to 10 minutes for {holder}, which holds apt's lock."));
+        if let Some(lock_owner) = machine::lock_owner(&root) {
+            process.print_line(&format!("Waiting up to 10 minutes for {lock_owner}, which holds apt's lock."));
         }
         tokio::select! {
             waited = machine::wait_for_locks(&root, deadline) => waited?,
@@ -44,25 +44,32 @@ impl Work for InstallUpdates {
         let survey = AptSurvey::read(&root)?;
         let (plan, old_files) = (survey.plan(&root, self)?, dist_files());
         let mut summary = if plan.simulation.installs.is_empty() {
-            process.say("There are no updates to install.");
-            JobSummary { exit_code: Some(0), reason: Message::fitted(NOTHING_LISTED), ..process.summary(JobEnd::Done) }
+            process.print_line("There are no updates to install.");
+            JobSummary {
+                exit_code: Some(0),
+                reason: Message::truncated(NOTHING_LISTED),
+                ..process.summary(JobEnd::Done)
+            }
         } else {
             plan.require_space(&root, &survey.installed)?;
             install(&plan, lock_wait, process).await?
         };
         // Packages may have changed by now, so no error may end the job as refused.
-        let audit = installed().and_then(|after| {
+        let audit = installed_packages().and_then(|after| {
             process.record_updates(UpdatesResult {
                 kept_back: plan.kept_back,
-                config_files: dist_files().difference(&old_files).filter_map(|(path, _)| plain(path)).collect(),
+                config_files: dist_files()
+                    .difference(&old_files)
+                    .filter_map(|(path, _)| to_plain_ascii(path))
+                    .collect(),
                 services_to_restart: services_to_restart(),
                 restart_required: machine::restart_required(&root),
-                ..changes(&survey.installed, &after)
+                ..diff_packages(&survey.installed, &after)
             });
             if summary.succeeded() { Ok(()) } else { machine::require_configured(&root, &after) }
         });
         if let Err(error) = audit {
-            summary.reason = Message::fitted(&error.to_string());
+            summary.reason = Message::truncated(&error.to_string());
         }
         Ok(Some(summary))
     }
@@ -71,21 +78,23 @@ impl Work for InstallUpdates {
 async fn install(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobProcess) -> Result<JobSummary, Failed> {
     // Another apt may slip in before either step.
     let wait = format!("-oDPkg::Lock::Timeout={}", lock_wait.as_secs() / 2);
-    process.say("Downloading packages.");
+    process.print_line("Downloading packages.");
     let download = process.run(plan.command(&[&wait, "--download-only", "-oquiet=2"])).await?;
     if !download.succeeded() {
-        Ok(JobSummary { reason: Message::fitted(DOWNLOAD_FAILED), ..download })
+        Ok(JobSummary { reason: Message::truncated(DOWNLOAD_FAILED), ..download })
     } else if process.is_stopped_within(Duration::ZERO).await {
         Ok(process.summary(JobEnd::Stopped))
     } else {
-        process.run_to_its_end(plan.command(&[&wait])).await
+        process.run_uninterrupted(plan.command(&[&wait])).await
     }
 }
 
 /// Returns each `.dpkg-dist` or `.ucf-dist` file next to a configuration file, with the time it was put there.
 fn dist_files() -> BTreeSet<(String, i64)> {
-    let listed = query("/usr/bin/dpkg-query", ["--show", "--showformat=${Conffiles}\\n"]).unwrap_or_default();
-    let paths = values(&listed, " ").filter_map(|line| Some(format!("{}.dpkg-dist", line.rsplit_once(' ')?.0)));
+    let listed =
+        run_with_timeout("/usr/bin/dpkg-query", ["--show", "--showformat=${Conffiles}\\n"]).unwrap_or_default();
+    let paths =
+        values_with_prefix(&listed, " ").filter_map(|line| Some(format!("{}.dpkg-dist", line.rsplit_once(' ')?.0)));
     let ucf = std::fs::read_to_string("/var/lib/ucf/hashfile").unwrap_or_default();
     let of_ucf = ucf.lines().filter_map(|line| Some(format!("{}.ucf-dist", line.split_once(' ')?.1.trim())));
     paths.chain(of_ucf).filter_map(|path| std::fs::metadata(&path).ok().map(|file| (path, file.ctime()))).collect()

@@ -3,16 +3,16 @@
 //! | module | holds |
 //! |---|---|
 //! | [`policy`] | which orders this machine's administrator allows |
-//! | [`held`] | the newest roster |
+//! | [`stored`] | the newest roster |
 //! | [`offer`] | the parts of a heartbeat's reply, each checked separately |
 //!
 //! The controller relays all of it and is trusted for none of it: a bundle must be signed by the root, a roster and the
 //! worker time by a worker in the bundle, and an order by an owner in the roster. A rejected part changes nothing and
 //! does not affect the others. An order is remembered and in force on disk before it is acted on.
 
-pub mod held;
 pub mod offer;
 pub mod policy;
+pub mod stored;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,32 +26,32 @@ use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::freshness::{Freshness, FreshnessError, SignedFreshness};
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
-use lucia_proto::orders::{Actor, Checker, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
+use lucia_proto::orders::{Actor, CheckContext, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root as FleetRoot;
 
-use self::held::HeldRoster;
-use self::offer::{Note, Offer, OfferError};
+use self::offer::{Offer, OfferError, PartOutcome};
 use self::policy::{Policy, RuleInForce};
+use self::stored::CurrentRoster;
 use crate::host::root::Root;
-use crate::host::state::{State, StateError, StateFile};
-use crate::host::status::{ORDERS_SHOWN, OrderSeen, OwnersStatus};
+use crate::host::state::{StateDir, StateError, StateFile};
+use crate::host::status::{ORDERS_SHOWN, OwnersStatus, RecentOrder};
 use crate::keys::OrderedKeys;
 use crate::orders;
-use crate::orders::carry::{Act, Facts, NotDone};
-use crate::orders::clone_decision::stopped_by;
+use crate::orders::clone_decision::stop_message;
+use crate::orders::execute::{NodeContext, OrderError, Shutdown};
 use crate::orders::job::Clearance;
-use crate::orders::record::{Loaded, Record, Refused, keep_last};
+use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last};
 
 /// Attempts to send the final report before the identity is removed.
-const FAREWELLS: u32 = 5;
+const FINAL_REPORT_ATTEMPTS_MAX: u32 = 5;
 
 /// Why the daemon exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ending {
+pub enum ExitReason {
     /// A loop ended; says which one and why. The daemon will be restarted.
     #[error("{0}")]
-    Broke(String),
+    LoopFailed(String),
     /// An owner ordered this instance to stop permanently.
     #[error("{0}")]
     Stopped(String),
@@ -62,25 +62,25 @@ pub enum Ending {
 
 /// The node's state about owners, and the entry point for their orders.
 #[derive(Debug)]
-pub struct Owners {
+pub struct OrderInbox {
     root: Root,
     fleet_root: FleetRoot,
     fleet: Digest,
     node_id: NodeId,
     bundle: Option<VerifiedBundle>,
-    roster: HeldRoster,
+    roster: CurrentRoster,
     /// `None` if it was lost. A new one begins once the worker time is known.
-    record: Option<Record>,
+    record: Option<OrderRecord>,
     /// Whether the record has a file.
-    is_kept: bool,
+    is_persisted: bool,
     freshness: Freshness,
     answered_at: Option<UnixTime>,
     /// Orders that were refused since the start, oldest first.
-    refused: Vec<(OrderId, OrderSeen)>,
+    refused: Vec<(OrderId, RecentOrder)>,
     /// Unreported refusals. Kept only in memory: resending such an order produces the refusal again.
-    untold: Vec<NodeOutcome>,
+    unreported: Vec<NodeOutcome>,
     keys: Arc<OrderedKeys>,
-    farewells: u32,
+    final_report_attempts: u32,
     has_news: bool,
     /// The last reply brought a stop, so the next one may bring another.
     stops_arriving: bool,
@@ -88,28 +88,28 @@ pub struct Owners {
     repeated: Option<OrderId>,
 }
 
-impl Owners {
+impl OrderInbox {
     /// Loads the stored state and verifies it against the newest bundle. Anything unreadable is logged.
     #[must_use]
     pub fn open(
-        state: &State,
+        state: &StateDir,
         root: &Root,
         fleet_root: FleetRoot,
         node_id: NodeId,
         bundle: Option<VerifiedBundle>,
     ) -> Self {
-        let on_disk = HeldRoster::load(state);
-        let loaded = Record::load(state);
-        let is_kept = !matches!(loaded, Loaded::Missing);
+        let on_disk = CurrentRoster::load(state);
+        let loaded = OrderRecord::load(state);
+        let is_persisted = !matches!(loaded, LoadedRecord::Missing);
         let record = match loaded {
-            Loaded::Held(record) => Some(*record),
-            Loaded::Missing if on_disk.is_none() => Some(Record::first()),
-            Loaded::Missing | Loaded::Broken => {
+            LoadedRecord::Found(record) => Some(*record),
+            LoadedRecord::Missing if on_disk.is_none() => Some(OrderRecord::empty()),
+            LoadedRecord::Missing | LoadedRecord::Broken => {
                 tracing::warn!("the record of earlier orders was lost; orders signed before now are refused");
                 None
             }
         };
-        let mut owners = Self {
+        let mut inbox = Self {
             root: root.clone(),
             fleet: fleet_root.sha256(),
             fleet_root,
@@ -117,22 +117,22 @@ impl Owners {
             bundle: None,
             roster: on_disk.unwrap_or_default(),
             record,
-            is_kept,
+            is_persisted,
             freshness: Freshness::default(),
             answered_at: None,
             refused: Vec::new(),
-            untold: Vec::new(),
+            unreported: Vec::new(),
             keys: Arc::new(OrderedKeys::unknown()),
-            farewells: 0,
+            final_report_attempts: 0,
             has_news: false,
             stops_arriving: false,
             repeated: None,
         };
         if let Some(bundle) = bundle {
-            owners.hold(bundle);
+            inbox.set_bundle(bundle);
         }
-        owners.gather_keys();
-        owners
+        inbox.refresh_keys();
+        inbox
     }
 
     /// Returns the newest bundle.
@@ -149,16 +149,16 @@ impl Owners {
 
     /// Returns whether the next report needs random bytes.
     #[must_use]
-    pub fn asks(&self, since_boot: Duration) -> bool {
+    pub fn needs_nonce(&self, since_boot: Duration) -> bool {
         self.freshness.is_due(since_boot)
     }
 
     /// Builds the orders part of the next heartbeat. `random` holds fresh bytes if the report needs them.
     #[must_use]
-    pub fn report(&mut self, random: Option<&[u8; 32]>, since_boot: Duration) -> OrdersReport {
-        let question = random.and_then(|random| self.freshness.ask(&self.node_id, random, since_boot));
-        let done = self.record.as_ref().map_or(&[][..], Record::untold);
-        let news = self.untold.iter().filter(|outcome| done.iter().all(|done| done.intent != outcome.intent));
+    pub fn build_report(&mut self, random: Option<&[u8; 32]>, since_boot: Duration) -> OrdersReport {
+        let question = random.and_then(|random| self.freshness.next_request(&self.node_id, random, since_boot));
+        let done = self.record.as_ref().map_or(&[][..], OrderRecord::unreported);
+        let news = self.unreported.iter().filter(|outcome| done.iter().all(|done| done.order_id != outcome.order_id));
         OrdersReport {
             bundle_version: self.bundle.as_ref().map_or(0, |bundle| bundle.bundle().version),
             // An untrusted roster is requested again, since the current worker has re-signed it.
@@ -172,35 +172,35 @@ impl Owners {
     ///
     /// # Errors
     /// [`StateError`]; the outcome is then reported again.
-    pub fn told(&mut self, state: &State, report: &OrdersReport) -> Result<(), StateError> {
-        self.untold.retain(|outcome| !report.outcomes.contains(outcome));
-        let next = self.record.as_ref().and_then(|record| record.told(&report.outcomes));
-        next.map_or(Ok(()), |next| self.keep(state, next))
+    pub fn acknowledge(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
+        self.unreported.retain(|outcome| !report.outcomes.contains(outcome));
+        let next = self.record.as_ref().and_then(|record| record.without_outcomes(&report.outcomes));
+        next.map_or(Ok(()), |next| self.persist(state, next))
     }
 
     /// Takes the bundle and roster from an enrollment answer. The identity has already stored the bundle.
     ///
     /// # Errors
     /// [`StateError`]; the next reply or start supplies the rest.
-    pub fn answered(
+    pub fn accept_enrollment(
         &mut self,
-        state: &State,
+        state: &StateDir,
         bundle: Option<&VerifiedBundle>,
         roster: Option<VerifiedRoster>,
     ) -> Result<(), StateError> {
         match (&self.bundle, bundle) {
-            (Some(held), Some(new)) if held.bundle().version > new.bundle().version => {
+            (Some(current), Some(new)) if current.bundle().version > new.bundle().version => {
                 // A newer bundle arrived in a reply while the answer was in flight.
-                state.replace_json(StateFile::Bundle, held.signed())?;
+                state.replace_json(StateFile::Bundle, current.signed())?;
             }
-            (_, Some(new)) => self.hold(new.clone()),
+            (_, Some(new)) => self.set_bundle(new.clone()),
             (_, None) => {}
         }
         let (Some(roster), Some(bundle)) = (roster, &self.bundle) else { return Ok(()) };
         // It was verified with the answer's own bundle, which may be older, so its worker may have been retired since.
         let roster = roster.signed().verify(bundle, &self.fleet);
-        match roster.and_then(|roster| self.roster.with(roster, bundle)) {
-            Ok(Some(next)) => self.hold_roster(state, next),
+        match roster.and_then(|roster| self.roster.with_roster(roster, bundle)) {
+            Ok(Some(next)) => self.persist_roster(state, next),
             Ok(None) => Ok(()),
             Err(error) => {
                 // The same answer may be delivered again, so an old roster in it is not an error.
@@ -214,80 +214,96 @@ impl Owners {
     ///
     /// # Errors
     /// [`StateError`] if the contents of the disk are uncertain. All other failures are reported in the notes.
-    pub fn take(&mut self, state: &State, offer: Offer, me: Facts<'_>) -> Result<Vec<Note>, StateError> {
+    pub fn process_offer(
+        &mut self,
+        state: &StateDir,
+        offer: Offer,
+        node: NodeContext<'_>,
+    ) -> Result<Vec<PartOutcome>, StateError> {
         let Offer { bundle, roster, freshness, order } = offer;
         self.stops_arriving = false;
         let mut notes = Vec::new();
         let mut note = |call, done: Result<(), OfferError>| match done {
-            Err(OfferError::State(error)) if error.is_doubtful() => Err(error),
+            Err(OfferError::State(error)) if error.disk_state_unknown() => Err(error),
             done => {
-                notes.push(Note { call, refused: done.err() });
+                notes.push(PartOutcome { call, refused: done.err() });
                 Ok(())
             }
         };
-        note("bundle", bundle.map_or(Ok(()), |bundle| self.take_bundle(state, &bundle?)))?;
-        note("roster", roster.map_or(Ok(()), |roster| self.take_roster(state, &roster?)))?;
-        note("freshness", freshness.map_or(Ok(()), |answer| self.take_freshness(state, &answer?, me)))?;
-        note("orders", order.map_or(Ok(()), |order| self.take_order(state, &order?, me)))?;
+        note("bundle", bundle.map_or(Ok(()), |bundle| self.accept_bundle(state, &bundle?)))?;
+        note("roster", roster.map_or(Ok(()), |roster| self.accept_roster(state, &roster?)))?;
+        note("freshness", freshness.map_or(Ok(()), |answer| self.accept_freshness(state, &answer?, node)))?;
+        note("orders", order.map_or(Ok(()), |order| self.accept_order(state, &order?, node)))?;
         Ok(notes)
     }
 
-    fn take_bundle(&mut self, state: &State, signed: &SignedBundle) -> Result<(), OfferError> {
+    fn accept_bundle(&mut self, state: &StateDir, signed: &SignedBundle) -> Result<(), OfferError> {
         let new = signed.verify(&self.fleet_root).and_then(|new| bundle::accept(self.bundle.as_ref(), new));
         let new = new.map_err(|error| OfferError::Refused("bundle", error.into()))?;
         if self.bundle.as_ref() != Some(&new) {
             state.replace_json(StateFile::Bundle, new.signed())?;
             tracing::info!("now using bundle {}", new.bundle().version);
-            self.hold(new);
+            self.set_bundle(new);
         }
         Ok(())
     }
 
-    fn take_roster(&mut self, state: &State, signed: &SignedRoster) -> Result<(), OfferError> {
+    fn accept_roster(&mut self, state: &StateDir, signed: &SignedRoster) -> Result<(), OfferError> {
         let bundle = self.bundle.as_ref().ok_or(OfferError::NoBundle)?;
-        let new = signed.verify(bundle, &self.fleet).and_then(|new| self.roster.with(new, bundle));
+        let new = signed.verify(bundle, &self.fleet).and_then(|new| self.roster.with_roster(new, bundle));
         match new.map_err(|error| OfferError::Refused("roster", error.into()))? {
-            Some(next) => Ok(self.hold_roster(state, next)?),
+            Some(next) => Ok(self.persist_roster(state, next)?),
             None => Ok(()),
         }
     }
 
-    fn take_freshness(&mut self, state: &State, signed: &SignedFreshness, me: Facts<'_>) -> Result<(), OfferError> {
+    fn accept_freshness(
+        &mut self,
+        state: &StateDir,
+        signed: &SignedFreshness,
+        node: NodeContext<'_>,
+    ) -> Result<(), OfferError> {
         let bundle = self.bundle.as_ref().ok_or(OfferError::NoBundle)?;
-        match self.freshness.take(signed, bundle, &self.fleet, &self.node_id) {
+        match self.freshness.accept_answer(signed, bundle, &self.fleet, &self.node_id) {
             Ok(()) => {}
             // A repeat of the last answer, which was already accepted.
-            Err(FreshnessError::NotAsked) => return Ok(()),
+            Err(FreshnessError::NotRequested) => return Ok(()),
             Err(error) => return Err(OfferError::Refused("worker time", error.into())),
         }
-        let Some(time) = self.freshness.time(me.since_boot) else { return Ok(()) };
+        let Some(time) = self.freshness.time(node.since_boot) else { return Ok(()) };
         self.answered_at = Some(time.now());
         if self.record.is_none() {
-            self.keep(state, Record::after_loss(time.now()))?;
+            self.persist(state, OrderRecord::after_loss(time.now()))?;
         }
         Ok(())
     }
 
-    fn take_order(&mut self, state: &State, signed: &SignedOrder, me: Facts<'_>) -> Result<(), OfferError> {
-        if self.record.as_ref().is_some_and(|record| record.ending().is_some()) {
+    fn accept_order(
+        &mut self,
+        state: &StateDir,
+        signed: &SignedOrder,
+        node: NodeContext<'_>,
+    ) -> Result<(), OfferError> {
+        if self.record.as_ref().is_some_and(|record| record.pending_shutdown().is_some()) {
             return Ok(());
         }
-        match self.judge(signed, me) {
+        match self.verify(signed, node) {
             Ok(next) => {
-                self.stops_arriving = next.done().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
-                self.keep(state, next)?;
-                self.refused.retain(|(intent, _)| *intent != signed.id());
-                self.untold.retain(|outcome| outcome.intent != signed.id());
+                self.stops_arriving =
+                    next.recently_executed().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
+                self.persist(state, next)?;
+                self.refused.retain(|(order_id, _)| *order_id != signed.id());
+                self.unreported.retain(|outcome| outcome.order_id != signed.id());
                 self.has_news = true;
                 tracing::info!("order {} accepted", signed.id().code());
             }
-            Err(Refused { why, next }) => {
+            Err(RefusedOrder { why, next }) => {
                 // Store before reporting: an owner who sees the refusal may issue another order, and this one must not
                 // run after it.
                 if let Some(next) = next {
-                    self.keep(state, *next)?;
+                    self.persist(state, *next)?;
                 }
-                self.refuse(signed, &why, me.now);
+                self.queue_refusal(signed, &why, node.now);
             }
         }
         Ok(())
@@ -299,14 +315,14 @@ impl Owners {
         policy: &'a Policy,
         hostname: &'a Hostname,
         since_boot: Duration,
-    ) -> Result<(&'a Record, Checker<'a>), OrderRefusal> {
+    ) -> Result<(&'a OrderRecord, CheckContext<'a>), OrderRefusal> {
         let time = self.freshness.time(since_boot);
         let (Some(record), Some(bundle)) = (&self.record, &self.bundle) else { return Err(OrderRefusal::NoFreshness) };
         let Some(roster) = self.roster.roster() else {
-            let behind = |current| OrderRefusal::RosterBehind { held: 0, current };
+            let behind = |current| OrderRefusal::RosterBehind { local: 0, current };
             return Err(time.map_or(OrderRefusal::NoFreshness, |time| behind(time.roster_version())));
         };
-        let checker = Checker {
+        let checker = CheckContext {
             actor: Actor::Node,
             policy: &policy.rules,
             fleet: &self.fleet,
@@ -322,7 +338,7 @@ impl Owners {
 
     /// Returns the record of orders, unless it was lost.
     #[must_use]
-    pub const fn record(&self) -> Option<&Record> {
+    pub const fn record(&self) -> Option<&OrderRecord> {
         self.record.as_ref()
     }
 
@@ -331,7 +347,8 @@ impl Owners {
     pub fn clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
         let policy = self.policy();
         let Ok((record, checker)) = self.checker(&policy, hostname, since_boot) else { return Clearance::Later };
-        let Some(signed) = record.job(order).filter(|_| record.ending().is_none() && !self.stops_arriving) else {
+        let Some(signed) = record.job(order).filter(|_| record.pending_shutdown().is_none() && !self.stops_arriving)
+        else {
             return Clearance::Later;
         };
         match signed.check(&checker) {
@@ -343,7 +360,7 @@ impl Owners {
             Err(OrderRefusal::Expired { not_after, .. }) => {
                 Clearance::Withdrawn(format!("the order expired at {not_after}, while it was queued"))
             }
-            Err(refusal) => Clearance::Withdrawn(crate::host::chain(&refusal)),
+            Err(refusal) => Clearance::Withdrawn(crate::host::error_chain(&refusal)),
         }
     }
 
@@ -351,9 +368,9 @@ impl Owners {
     ///
     /// # Errors
     /// [`StateError`]: it stays there, and its file keeps it from starting again.
-    pub fn dequeue(&mut self, state: &State, order: OrderId) -> Result<(), StateError> {
+    pub fn dequeue(&mut self, state: &StateDir, order: OrderId) -> Result<(), StateError> {
         let next = self.record.as_ref().and_then(|record| record.without_job(order));
-        next.map_or(Ok(()), |next| self.keep(state, next))
+        next.map_or(Ok(()), |next| self.persist(state, next))
     }
 
     /// Returns whether jobs are queued while the worker time is unknown.
@@ -370,71 +387,71 @@ impl Owners {
 
     /// Verifies that an owner signed the order for this node and that it is valid now, and returns the record that
     /// remembers it and puts it in force.
-    fn judge(&self, signed: &SignedOrder, me: Facts<'_>) -> Result<Record, Refused> {
+    fn verify(&self, signed: &SignedOrder, node: NodeContext<'_>) -> Result<OrderRecord, RefusedOrder> {
         let policy = self.policy();
-        let (record, checker) = self.checker(&policy, me.hostname, me.since_boot)?;
+        let (record, checker) = self.checker(&policy, node.hostname, node.since_boot)?;
         match signed.check(&checker) {
-            Ok(verified) => record.after(signed, verified, |body| orders::plan(body, &me), me.now),
+            Ok(verified) => record.with_order(signed, verified, |body| orders::plan(body, &node), node.now),
             Err(refusal) => {
                 let Some(memory) = signed.remember_refused(&checker, &refusal) else { return Err(refusal.into()) };
-                let next = record.remembering(memory)?;
-                Err(Refused { why: refusal.into(), next: Some(Box::new(next)) })
+                let next = record.with_memory(memory)?;
+                Err(RefusedOrder { why: refusal.into(), next: Some(Box::new(next)) })
             }
         }
     }
 
     /// Queues a refusal for reporting, in memory only.
-    fn refuse(&mut self, signed: &SignedOrder, refusal: &NotDone, at: UnixTime) {
-        let (intent, code) = (signed.id(), refusal.code());
-        let told = self.record.as_ref().map_or(Some(code), |record| record.repeated(intent, code));
-        self.untold.retain(|outcome| outcome.intent != intent);
-        self.untold.push(NodeOutcome { intent, refused: told });
-        keep_last(&mut self.untold, OUTCOMES_MAX);
-        let Some(code) = told else {
-            self.has_news |= self.repeated.replace(intent) != Some(intent);
+    fn queue_refusal(&mut self, signed: &SignedOrder, refusal: &OrderError, at: UnixTime) {
+        let (order_id, code) = (signed.id(), refusal.code());
+        let reported_code = self.record.as_ref().map_or(Some(code), |record| record.outcome_of_repeat(order_id, code));
+        self.unreported.retain(|outcome| outcome.order_id != order_id);
+        self.unreported.push(NodeOutcome { order_id, refused: reported_code });
+        keep_last(&mut self.unreported, OUTCOMES_MAX);
+        let Some(code) = reported_code else {
+            self.has_news |= self.repeated.replace(order_id) != Some(order_id);
             return;
         };
-        if !self.refused.iter().any(|(known, seen)| *known == intent && seen.refused == Some(code)) {
+        if !self.refused.iter().any(|(known, seen)| *known == order_id && seen.refused == Some(code)) {
             self.has_news = true;
-            let why = lucia_proto::base::text::shown(&crate::host::chain(refusal));
-            tracing::warn!("order {} refused ({}): {why}; {}", intent.code(), code.as_str(), code.cure());
+            let why = lucia_proto::base::text::escape(&crate::host::error_chain(refusal));
+            tracing::warn!("order {} refused ({}): {why}; {}", order_id.code(), code.as_str(), code.hint());
         }
-        let kind = OrderHead::parse(&signed.intent_json).ok().map(|intent| intent.kind);
-        self.refused.retain(|(known, _)| *known != intent);
-        self.refused.push((intent, OrderSeen { code: intent.code(), kind, at, refused: Some(code) }));
+        let kind = OrderHead::parse(&signed.head_json).ok().map(|head| head.kind);
+        self.refused.retain(|(known, _)| *known != order_id);
+        self.refused.push((order_id, RecentOrder { code: order_id.code(), kind, at, refused: Some(code) }));
         keep_last(&mut self.refused, ORDERS_SHOWN);
     }
 
     /// Writes the record, then switches to it.
-    fn keep(&mut self, state: &State, next: Record) -> Result<(), StateError> {
+    fn persist(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
         next.write(state)?;
         self.record = Some(next);
-        self.is_kept = true;
-        self.gather_keys();
+        self.is_persisted = true;
+        self.refresh_keys();
         Ok(())
     }
 
-    fn gather_keys(&mut self) {
-        let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::in_force(record).keys);
+    fn refresh_keys(&mut self) {
+        let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::desired_state(record).keys);
         self.keys = Arc::new(keys);
     }
 
-    fn hold(&mut self, bundle: VerifiedBundle) {
+    fn set_bundle(&mut self, bundle: VerifiedBundle) {
         self.roster.verify(&bundle, &self.fleet);
-        self.freshness.hold_against(&bundle);
+        self.freshness.revalidate(&bundle);
         self.bundle = Some(bundle);
     }
 
     /// Writes the roster state, then switches to it. The record is written first, because a roster without a record
     /// means that the record was lost.
-    fn hold_roster(&mut self, state: &State, next: HeldRoster) -> Result<(), StateError> {
-        let text = next.text()?;
-        let record = self.record.as_ref().filter(|_| !self.is_kept);
-        let record = record.map(|record| StateFile::Orders.text(record)).transpose()?;
+    fn persist_roster(&mut self, state: &StateDir, next: CurrentRoster) -> Result<(), StateError> {
+        let text = next.to_json()?;
+        let record = self.record.as_ref().filter(|_| !self.is_persisted);
+        let record = record.map(|record| StateFile::Orders.to_json(record)).transpose()?;
         let files = record.iter().map(|record| (StateFile::Orders, record.as_bytes()));
         let files: Vec<_> = files.chain([(StateFile::Roster, text.as_bytes())]).collect();
         state.replace_all(&files)?;
-        self.is_kept |= record.is_some();
+        self.is_persisted |= record.is_some();
         if next.version() != self.roster.version() {
             tracing::info!("now using roster {}", next.version());
         }
@@ -443,27 +460,29 @@ impl Owners {
     }
 
     /// Counts one more attempt to send the final report.
-    pub const fn count_farewell(&mut self) {
-        self.farewells = self.farewells.saturating_add(1);
+    pub const fn count_final_report_attempt(&mut self) {
+        self.final_report_attempts = self.final_report_attempts.saturating_add(1);
     }
 
     /// Returns whether an owner's order is about to end this instance, which reports that first.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| record.ending().is_some_and(|open| open.act != Act::OtherGoesOn))
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.pending_shutdown().is_some_and(|open| open.act != Shutdown::OtherGoesOn))
     }
 
     /// Returns the reason if an owner's order ends the daemon now.
     #[must_use]
-    pub fn ending(&self) -> Option<Ending> {
+    pub fn exit_reason(&self) -> Option<ExitReason> {
         let record = self.record.as_ref()?;
-        let order = record.ending()?;
-        let is_said =
-            self.farewells >= FAREWELLS || record.untold().iter().all(|outcome| outcome.intent != order.intent);
+        let order = record.pending_shutdown()?;
+        let is_reported = self.final_report_attempts >= FINAL_REPORT_ATTEMPTS_MAX
+            || record.unreported().iter().all(|outcome| outcome.order_id != order.order_id);
         // An instance that was not kept no longer represents the node. After a split, the controller waits for the
         // report.
-        let is_over = is_said || order.act == Act::OtherGoesOn;
-        is_over.then(|| stopped_by(order).map_or(Ending::Removed, Ending::Stopped))
+        let is_finished = is_reported || order.act == Shutdown::OtherGoesOn;
+        is_finished.then(|| stop_message(order).map_or(ExitReason::Removed, ExitReason::Stopped))
     }
 
     /// Returns this machine's policy for orders.
@@ -478,11 +497,11 @@ impl Owners {
         let roster = self.roster.roster();
         let owners = roster.iter().flat_map(|roster| &roster.roster().owners);
         let rules = policy.in_force().map(|RuleInForce { kind, rule, .. }| {
-            (kind, roster.map_or(rule, |roster| policy.rules.stricter(roster.policy(), kind)))
+            (kind, roster.map_or(rule, |roster| policy.rules.stricter_rule(roster.policy(), kind)))
         });
-        let done = self.record.as_ref().map_or(&[][..], Record::done);
-        let done = done.iter().map(|done| OrderSeen {
-            code: done.intent.code(),
+        let done = self.record.as_ref().map_or(&[][..], OrderRecord::recently_executed);
+        let done = done.iter().map(|done| RecentOrder {
+            code: done.order_id.code(),
             kind: Some(done.kind),
             at: done.at,
             refused: None,
@@ -496,9 +515,9 @@ impl Owners {
             owners: owners.filter(|owner| owner.role == Role::Owner).map(|owner| owner.name.clone()).collect(),
             decide: true,
             answered_at: self.answered_at,
-            taken_until: self.freshness.until(),
+            taken_until: self.freshness.valid_until(),
             rules: rules.collect(),
-            policy_refused: policy.refused.as_ref().map(|error| crate::host::chain(error)),
+            policy_refused: policy.refused.as_ref().map(|error| crate::host::error_chain(error)),
             orders,
         }
     }

@@ -1,7 +1,7 @@
 //! The orders part of a heartbeat reply, parsed so that one bad part does not affect the others.
 
 use lucia_proto::base::json::{self, JsonError};
-use lucia_proto::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX, SIGNED_INTENT_MAX};
+use lucia_proto::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX, SIGNED_ORDER_MAX};
 use lucia_proto::orders::SignedOrder;
 use lucia_proto::orders::freshness::SignedFreshness;
 use lucia_proto::orders::roster::SignedRoster;
@@ -20,7 +20,7 @@ use crate::orders::record;
 pub enum OfferError {
     /// The part is malformed.
     #[error("rejected the {0} in the controller's reply")]
-    Form(&'static str, #[source] JsonError),
+    Malformed(&'static str, #[source] JsonError),
     /// The part is not signed by the root or a worker, or is a rollback.
     #[error("rejected the {0} in the controller's reply")]
     Refused(&'static str, #[source] Failed),
@@ -35,9 +35,9 @@ pub enum OfferError {
 impl OfferError {
     /// Returns the suggested fix.
     #[must_use]
-    pub const fn cure(&self) -> &'static str {
+    pub const fn hint(&self) -> &'static str {
         match self {
-            Self::Form { .. } => {
+            Self::Malformed { .. } => {
                 "run the same version of controller and agent; the current roster and bundle stay in force"
             }
             Self::Refused(..) => {
@@ -45,14 +45,14 @@ impl OfferError {
                  is altering its messages. The current roster and bundle stay in force"
             }
             Self::NoBundle => "none needed; the bundle comes with the next certificate",
-            Self::State(_) => record::CURE,
+            Self::State(_) => record::WRITE_HINT,
         }
     }
 }
 
 /// The outcome for one part, whether present or absent.
 #[derive(Debug)]
-pub struct Note {
+pub struct PartOutcome {
     /// The part: `bundle`, `roster`, `freshness` or `orders`.
     pub call: &'static str,
     /// Why it was rejected.
@@ -71,32 +71,33 @@ pub struct Offer {
 /// The same parts, unparsed.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Parts {
+struct RawOffer {
     bundle: Option<Value>,
     roster: Option<Value>,
     freshness: Option<Value>,
-    intent: Option<Value>,
+    #[serde(rename = "intent")]
+    order: Option<Value>,
 }
 
 impl Offer {
     /// Splits a reply's `orders` member into its parts.
     #[must_use]
-    pub fn of(orders: &Value) -> Self {
-        let parts: Parts = match read("orders", orders, ANSWER_MAX) {
+    pub fn parse(orders: &Value) -> Self {
+        let parts: RawOffer = match parse_part("orders", orders, ANSWER_MAX) {
             Ok(parts) => parts,
             Err(error) => return Self { order: Some(Err(error)), ..Self::default() },
         };
         Self {
-            bundle: parts.bundle.map(|part| read("bundle", &part, ANSWER_MAX)),
-            roster: parts.roster.map(|part| read("roster", &part, ANSWER_MAX)),
-            freshness: parts.freshness.map(|part| read("freshness", &part, ANSWER_MAX)),
-            order: parts.intent.map(|part| read("intent", &part, SIGNED_INTENT_MAX)),
+            bundle: parts.bundle.map(|part| parse_part("bundle", &part, ANSWER_MAX)),
+            roster: parts.roster.map(|part| parse_part("roster", &part, ANSWER_MAX)),
+            freshness: parts.freshness.map(|part| parse_part("freshness", &part, ANSWER_MAX)),
+            order: parts.order.map(|part| parse_part("intent", &part, SIGNED_ORDER_MAX)),
         }
     }
 }
 
 /// Round-trips through text, so that the part is parsed as strictly as a whole response.
-fn read<T: DeserializeOwned>(what: &'static str, part: &Value, max: usize) -> Result<T, OfferError> {
-    let text = json::to_string(part).map_err(|source| OfferError::Form(what, source))?;
-    json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|source| OfferError::Form(what, source))
+fn parse_part<T: DeserializeOwned>(what: &'static str, part: &Value, max: usize) -> Result<T, OfferError> {
+    let text = json::to_string(part).map_err(|source| OfferError::Malformed(what, source))?;
+    json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|source| OfferError::Malformed(what, source))
 }

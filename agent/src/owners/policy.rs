@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use lucia_durable::{DirError, FileName};
 use lucia_proto::base::names::AccountName;
-use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
 use lucia_proto::node::logs::LogSource;
-use lucia_proto::orders::{LaterKind, OpenPolicy, OrderKind, OrderPolicy, Rule};
+use lucia_proto::node::queries::QueryKind;
+use lucia_proto::orders::{LaterKind, LenientPolicy, OrderKind, OrderPolicy, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -22,7 +22,7 @@ use crate::host::root::Root;
 /// The file name.
 pub const NAME: &str = "agent-policy.toml";
 /// Maximum file size.
-const MAX: u64 = 16 * 1024;
+const FILE_SIZE_MAX: u64 = 16 * 1024;
 /// The most permissive mode accepted: readable by all, writable only by root.
 const MODE: u32 = 0o644;
 
@@ -34,17 +34,17 @@ pub enum PolicyError {
     Untrusted(#[source] Failed),
     /// The file's contents are invalid.
     #[error("/etc/lucia/{NAME} is invalid ({0})")]
-    Form(String),
+    Invalid(String),
     /// It names kinds from a newer agent. Those are forbidden here, and the rest of the policy applies.
     #[error("/etc/lucia/{NAME} names {}, which this agent does not know and therefore forbids", .0.join(", "))]
-    Later(Vec<String>),
+    UnknownKinds(Vec<String>),
     /// It names kinds from a newer agent, and its default would allow what its author restricted.
     #[error("/etc/lucia/{NAME} names {}, which this agent does not know, and its default is not forbid", .0.join(", "))]
-    LaterByDefault(Vec<String>),
+    UnknownKindsWithDefault(Vec<String>),
 }
 
 /// The suggested fix.
-pub const CURE: &str = "make /etc/lucia/agent-policy.toml a regular file that only root owns and can write, with lines such as `ssh-key \
+pub const POLICY_HINT: &str = "make /etc/lucia/agent-policy.toml a regular file that only root owns and can write, with lines such as `ssh-key \
      = \"allow\"` (see `lucia-node-agent policy default`), or remove it to use the default; no restart is needed";
 
 /// The policy in force and, if it cannot be read, the reason that it forbids everything.
@@ -55,13 +55,13 @@ pub struct Policy {
     /// The local accounts that orders may give SSH keys.
     pub local_accounts: BTreeSet<AccountName>,
     /// The asks that the node answers.
-    pub asks: BTreeSet<AskKind>,
+    pub queries: BTreeSet<QueryKind>,
     /// The logs that may be read even though `logs` is not allowed in general.
     pub logs: Vec<LogSource>,
     /// Why it could not be read, or which parts of it this agent does not know.
     pub refused: Option<PolicyError>,
     /// The source of the rules for kinds that the file does not name.
-    rest: RuleSource,
+    fallback_source: RuleSource,
 }
 
 /// Where a rule comes from.
@@ -94,19 +94,19 @@ impl Policy {
         Self {
             rules: OrderPolicy::forbid_all(),
             local_accounts: BTreeSet::new(),
-            asks: BTreeSet::new(),
+            queries: BTreeSet::new(),
             logs: Vec::new(),
             refused: Some(error),
-            rest: RuleSource::Unusable,
+            fallback_source: RuleSource::Unusable,
         }
     }
 
     /// Returns the rule in force for each kind that a node carries out.
     pub fn in_force(&self) -> impl Iterator<Item = RuleInForce> {
-        carried().map(|kind| RuleInForce {
+        node_kinds().map(|kind| RuleInForce {
             kind,
             rule: self.rules.rule(kind),
-            from: match (self.rest, self.rules.named(kind)) {
+            from: match (self.fallback_source, self.rules.explicit_rule(kind)) {
                 (RuleSource::Default, Some(_)) => RuleSource::File,
                 (rest, _) => rest,
             },
@@ -117,57 +117,58 @@ impl Policy {
 /// Reads the policy.
 #[must_use]
 pub fn read(root: &Root) -> Policy {
-    match text(root) {
+    match read_text(root) {
         Ok(None) => Policy {
             rules: built_in(),
-            asks: BTreeSet::new(),
+            queries: BTreeSet::new(),
             logs: Vec::new(),
             local_accounts: BTreeSet::new(),
             refused: None,
-            rest: RuleSource::BuiltIn,
+            fallback_source: RuleSource::BuiltIn,
         },
-        Ok(Some(text)) => parse(&text).map_or_else(Policy::unusable, known),
+        Ok(Some(text)) => parse(&text).map_or_else(Policy::unusable, restrict_to_known_kinds),
         Err(error) => Policy::unusable(error),
     }
 }
 
 /// Returns the rules that apply without a file.
 fn built_in() -> OrderPolicy {
-    BEFORE_FEATURES.iter().fold(OrderPolicy::forbid_all(), |policy, kind| policy.with(*kind, Rule::Allow))
+    LEGACY_KINDS.iter().fold(OrderPolicy::forbid_all(), |policy, kind| policy.with(*kind, Rule::Allow))
 }
 
 /// Returns the file's text, if it exists and can be trusted.
 ///
 /// # Errors
 /// [`PolicyError`].
-pub fn text(root: &Root) -> Result<Option<String>, PolicyError> {
-    let dir = match etc::settings(root) {
+pub fn read_text(root: &Root) -> Result<Option<String>, PolicyError> {
+    let dir = match etc::open_settings_dir(root) {
         Ok(dir) => dir,
         Err(DirError::Missing { .. }) => return Ok(None),
         Err(error) => return Err(PolicyError::Untrusted(error.into())),
     };
-    let form = |line: &str| PolicyError::Form(line.to_owned());
+    let form = |line: &str| PolicyError::Invalid(line.to_owned());
     let name = FileName::new(NAME).map_err(|_| form("no file name"))?;
-    let bytes = etc::read(&dir, &name, MAX, MODE).map_err(|error| PolicyError::Untrusted(error.into()))?;
+    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, MODE)
+        .map_err(|error| PolicyError::Untrusted(error.into()))?;
     bytes.map(|bytes| String::from_utf8(bytes).map_err(|_| form("not UTF-8"))).transpose()
 }
 
 /// Keeps the part that applies to this agent. An order that restores a newer agent must not be refused because the
 /// policy names that agent's kinds.
-fn known(PolicyFile { rules, local_accounts, asks, logs }: PolicyFile) -> Policy {
+fn restrict_to_known_kinds(PolicyFile { rules, local_accounts, queries, logs }: PolicyFile) -> Policy {
     let kinds: Vec<String> = rules.later().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
-        return Policy::unusable(PolicyError::LaterByDefault(kinds));
+        return Policy::unusable(PolicyError::UnknownKindsWithDefault(kinds));
     }
-    let refused = (!kinds.is_empty()).then_some(PolicyError::Later(kinds));
-    Policy { rules, local_accounts, asks, logs, refused, rest: RuleSource::Default }
+    let refused = (!kinds.is_empty()).then_some(PolicyError::UnknownKinds(kinds));
+    Policy { rules, local_accounts, queries, logs, refused, fallback_source: RuleSource::Default }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PolicyFile {
     rules: OrderPolicy,
     local_accounts: BTreeSet<AccountName>,
-    asks: BTreeSet<AskKind>,
+    queries: BTreeSet<QueryKind>,
     logs: Vec<LogSource>,
 }
 
@@ -179,25 +180,26 @@ struct SshKeysTable {
 
 fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     // A longer file would not be read back.
-    if text.len() as u64 > MAX {
-        return Err(PolicyError::Form(format!("larger than {MAX} bytes")));
+    if text.len() as u64 > FILE_SIZE_MAX {
+        return Err(PolicyError::Invalid(format!("larger than {FILE_SIZE_MAX} bytes")));
     }
-    let invalid = |error: toml::de::Error| PolicyError::Form(first_line(error.message()));
+    let invalid = |error: toml::de::Error| PolicyError::Invalid(first_line(error.message()));
     let mut table: toml::Table = toml::from_str(text).map_err(invalid)?;
     let ssh_keys = table.remove("ssh-keys").map(SshKeysTable::deserialize).transpose().map_err(invalid)?;
     // Anything but "allow" or a list of logs forbids an ask, so the asks and rules of later versions do no harm here.
-    let asks = table.remove("asks");
-    let is_allowed = |ask: &AskKind| asks.as_ref().and_then(|asks| asks.get(ask.as_str())?.as_str()) == Some("allow");
-    let logs = asks.as_ref().and_then(|asks| asks.get(AskKind::Logs.as_str())?.as_array());
+    let queries = table.remove("asks");
+    let is_allowed =
+        |query: &QueryKind| queries.as_ref().and_then(|queries| queries.get(query.as_str())?.as_str()) == Some("allow");
+    let logs = queries.as_ref().and_then(|queries| queries.get(QueryKind::Logs.as_str())?.as_array());
     let source = |name: &str| name.parse().or_else(|_| format!("{name}.service").parse()).ok();
     let logs = logs.into_iter().flatten().filter_map(|name| source(name.as_str()?)).collect();
-    let asks = AskKind::ALL.iter().copied().filter(is_allowed).collect();
-    let OpenPolicy(rules) = table.try_into().map_err(invalid)?;
-    Ok(PolicyFile { rules, asks, logs, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
+    let queries = QueryKind::ALL.iter().copied().filter(is_allowed).collect();
+    let LenientPolicy(rules) = table.try_into().map_err(invalid)?;
+    Ok(PolicyFile { rules, queries, logs, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
 }
 
 fn first_line(text: &str) -> String {
-    lucia_proto::base::text::shown(text.lines().next().unwrap_or_default())
+    lucia_proto::base::text::escape(text.lines().next().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -214,13 +216,13 @@ mod tests {
 
     // spec: AO-1
     #[test]
-    fn without_a_file_the_kinds_of_the_first_version_are_allowed_and_no_later_one() {
+    fn missing_file_allows_only_first_version_kinds() {
         let scratch = Scratch::new();
         for step in ["no directory", "no file"] {
             let Policy { rules, refused, .. } = read(&scratch.root());
             assert!(refused.is_none(), "{step}");
             for kind in OrderKind::ALL {
-                let ours = BEFORE_FEATURES.contains(kind);
+                let ours = LEGACY_KINDS.contains(kind);
                 assert_eq!(rules.rule(*kind), if ours { Rule::Allow } else { Rule::Forbid }, "{step}: {kind:?}");
             }
             scratch.put("etc/lucia/agent.toml", "");
@@ -234,7 +236,7 @@ mod tests {
 
     // spec: AO-1
     #[test]
-    fn a_policy_that_others_could_have_written_or_that_is_invalid_forbids_everything() {
+    fn untrusted_or_invalid_policy_forbids_everything() {
         let good = "default = \"allow\"\n";
         type Spoil = fn(&std::path::Path);
         let cases: &[(&str, &str, Spoil)] = &[
@@ -271,20 +273,20 @@ mod tests {
             std::fs::set_permissions(&at, Permissions::from_mode(0o644)).unwrap();
             spoil(&at);
             let Policy { rules, refused, .. } = read(&scratch.root());
-            let said = refused.unwrap_or_else(|| panic!("{name} is taken"));
-            assert!(!crate::host::chain(&said).contains('\n'), "{name}");
+            let error = refused.unwrap_or_else(|| panic!("{name} is taken"));
+            assert!(!crate::host::error_chain(&error).contains('\n'), "{name}");
             assert!(OrderKind::ALL.iter().all(|kind| rules.rule(*kind) == Rule::Forbid), "{name}");
         }
     }
 
     // spec: AG-440
     #[test]
-    fn each_rule_in_force_says_where_it_is_from() {
+    fn each_rule_reports_its_source() {
         let scratch = Scratch::new();
         let from = |policy: &Policy| -> Vec<RuleInForce> { policy.in_force().collect() };
-        let all = |rule, from| -> Vec<_> { carried().map(|kind| RuleInForce { kind, rule, from }).collect() };
+        let all = |rule, from| -> Vec<_> { node_kinds().map(|kind| RuleInForce { kind, rule, from }).collect() };
         for one in read(&scratch.root()).in_force() {
-            let rule = if BEFORE_FEATURES.contains(&one.kind) { Rule::Allow } else { Rule::Forbid };
+            let rule = if LEGACY_KINDS.contains(&one.kind) { Rule::Allow } else { Rule::Forbid };
             assert_eq!((one.rule, one.from), (rule, RuleSource::BuiltIn), "{:?}", one.kind);
         }
         for (text, rest) in [("", Rule::Forbid), ("default = \"two-owners\"\n", Rule::TwoOwners)] {
@@ -304,7 +306,7 @@ mod tests {
 
     // spec: AO-410
     #[test]
-    fn a_kind_of_a_later_agent_is_forbidden_and_forbids_nothing_else() {
+    fn unknown_kind_is_forbidden_without_affecting_others() {
         let scratch = Scratch::new();
         let read = |text: &str| {
             scratch.put(PATH, text);
@@ -314,7 +316,7 @@ mod tests {
         for default in ["", "default = \"forbid\"\n"] {
             let Policy { rules, refused, .. } =
                 read(&format!("{default}later = \"allow\"\nssh-key = \"two-owners\"\n"));
-            assert!(matches!(refused, Some(PolicyError::Later(kinds)) if kinds == ["later"]));
+            assert!(matches!(refused, Some(PolicyError::UnknownKinds(kinds)) if kinds == ["later"]));
             for kind in OrderKind::ALL {
                 let want = if *kind == OrderKind::SshKey { Rule::TwoOwners } else { Rule::Forbid };
                 assert_eq!(rules.rule(*kind), want, "{kind:?}");
@@ -322,11 +324,11 @@ mod tests {
         }
         for default in ["allow", "two-owners"] {
             let Policy { rules, refused, .. } = read(&format!("default = \"{default}\"\nlater = \"forbid\"\n"));
-            assert!(matches!(refused, Some(PolicyError::LaterByDefault { .. })));
+            assert!(matches!(refused, Some(PolicyError::UnknownKindsWithDefault { .. })));
             assert!(OrderKind::ALL.iter().all(|kind| rules.rule(*kind) == Rule::Forbid), "{default}");
         }
         let Policy { rules, refused, .. } = read("ssh-key = \"allow\"\nEXEC = \"allow\"\n");
-        assert!(matches!(refused, Some(PolicyError::Form { .. })));
+        assert!(matches!(refused, Some(PolicyError::Invalid { .. })));
         assert_eq!(rules.rule(OrderKind::SshKey), Rule::Forbid, "a word that is no kind");
     }
 }

@@ -9,28 +9,28 @@ use lucia_proto::orders::exchange::OrdersReply;
 use lucia_proto::orders::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderKind, SignedOrder, SshKeys, Terms};
 use lucia_proto::pki::bundle::Bundle;
-use lucia_proto::pki::key::NodeKey;
-use lucia_proto::test_support::{OrderWorld, TestCa, hostile_intents, key};
+use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::test_support::{OrderWorld, TestCa, hostile_orders, key};
 
 use super::*;
 use crate::host::scratch::Scratch;
 
-mod doors;
 mod orders;
+mod trust;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 const HOUR: Duration = Duration::from_secs(3600);
 const BUNDLE: u64 = 3;
 
 /// A node that has the bundle from its certificate but knows no owners yet.
-struct Door {
+struct InboxFixture {
     scratch: Scratch,
-    state: State,
+    state: StateDir,
     world: OrderWorld,
-    owners: Owners,
+    inbox: OrderInbox,
     /// The current start and its predecessors.
     starts: Vec<StartId>,
-    up: Duration,
+    uptime: Duration,
     drawn: u8,
 }
 
@@ -38,86 +38,87 @@ fn start() -> StartId {
     StartId::from_random([9; 16])
 }
 
-impl Door {
+impl InboxFixture {
     fn status(&self) -> OwnersStatus {
-        self.owners.status(&self.owners.policy())
+        self.inbox.status(&self.inbox.policy())
     }
 
     fn new() -> Self {
-        Self::of(OrderWorld::new(NOW))
+        Self::with_world(OrderWorld::new(NOW))
     }
 
-    fn of(world: OrderWorld) -> Self {
+    fn with_world(world: OrderWorld) -> Self {
         let scratch = Scratch::new();
         // Allow every kind, as the staged policy does.
         scratch.put("etc/lucia/agent-policy.toml", "default = \"allow\"\n");
-        let state = State::hold(&scratch.root(), "test").unwrap();
-        let owners = open(&scratch, &state, &world);
-        Self { scratch, state, world, owners, starts: vec![start()], up: HOUR, drawn: 0 }
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let inbox = open_inbox(&scratch, &state, &world);
+        Self { scratch, state, world, inbox, starts: vec![start()], uptime: HOUR, drawn: 0 }
     }
 
     /// Returns a node with the roster and a current worker time.
-    fn settled() -> Self {
-        let mut door = Self::new();
-        door.settle();
-        door
+    fn ready() -> Self {
+        let mut fixture = Self::new();
+        fixture.make_ready();
+        fixture
     }
 
-    fn settle(&mut self) {
+    fn make_ready(&mut self) {
         let roster = Some(self.world.roster.signed().clone());
-        self.offered(OrdersReply { roster, ..OrdersReply::default() });
-        self.refresh();
+        self.offer(OrdersReply { roster, ..OrdersReply::default() });
+        self.refresh_worker_time();
     }
 
     /// Requests and receives the worker time.
-    fn refresh(&mut self) {
+    fn refresh_worker_time(&mut self) {
         let worker = OrderWorld::new(NOW).ca.worker_key;
-        let freshness = Some(self.answer(&worker, |_| ()));
-        self.offered(OrdersReply { freshness, ..OrdersReply::default() });
+        let freshness = Some(self.sign_worker_time(&worker, |_| ()));
+        self.offer(OrdersReply { freshness, ..OrdersReply::default() });
     }
 
     /// Answers the pending worker time request, signed with this key.
-    fn answer(&mut self, by: &NodeKey, change: impl FnOnce(&mut FreshnessAnswer)) -> SignedFreshness {
-        let nonce = self.said().freshness.unwrap_or_else(|| Nonce::from_bytes(&[0; 32]));
+    fn sign_worker_time(&mut self, by: &PrivateKey, change: impl FnOnce(&mut FreshnessAnswer)) -> SignedFreshness {
+        let nonce = self.next_report().freshness.unwrap_or_else(|| Nonce::from_bytes(&[0; 32]));
         let mut answer = FreshnessAnswer {
             fleet: self.world.fleet,
             node_id: self.world.node.node_id.clone(),
             nonce,
             bundle_version: BUNDLE,
             roster_version: self.world.roster.version(),
-            time: NOW.plus(self.up - HOUR),
+            time: NOW.plus(self.uptime - HOUR),
         };
         change(&mut answer);
         SignedFreshness::sign(&answer, by).unwrap()
     }
 
-    fn said(&mut self) -> OrdersReport {
+    fn next_report(&mut self) -> OrdersReport {
         self.drawn = self.drawn.wrapping_add(1);
-        self.owners.report(Some(&[self.drawn; 32]), self.up)
+        self.inbox.build_report(Some(&[self.drawn; 32]), self.uptime)
     }
 
-    fn try_offer(&mut self, reply: &OrdersReply) -> Result<Vec<Note>, StateError> {
+    fn try_offer(&mut self, reply: &OrdersReply) -> Result<Vec<PartOutcome>, StateError> {
         let value = serde_json::to_value(reply).unwrap();
         self.try_value(&value)
     }
 
-    fn try_value(&mut self, value: &serde_json::Value) -> Result<Vec<Note>, StateError> {
+    fn try_value(&mut self, value: &serde_json::Value) -> Result<Vec<PartOutcome>, StateError> {
         let hostname = self.world.node.hostname.clone();
-        let now = NOW.plus(self.up);
+        let now = NOW.plus(self.uptime);
         let (start_id, former_starts) = (self.starts.first(), &self.starts[1..]);
-        let me = Facts { hostname: &hostname, machine: None, start_id, former_starts, since_boot: self.up, now };
-        self.owners.take(&self.state, Offer::of(value), me)
+        let me =
+            NodeContext { hostname: &hostname, machine: None, start_id, former_starts, since_boot: self.uptime, now };
+        self.inbox.process_offer(&self.state, Offer::parse(value), me)
     }
 
     /// Offers the reply and returns the parts that were rejected.
     #[track_caller]
-    fn refused(&mut self, reply: &OrdersReply) -> Vec<&'static str> {
+    fn rejected_parts(&mut self, reply: &OrdersReply) -> Vec<&'static str> {
         let notes = self.try_offer(reply).unwrap();
         notes.into_iter().filter_map(|note| note.refused.map(|_| note.call)).collect()
     }
 
     #[track_caller]
-    fn offered(&mut self, reply: OrdersReply) {
+    fn offer(&mut self, reply: OrdersReply) {
         let notes = self.try_offer(&reply).unwrap();
         let refused: Vec<_> = notes.into_iter().filter_map(|note| note.refused).collect();
         assert!(refused.is_empty(), "{refused:?}");
@@ -125,33 +126,33 @@ impl Door {
 
     /// Delivers an order and returns the outcome that the next heartbeat reports.
     #[track_caller]
-    fn order(&mut self, signed: &SignedOrder) -> Option<Option<OrderCode>> {
-        self.offered(OrdersReply { intent: Some(Box::new(signed.clone())), ..OrdersReply::default() });
+    fn deliver(&mut self, signed: &SignedOrder) -> Option<Option<OrderCode>> {
+        self.offer(OrdersReply { order: Some(Box::new(signed.clone())), ..OrdersReply::default() });
         self.outcome(signed)
     }
 
     fn outcome(&mut self, signed: &SignedOrder) -> Option<Option<OrderCode>> {
-        let said = self.said();
-        said.outcomes.iter().find(|outcome| outcome.intent == signed.id()).map(|outcome| outcome.refused)
+        let report = self.next_report();
+        report.outcomes.iter().find(|outcome| outcome.order_id == signed.id()).map(|outcome| outcome.refused)
     }
 
-    fn hear(&mut self) {
-        let said = self.said();
-        self.owners.told(&self.state, &said).unwrap();
+    fn acknowledge_report(&mut self) {
+        let report = self.next_report();
+        self.inbox.acknowledge(&self.state, &report).unwrap();
     }
 
     /// Restarts the daemon within the same boot.
     fn restart(&mut self) {
-        self.owners = open(&self.scratch, &self.state, &self.world);
+        self.inbox = open_inbox(&self.scratch, &self.state, &self.world);
     }
 
-    fn files(&self) -> BTreeMap<String, Vec<u8>> {
+    fn state_files(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = std::fs::read_dir(self.scratch.root().state()).unwrap().map(Result::unwrap);
         entries.map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap())).collect()
     }
 
     fn accounts(&self) -> Vec<(String, usize)> {
-        let keys = self.owners.keys();
+        let keys = self.inbox.keys();
         keys.accounts.iter().map(|(account, keys)| (account.to_string(), keys.len())).collect()
     }
 
@@ -161,69 +162,70 @@ impl Door {
     }
 
     fn keys_order_at(&self, revision: u64, count: u8, issued_at: UnixTime) -> SignedOrder {
-        let mut intent = self.world.intent(OrderKind::SshKey);
-        intent.issued_at = issued_at;
-        intent.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+        let mut head = self.world.head(OrderKind::SshKey);
+        head.issued_at = issued_at;
+        head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
         let key = |byte| lucia_proto::orders::LabelledKey {
             label: format!("key{byte}").parse().unwrap(),
-            key: crate::keys::tests::line(byte).try_into().unwrap(),
+            key: crate::keys::tests::key_line(byte).try_into().unwrap(),
         };
         let body = SshKeys { account: "alice".parse().unwrap(), keys: (0..count).map(key).collect() };
-        self.sign(intent, &Body::SshKey(body))
+        self.sign(head, &Body::SshKey(body))
     }
 
     fn clone_order(&self, decision: Decision, start_id: Option<StartId>) -> SignedOrder {
         let hostname = self.world.node.hostname.clone();
         let body = Body::CloneDecision(CloneDecision { hostname, decision, start_id });
-        self.sign(self.world.intent(OrderKind::CloneDecision), &body)
+        self.sign(self.world.head(OrderKind::CloneDecision), &body)
     }
 
     /// Returns the same decision as a new draft.
     fn clone_order_again(&self, decision: Decision, start_id: Option<StartId>, nonce: u8) -> SignedOrder {
         let hostname = self.world.node.hostname.clone();
         let body = Body::CloneDecision(CloneDecision { hostname, decision, start_id });
-        let mut intent = self.world.intent(OrderKind::CloneDecision);
-        if let Terms::Once { nonce: other, .. } = &mut intent.terms {
+        let mut head = self.world.head(OrderKind::CloneDecision);
+        if let Terms::Once { nonce: other, .. } = &mut head.terms {
             *other = Nonce::from_bytes(&[nonce; 32]);
         }
-        self.sign(intent, &body)
+        self.sign(head, &body)
     }
 
-    fn sign(&self, intent: OrderHead, body: &Body) -> SignedOrder {
-        let draft = Draft::new(intent, body).unwrap();
+    fn sign(&self, head: OrderHead, body: &Body) -> SignedOrder {
+        let draft = Draft::new(head, body).unwrap();
         self.world.signed(&draft, vec![self.world.alice.sign(&draft)])
     }
 }
 
-fn open(scratch: &Scratch, state: &State, world: &OrderWorld) -> Owners {
+fn open_inbox(scratch: &Scratch, state: &StateDir, world: &OrderWorld) -> OrderInbox {
     let root = world.ca.root();
     // The newest bundle, as the identity reads it.
     let on_disk = state.read(StateFile::Bundle).unwrap();
     let on_disk = on_disk.and_then(|bytes| lucia_proto::base::json::from_slice::<SignedBundle>(&bytes, 65_536, 4).ok());
     let on_disk = on_disk.and_then(|signed| signed.verify(&root).ok());
-    let bundle = [Some(world.bundle.clone()), on_disk].into_iter().flatten().max_by_key(|held| held.bundle().version);
-    Owners::open(state, &scratch.root(), root, world.node.node_id.clone(), bundle)
+    let bundle =
+        [Some(world.bundle.clone()), on_disk].into_iter().flatten().max_by_key(|candidate| candidate.bundle().version);
+    OrderInbox::open(state, &scratch.root(), root, world.node.node_id.clone(), bundle)
 }
 
 #[test]
-fn the_first_roster_is_stored_with_an_empty_record_so_that_a_restart_loses_nothing() {
-    let mut door = Door::settled();
-    door.restart();
-    assert!(!door.owners.keys().is_partial);
+fn first_roster_is_stored_with_an_empty_record() {
+    let mut fixture = InboxFixture::ready();
+    fixture.restart();
+    assert!(!fixture.inbox.keys().is_partial);
 }
 
 #[test]
-fn a_refused_one_shot_order_is_remembered_and_a_refused_state_may_come_again() {
+fn refused_one_shot_is_remembered_but_state_is_not() {
     let world = OrderWorld::new(NOW);
     for (kind, remembered) in [(OrderKind::SshKey, false), (OrderKind::RemoveIdentity, true)] {
         let signed = world.order(kind);
-        let verified = signed.check(&world.checker(kind)).unwrap();
-        let after = Record::first().after(&signed, verified, |_| Err(NotDone::FormerStart), NOW);
+        let verified = signed.check(&world.check_context(kind)).unwrap();
+        let after = OrderRecord::empty().with_order(&signed, verified, |_| Err(OrderError::FormerStart), NOW);
         assert_eq!(after.err().unwrap().next.is_some(), remembered, "{kind:?}");
     }
 }
 
 #[test]
 fn a_policy_may_have_16_kib() {
-    assert_eq!([16_384, 16_385].map(|length| policy::edit::check(&"#".repeat(length)).is_ok()), [true, false]);
+    assert_eq!([16_384, 16_385].map(|length| policy::edit::validate(&"#".repeat(length)).is_ok()), [true, false]);
 }

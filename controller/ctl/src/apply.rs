@@ -1,10 +1,10 @@
 //! Applying to join the roster, using the one call that carries its own proof.
 
-use lucia_people::owner_api::Applied;
+use lucia_people::owner_api::ApplicationReceipt;
 use lucia_proto::orders::application::Application;
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::client::{Client, Me};
+use crate::client::{Client, OwnerIdentity};
 use crate::problem::{FAILED, Failure, problems};
 
 problems! {
@@ -17,8 +17,12 @@ problems! {
 }
 
 /// Submits the application. Fails if the reply has a code other than `own`.
-pub(crate) async fn apply(me: &Me, application: &Application, own: &VerificationCode) -> Result<Applied, Failure> {
-    let applied: Applied = Client::apply(me, application).await?;
+pub(crate) async fn apply(
+    me: &OwnerIdentity,
+    application: &Application,
+    own: &VerificationCode,
+) -> Result<ApplicationReceipt, Failure> {
+    let applied: ApplicationReceipt = Client::apply(me, application).await?;
     if applied.verification_code == *own {
         return Ok(applied);
     }

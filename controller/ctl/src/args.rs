@@ -2,8 +2,8 @@
 
 use clap::{Command, CommandFactory as _, Parser, ValueEnum};
 
-use crate::context::Place;
-use crate::verbs::Verbs;
+use crate::commands::Commands;
+use crate::context::ContextArgs;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -65,23 +65,23 @@ pub(crate) fn command() -> Command {
     };
     let sections = HEADINGS.map(section).concat();
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{sections}{styled}{EVERYWHERE}:{styled:#}\n{{options}}{{after-help}}"
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{sections}{styled}{GLOBAL_HEADING}:{styled:#}\n{{options}}{{after-help}}"
     );
     command.help_template(template)
 }
 
-const EVERYWHERE: &str = "Global options";
+const GLOBAL_HEADING: &str = "Global options";
 
 /// Command-line client for a Lucia controller: view the fleet and sign orders.
 #[derive(Debug, Parser)]
 #[command(name = "luciactl", version, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub(crate) struct Args {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) place: ContextArgs,
     /// Print results and errors as JSON.
     ///
     /// An error is one line on standard error: {"error":{"code","message","type","cure"}}.
-    #[arg(long, global = true, help_heading = EVERYWHERE)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) json: bool,
     /// Output format: table, wide (all columns, exact times) or json.
     #[arg(
@@ -92,23 +92,23 @@ pub(crate) struct Args {
         conflicts_with = "json",
         default_value = "table",
         hide_possible_values = true,
-        help_heading = EVERYWHERE
+        help_heading = GLOBAL_HEADING
     )]
-    pub(crate) output: Output,
+    pub(crate) output: OutputFormat,
     #[command(subcommand)]
-    pub(crate) verb: Verbs,
+    pub(crate) verb: Commands,
 }
 
 impl Args {
     /// Returns whether results and errors are printed as JSON.
-    pub(crate) fn in_json(&self) -> bool {
-        self.json || self.output == Output::Json
+    pub(crate) fn is_json(&self) -> bool {
+        self.json || self.output == OutputFormat::Json
     }
 }
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum OutputFormat {
     /// Tables that fit the terminal.
     Table,
     /// Tables with every column, however wide.
@@ -121,7 +121,7 @@ pub(crate) enum Output {
 mod tests {
     use super::*;
 
-    fn walk(command: &Command, name: &str, without: &mut Vec<String>) {
+    fn collect_missing_examples(command: &Command, name: &str, without: &mut Vec<String>) {
         let shown = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         let does = |line: &str| line.trim_start().contains(name);
         let example = shown.starts_with("Example") && shown.lines().skip(1).any(does);
@@ -129,7 +129,7 @@ mod tests {
             without.push(name.to_owned());
         }
         for verb in command.get_subcommands() {
-            walk(verb, &format!("{name} {}", verb.get_name()), without);
+            collect_missing_examples(verb, &format!("{name} {}", verb.get_name()), without);
         }
     }
 
@@ -149,23 +149,23 @@ mod tests {
     #[test]
     fn every_verb_shows_an_example() {
         let mut without = Vec::new();
-        walk(&Args::command(), "luciactl", &mut without);
+        collect_missing_examples(&Args::command(), "luciactl", &mut without);
         assert_eq!(without, [""; 0]);
     }
 
     /// Each example must parse as written, with values substituted for its uppercase placeholders.
     // spec: LC-96
     #[test]
-    fn every_example_is_taken() {
-        fn examples(command: &Command, all: &mut Vec<String>) {
+    fn every_example_parses() {
+        fn collect_examples(command: &Command, all: &mut Vec<String>) {
             let shown = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let lines =
                 shown.lines().map(str::trim).filter(|line| line.starts_with("luciactl ") && !line.contains('"'));
             all.extend(lines.take_while(|line| !line.ends_with(',')).map(str::to_owned));
-            command.get_subcommands().for_each(|verb| examples(verb, all));
+            command.get_subcommands().for_each(|verb| collect_examples(verb, all));
         }
         let mut all = Vec::new();
-        examples(&Args::command(), &mut all);
+        collect_examples(&Args::command(), &mut all);
         assert!(all.len() > 50, "{all:?}");
         let hex = "0".repeat(64);
         for example in all {

@@ -1,6 +1,6 @@
 //! Calls to the controller: over its Unix socket as the operator, or over TLS as an owner who signs each request.
 
-mod which_key;
+mod auth;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,21 +15,21 @@ use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
+use lucia_people::display;
 use lucia_people::history::HistoryView;
 use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
-use lucia_people::jobs::{AskForm, AskView, PROGRESS_WAIT_MAX, ProgressView, ResultView};
+use lucia_people::jobs::{PROGRESS_WAIT_MAX, ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::labels::{Labels, LabelsView};
-use lucia_people::name_order::name_key;
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::updates::UpdatesView;
-use lucia_people::words;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{DEVICES_MAX, JSON_DEPTH_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, MACHINES_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::asks::AskKind;
 use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderSignature;
 use lucia_proto::orders::owner::{OwnerId, PageOrigin};
 use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest, Target};
@@ -42,34 +42,34 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use crate::call::{CallError, strange};
+use crate::call_error::{CallError, malformed_response};
 use crate::files::{self, FileError, Secret};
-use crate::hostnames;
-use crate::patience;
-use crate::session_file::ReadOnlyState;
-use crate::signer::OwnerSigner;
+use crate::keys::session_file::ReadOnlyState;
+use crate::keys::signer::OwnerSigner;
+use crate::retry;
+use crate::select::hostnames;
 use crate::tls::Tls;
 
 /// The content of the owner note until the id is known.
-const ASKED: &str = "asked";
+const APPLIED_MARKER: &str = "asked";
 /// The extension of the note beside the key that holds the owner's id.
 const OWNER_NOTE: &str = "id";
 const OWNER_NOTE_MAX: usize = 64;
 /// How long a response may take beyond the requested wait.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An owner on this machine: the fleet, the key and the connection to the controller.
-pub(crate) struct Me {
+pub(crate) struct OwnerIdentity {
     /// The trusted root.
     pub(crate) root: Root,
     /// The id derived from this key. An owner's additional key uses that owner's id instead.
-    own: OwnerId,
+    key_id: OwnerId,
     /// The owner of this key in the roster, once known.
-    known: OnceLock<OwnerId>,
+    roster_id: OnceLock<OwnerId>,
     /// The roster, once this run has fetched and verified it.
     pub(crate) roster: OnceLock<VerifiedRoster>,
     /// Whether this key has applied to join the roster.
-    asked: bool,
+    has_applied: bool,
     pub(crate) key: OwnerSigner,
     read_only: Mutex<ReadOnlyState>,
     /// The key's file.
@@ -79,7 +79,7 @@ pub(crate) struct Me {
     challenge: Mutex<Option<Challenge>>,
 }
 
-impl Me {
+impl OwnerIdentity {
     /// Sets up the owner of `key` for this controller. `file` is the key's file.
     ///
     /// # Errors
@@ -92,17 +92,17 @@ impl Me {
         read_only: ReadOnlyState,
     ) -> Result<Self, CallError> {
         let (tls, file) = (Tls::new(controller, &root)?, file.to_owned());
-        let own = OwnerId::of(&key.public().fingerprint());
+        let own = OwnerId::from_first_key(&key.public().fingerprint());
         // An unreadable note counts as missing, so the key is treated as its owner's first.
         let note = files::read(&file.with_extension(OWNER_NOTE), OWNER_NOTE_MAX, Secret::Yes).ok();
         let owner = note.as_ref().and_then(|text| text.trim().parse::<OwnerId>().ok());
-        let (asked, known) = (note.is_some(), owner.map(OnceLock::from).unwrap_or_default());
+        let (has_applied, known) = (note.is_some(), owner.map(OnceLock::from).unwrap_or_default());
         let read_only = Mutex::new(read_only);
         Ok(Self {
-            own,
-            known,
+            key_id: own,
+            roster_id: known,
             roster: OnceLock::new(),
-            asked,
+            has_applied,
             root,
             key,
             read_only,
@@ -114,32 +114,36 @@ impl Me {
 
     /// Returns the owner id used in requests and orders.
     pub(crate) fn id(&self) -> &OwnerId {
-        self.known.get().unwrap_or(&self.own)
+        self.roster_id.get().unwrap_or(&self.key_id)
     }
 
     /// Returns whether this key has applied but has not been seen in the roster yet.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.asked && self.known.get().is_none()
+    pub(crate) fn is_awaiting_approval(&self) -> bool {
+        self.has_applied && self.roster_id.get().is_none()
     }
 
     /// Records that this key has applied. It may be an existing owner's additional key.
     ///
     /// # Errors
     /// If the note cannot be written.
-    pub(crate) fn note_asked(&self) -> Result<(), FileError> {
-        if self.known.get().is_some() { Ok(()) } else { files::replace(&self.note(OWNER_NOTE), ASKED) }
+    pub(crate) fn record_application(&self) -> Result<(), FileError> {
+        if self.roster_id.get().is_some() {
+            Ok(())
+        } else {
+            files::replace(&self.note_path(OWNER_NOTE), APPLIED_MARKER)
+        }
     }
 
     /// Records the owner of this key in the roster.
     ///
     /// # Errors
     /// If the note cannot be written.
-    pub(crate) fn note_owner(&self, owner: &OwnerId) -> Result<(), FileError> {
-        if self.known.get() == Some(owner) {
+    pub(crate) fn record_owner(&self, owner: &OwnerId) -> Result<(), FileError> {
+        if self.roster_id.get() == Some(owner) {
             return Ok(());
         }
-        files::replace(&self.note(OWNER_NOTE), owner.as_str())?;
-        let _ = self.known.set(owner.clone());
+        files::replace(&self.note_path(OWNER_NOTE), owner.as_str())?;
+        let _ = self.roster_id.set(owner.clone());
         Ok(())
     }
 
@@ -149,11 +153,11 @@ impl Me {
     }
 
     /// Returns the path of a note, which is stored beside the key.
-    pub(crate) fn note(&self, what: &str) -> PathBuf {
+    pub(crate) fn note_path(&self, what: &str) -> PathBuf {
         self.file.with_extension(what)
     }
 
-    async fn proof(
+    async fn proof_header(
         &self,
         call: &Call,
         owner: &OwnerId,
@@ -166,14 +170,14 @@ impl Me {
             target: call.target.clone(),
             body_sha256: Digest::of(call.body.as_bytes()),
         };
-        let challenge = in_time(self.next()).await?;
-        Ok(OwnerProof::try_sign(json::to_string(&request).map_err(strange)?, &challenge, key)?.to_header())
+        let challenge = with_timeout(self.next_challenge()).await?;
+        Ok(OwnerProof::try_sign(json::to_string(&request).map_err(malformed_response)?, &challenge, key)?.to_header())
     }
 
-    async fn once(&self, call: &Call, proof: Option<String>) -> Result<HttpReply, CallError> {
+    async fn send_once(&self, call: &Call, proof: Option<String>) -> Result<HttpReply, CallError> {
         let stream = self.tls.connect().await?;
         let closed = || self.tls.address.unreachable(std::io::ErrorKind::ConnectionAborted.into());
-        let answer = exchange(stream, call.message(&self.tls.address.authority(), proof)?, closed).await?;
+        let answer = exchange(stream, call.to_request(&self.tls.address.authority(), proof)?, closed).await?;
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
             *self.challenge.lock().await = Some(next.challenge());
@@ -183,35 +187,35 @@ impl Me {
 
     /// Returns the command that root runs on a server to join this fleet.
     pub(crate) fn join_line(&self) -> String {
-        words::join_line(&self.tls.address.authority(), self.fleet())
+        display::join_command(&self.tls.address.authority(), self.fleet())
     }
 
     /// Returns the challenge to sign: the one from the last response, or a new one.
-    async fn next(&self) -> Result<Challenge, CallError> {
+    async fn next_challenge(&self) -> Result<Challenge, CallError> {
         if let Some(challenge) = self.challenge.lock().await.take() {
             return Ok(challenge);
         }
-        let answer = self.once(&Call::new(PeopleCall::Challenge, &"", "")?, None).await?;
+        let answer = self.send_once(&Call::new(PeopleCall::Challenge, &"", "")?, None).await?;
         // Discard the extra challenge from the response's header.
         *self.challenge.lock().await = None;
-        answer.read()
+        answer.parse_json()
     }
 
     /// Signing may wait for a person, so only the exchanges have a deadline.
-    async fn signed(
+    async fn send_signed(
         &self,
         call: &Call,
         owner: &OwnerId,
         key: &impl Signer<Error = CallError>,
     ) -> Result<HttpReply, CallError> {
-        let proof = self.proof(call, owner, key).await?;
-        let answer = in_time(self.once(call, Some(proof))).await?;
+        let proof = self.proof_header(call, owner, key).await?;
+        let answer = with_timeout(self.send_once(call, Some(proof))).await?;
         if !answer.is_refused(Code::ChallengeRefused) {
             return Ok(answer);
         }
         // The challenge expired or predates the controller's start. Retry once with a new one.
-        let proof = self.proof(call, owner, key).await?;
-        in_time(self.once(call, Some(proof))).await
+        let proof = self.proof_header(call, owner, key).await?;
+        with_timeout(self.send_once(call, Some(proof))).await
     }
 }
 
@@ -220,12 +224,12 @@ pub(crate) enum Client {
     /// Over the socket, as the operator.
     Socket(PathBuf),
     /// Over TLS, as an owner.
-    Owner(Box<Me>),
+    Owner(Box<OwnerIdentity>),
 }
 
 impl Client {
     /// Returns the calling owner; `None` over the socket.
-    pub(crate) fn me(&self) -> Option<&Me> {
+    pub(crate) fn identity(&self) -> Option<&OwnerIdentity> {
         match self {
             Self::Socket(_) => None,
             Self::Owner(me) => Some(me),
@@ -234,7 +238,7 @@ impl Client {
 
     /// Makes a call without a body. `at` is the id or code in its path, or empty if it has neither.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: PeopleCall, at: &dyn Display) -> Result<T, CallError> {
-        self.send(Call::new(call, at, "")?).await?.read()
+        self.send(Call::new(call, at, "")?).await?.parse_json()
     }
 
     /// Makes a call with a body.
@@ -244,61 +248,61 @@ impl Client {
         at: &dyn Display,
         form: &F,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, at, "")?.with(form)?).await?.read()
+        self.send(Call::new(call, at, "")?.with_body(form)?).await?.parse_json()
     }
 
     /// Fetches the page of a list that follows `last`.
-    pub(crate) async fn after<T: DeserializeOwned>(
+    pub(crate) async fn page_after<T: DeserializeOwned>(
         &self,
         call: PeopleCall,
         last: &dyn Display,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, &"", &format!("?after={last}"))?).await?.read()
+        self.send(Call::new(call, &"", &format!("?after={last}"))?).await?.parse_json()
     }
 
     /// Fetches every node, page by page.
     pub(crate) async fn nodes(&self) -> Result<NodesView, CallError> {
         let mut all: NodesView = self.call(PeopleCall::Nodes, &"").await?;
         // No controller has more pages than this, so reject one that keeps going.
-        for _ in 0..DEVICES_MAX {
+        for _ in 0..MACHINES_MAX {
             let Some(last) = all.next.take() else {
-                all.nodes.sort_by_cached_key(|node| name_key(node.hostname.as_str()));
-                if let Some(me) = self.me() {
+                all.nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
+                if let Some(me) = self.identity() {
                     hostnames::remember(&me.file, &all.nodes);
                 }
                 return Ok(all);
             };
-            let mut part: NodesView = self.after(PeopleCall::Nodes, &last).await?;
+            let mut part: NodesView = self.page_after(PeopleCall::Nodes, &last).await?;
             if part.nodes.iter().any(|node| node.hostname <= last)
                 || part.next.as_ref().is_some_and(|next| *next <= last)
             {
-                return Err(strange("the list of nodes repeats"));
+                return Err(malformed_response("the list of nodes repeats"));
             }
             all.nodes.append(&mut part.nodes);
             all.next = part.next;
         }
-        Err(strange("the list of nodes never ends"))
+        Err(malformed_response("the list of nodes never ends"))
     }
 
     /// Fetches every node's agent.
     pub(crate) async fn agents(&self) -> Result<Vec<AgentLine>, CallError> {
         let mut all: AgentsView = self.call(PeopleCall::Agents, &"").await?;
         while let Some(last) = all.next {
-            let part: AgentsView = self.after(PeopleCall::Agents, &last).await?;
+            let part: AgentsView = self.page_after(PeopleCall::Agents, &last).await?;
             if part.next.as_ref().is_some_and(|next| *next <= last) {
-                return Err(strange("the list of agents repeats"));
+                return Err(malformed_response("the list of agents repeats"));
             }
             all.agents.extend(part.agents);
             all.next = part.next;
         }
-        all.agents.sort_by_cached_key(|agent| name_key(agent.hostname.as_str()));
+        all.agents.sort_by_cached_key(|agent| natural_sort_key(agent.hostname.as_str()));
         Ok(all.agents)
     }
 
     /// Fetches the events after `after`. With `wait`, waits up to 25 s for one.
     pub(crate) async fn events<T: DeserializeOwned>(&self, after: u64, wait: bool) -> Result<T, CallError> {
         let wait = if wait { EVENTS_WAIT_MAX.as_secs() } else { 0 };
-        self.after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
+        self.page_after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
     }
 
     /// Fetches the labels of each node that has any.
@@ -315,26 +319,28 @@ impl Client {
         known: Option<u64>,
     ) -> Result<ProgressView, CallError> {
         let query = known.map(|version| format!("?after={version}&wait={}", PROGRESS_WAIT_MAX.as_secs()));
-        self.send(Call::new(PeopleCall::Progress, code, &query.unwrap_or_default())?).await?.read()
+        self.send(Call::new(PeopleCall::Progress, code, &query.unwrap_or_default())?).await?.parse_json()
     }
 
     /// Fetches the result of an order on one node.
     pub(crate) async fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, CallError> {
-        let target = PeopleCall::result_path(code, node).parse().map_err(strange)?;
-        self.send(Call { row: PeopleCall::JobResult, method: Method::Get, target, body: String::new() }).await?.read()
+        let target = PeopleCall::result_path(code, node).parse().map_err(malformed_response)?;
+        self.send(Call { row: PeopleCall::JobResult, method: Method::Get, target, body: String::new() })
+            .await?
+            .parse_json()
     }
 
     /// Queries a node. `pick` extracts the member that answers this kind.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn query<T>(
         &self,
         node: &NodeId,
-        kind: AskKind,
+        kind: QueryKind,
         body: &impl Serialize,
-        pick: fn(AskView) -> Option<T>,
+        pick: fn(QueryView) -> Option<T>,
     ) -> Result<T, CallError> {
-        let form = AskForm { kind, body: json::to_string(body).map_err(strange)? };
+        let form = QueryForm { kind, body: json::to_string(body).map_err(malformed_response)? };
         let view = self.post(PeopleCall::Ask, node, &form).await.map_err(CallError::or_too_old)?;
-        pick(view).ok_or_else(|| strange("it answers a different request"))
+        pick(view).ok_or_else(|| malformed_response("it answers a different request"))
     }
 
     /// Fetches the updates of every node, worst first.
@@ -345,22 +351,22 @@ impl Client {
     /// Fetches a node's usage since `from`, in at most `points` points.
     pub(crate) async fn history(&self, node: &NodeId, from: UnixTime, points: usize) -> Result<HistoryView, CallError> {
         let call = Call::new(PeopleCall::History, node, &format!("?after={}&limit={points}", from.secs()))?;
-        self.send(call).await?.read().map_err(CallError::or_too_old)
+        self.send(call).await?.parse_json().map_err(CallError::or_too_old)
     }
 
     /// Submits a signature.
     pub(crate) async fn sign(&self, code: &VerificationCode, signature: &OrderSignature) -> Result<(), CallError> {
-        self.send(Call::new(PeopleCall::Sign, code, "")?.with(signature)?).await?.done()
+        self.send(Call::new(PeopleCall::Sign, code, "")?.with_body(signature)?).await?.check_status()
     }
 
     /// Discards an order.
     pub(crate) async fn discard(&self, code: &VerificationCode) -> Result<(), CallError> {
-        self.send(Call::new(PeopleCall::DropDraft, code, "")?).await?.done()
+        self.send(Call::new(PeopleCall::DropDraft, code, "")?).await?.check_status()
     }
 
     /// Applies to become an owner. This is the one call that carries its own proof.
-    pub(crate) async fn apply<F: Serialize, T: DeserializeOwned>(me: &Me, form: &F) -> Result<T, CallError> {
-        in_time(me.once(&Call::new(PeopleCall::Apply, &"", "")?.with(form)?, None)).await?.read()
+    pub(crate) async fn apply<F: Serialize, T: DeserializeOwned>(me: &OwnerIdentity, form: &F) -> Result<T, CallError> {
+        with_timeout(me.send_once(&Call::new(PeopleCall::Apply, &"", "")?.with_body(form)?, None)).await?.parse_json()
     }
 
     /// Sends a call. A rate-limited call had no effect, so it is retried after a pause.
@@ -368,19 +374,19 @@ impl Client {
         let mut waited = Duration::ZERO;
         loop {
             let answer = match self {
-                Self::Socket(path) => in_time(over_socket(path, &call)).await,
-                Self::Owner(me) => me.authorized(&call).await,
+                Self::Socket(path) => with_timeout(send_over_socket(path, &call)).await,
+                Self::Owner(me) => me.send_authorized(&call).await,
             }?;
-            let Some(pause) = patience::pause(answer.status, &answer.headers, waited) else { return Ok(answer) };
-            patience::say_once();
+            let Some(pause) = retry::retry_delay(answer.status, &answer.headers, waited) else { return Ok(answer) };
+            retry::warn_rate_limited();
             tokio::time::sleep(pause).await;
             waited += pause;
         }
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
-    tokio::time::timeout(PATIENCE + EVENTS_WAIT_MAX, answer).await.map_err(|_| CallError::Silent)?
+async fn with_timeout<T>(answer: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    tokio::time::timeout(RESPONSE_TIMEOUT + EVENTS_WAIT_MAX, answer).await.map_err(|_| CallError::Silent)?
 }
 
 struct Call {
@@ -393,20 +399,20 @@ struct Call {
 
 impl Call {
     fn new(call: PeopleCall, at: &dyn Display, query: &str) -> Result<Self, CallError> {
-        let method = Method::of_word(call.method()).ok_or_else(|| strange(call.method()))?;
+        let method = Method::from_name(call.method()).ok_or_else(|| malformed_response(call.method()))?;
         Ok(Self {
             row: call,
             method,
-            target: (call.path_for(&at) + query).parse().map_err(strange)?,
+            target: (call.path_for(&at) + query).parse().map_err(malformed_response)?,
             body: String::new(),
         })
     }
 
-    fn with(self, form: &impl Serialize) -> Result<Self, CallError> {
-        Ok(Self { body: json::to_string(form).map_err(strange)?, ..self })
+    fn with_body(self, form: &impl Serialize) -> Result<Self, CallError> {
+        Ok(Self { body: json::to_string(form).map_err(malformed_response)?, ..self })
     }
 
-    fn message(&self, host: &str, proof: Option<String>) -> Result<Request<Full<Bytes>>, CallError> {
+    fn to_request(&self, host: &str, proof: Option<String>) -> Result<Request<Full<Bytes>>, CallError> {
         let mut request = Request::builder().method(self.method.as_str()).uri(self.target.as_str());
         request = request.header(header::HOST, host).header(header::ACCEPT, "application/json");
         request = request.header(header::USER_AGENT, concat!("luciactl/", env!("CARGO_PKG_VERSION")));
@@ -416,7 +422,7 @@ impl Call {
         if let Some(proof) = proof {
             request = request.header(OWNER_PROOF_HEADER, proof);
         }
-        request.body(Full::from(self.body.clone())).map_err(strange)
+        request.body(Full::from(self.body.clone())).map_err(malformed_response)
     }
 }
 
@@ -427,12 +433,12 @@ struct HttpReply {
 }
 
 impl HttpReply {
-    fn read<T: DeserializeOwned>(&self) -> Result<T, CallError> {
-        self.done()?;
-        json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX).map_err(strange)
+    fn parse_json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
+        self.check_status()?;
+        json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX).map_err(malformed_response)
     }
 
-    fn done(&self) -> Result<(), CallError> {
+    fn check_status(&self) -> Result<(), CallError> {
         if self.status.is_success() {
             return Ok(());
         }
@@ -441,14 +447,14 @@ impl HttpReply {
     }
 
     fn is_refused(&self, code: Code) -> bool {
-        self.done().is_err_and(|error| error.code() == Some(code))
+        self.check_status().is_err_and(|error| error.code() == Some(code))
     }
 }
 
-async fn over_socket(path: &Path, call: &Call) -> Result<HttpReply, CallError> {
+async fn send_over_socket(path: &Path, call: &Call) -> Result<HttpReply, CallError> {
     let unreachable = |err| CallError::NoSocket(path.to_owned(), err);
     let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-    exchange(stream, call.message("localhost", None)?, || CallError::Closed).await
+    exchange(stream, call.to_request("localhost", None)?, || CallError::Closed).await
 }
 
 async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send>(
@@ -461,7 +467,8 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send>(
         let response = sender.send_request(request).await.map_err(|_| closed())?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, HOST_ANSWER_MAX).collect().await;
-        let body = body.map_err(|error| if error.is::<hyper::Error>() { closed() } else { strange(error) })?;
+        let body =
+            body.map_err(|error| if error.is::<hyper::Error>() { closed() } else { malformed_response(error) })?;
         Ok(HttpReply { status: head.status, headers: head.headers, body: body.to_bytes() })
     };
     // The connection must be polled for the response to arrive. It ends once the sender is dropped.

@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::checked_text;
 use lucia_proto::orders::owner::{OwnerName, PageOrigin};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ checked_text! {
 problems! {
     /// Why no context can be used.
     pub(crate) enum ContextError {
-        File(error: FileError) = error.code(), CONFIG, ["cannot use the contexts file: {error}"], ["{}", error.cure()];
+        File(error: FileError) = error.code(), CONFIG, ["cannot use the contexts file: {error}"], ["{}", error.hint()];
         Malformed(file: String, why: String) = "context_invalid", CONFIG, ["{file}: {why}"],
             ["fix the file, or move it away and run luciactl login again"];
         Neither(file: String, name: ContextName) = "context_invalid", CONFIG,
@@ -65,7 +65,7 @@ problems! {
 
 /// Which controller, and as whom.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct ContextArgs {
     /// Use this controller socket [default without a context: /run/lucia/controller.sock].
     #[arg(long, global = true, help_heading = "Global options", value_name = "PATH", conflicts_with = "context")]
     pub(crate) socket: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub(crate) struct OwnerContext {
 /// One context as stored in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Entry {
+pub(crate) struct ContextEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) socket: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,7 +120,7 @@ pub(crate) struct Contexts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<ContextName>,
     #[serde(default)]
-    pub(crate) contexts: BTreeMap<ContextName, Entry>,
+    pub(crate) contexts: BTreeMap<ContextName, ContextEntry>,
 }
 
 /// The contexts file and its path.
@@ -135,22 +135,24 @@ impl Config {
     ///
     /// # Errors
     /// If the file exists but cannot be trusted or read.
-    pub(crate) fn load(place: &Place) -> Result<Self, ContextError> {
+    pub(crate) fn load(place: &ContextArgs) -> Result<Self, ContextError> {
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-        let asked = place.config.clone().or_else(|| from("LUCIACTL_CONFIG").map(PathBuf::from));
-        let path = asked.or_else(|| usual(from("XDG_CONFIG_HOME"), from("HOME"))).ok_or(ContextError::NoHome)?;
+        let explicit = place.config.clone().or_else(|| from("LUCIACTL_CONFIG").map(PathBuf::from));
+        let path = explicit
+            .or_else(|| default_config_path(from("XDG_CONFIG_HOME"), from("HOME")))
+            .ok_or(ContextError::NoHome)?;
         Self::read(path)
     }
 
     fn read(path: PathBuf) -> Result<Self, ContextError> {
-        let Some(text) = files::find(&path, CONFIG_MAX).map_err(ContextError::File)? else {
+        let Some(text) = files::read_optional(&path, CONFIG_MAX).map_err(ContextError::File)? else {
             return Ok(Self { path, contexts: Contexts::default() });
         };
         if let Some(parent) = parent(&path) {
-            files::checked_directory(parent).map_err(ContextError::File)?;
+            files::check_directory(parent).map_err(ContextError::File)?;
         }
         let contexts: Contexts = toml::from_str(&text)
-            .map_err(|error| ContextError::Malformed(files::name(&path), shown(error.message())))?;
+            .map_err(|error| ContextError::Malformed(files::display_path(&path), escape(error.message())))?;
         Ok(Self { path, contexts })
     }
 
@@ -172,7 +174,7 @@ impl Config {
             (None, Some(controller), Some(root), Some(name), Some(key)) => {
                 Ok(Context::Owner(OwnerContext { controller, root: home.join(root), name, key: home.join(key) }))
             }
-            _ => Err(ContextError::Neither(files::name(&self.path), name.clone())),
+            _ => Err(ContextError::Neither(files::display_path(&self.path), name.clone())),
         }
     }
 
@@ -182,14 +184,14 @@ impl Config {
     /// If it cannot be written.
     pub(crate) fn save(&self) -> Result<(), ContextError> {
         let text = toml::to_string(&self.contexts).map_err(|error| ContextError::Write(error.to_string()))?;
-        files::directory(self.home()).map_err(ContextError::File)?;
+        files::ensure_private_directory(self.home()).map_err(ContextError::File)?;
         files::replace(&self.path, &text).map_err(ContextError::File)
     }
 }
 
 /// Resolves `place` to the socket it names, the context it names, the current context or the default socket, in that
 /// order.
-pub(crate) fn chosen(place: &Place) -> Result<(Option<ContextName>, Context), ContextError> {
+pub(crate) fn resolve(place: &ContextArgs) -> Result<(Option<ContextName>, Context), ContextError> {
     if let Some(socket) = &place.socket {
         return Ok((None, Context::Socket(socket.clone())));
     }
@@ -205,7 +207,7 @@ pub(crate) fn chosen(place: &Place) -> Result<(Option<ContextName>, Context), Co
 }
 
 /// Returns `$XDG_CONFIG_HOME/lucia/luciactl.toml`, falling back to `~/.config`. Relative paths are ignored.
-fn usual(xdg: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
+fn default_config_path(xdg: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
     let absolute = |value: OsString| Some(PathBuf::from(value)).filter(|path| path.is_absolute());
     let config = xdg.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".config")))?;
     Some(config.join("lucia/luciactl.toml"))
@@ -217,7 +219,7 @@ mod tests {
 
     // spec: LC-1
     #[test]
-    fn the_file_is_where_the_environment_says() {
+    fn config_path_follows_the_environment() {
         for (xdg, home, want) in [
             (Some("/x"), Some("/h"), Some("/x/lucia/luciactl.toml")),
             (None, Some("/h"), Some("/h/.config/lucia/luciactl.toml")),
@@ -225,13 +227,17 @@ mod tests {
             (Some("x"), Some("h"), None),
             (None, None, None),
         ] {
-            assert_eq!(usual(xdg.map(Into::into), home.map(Into::into)), want.map(PathBuf::from), "{xdg:?} {home:?}");
+            assert_eq!(
+                default_config_path(xdg.map(Into::into), home.map(Into::into)),
+                want.map(PathBuf::from),
+                "{xdg:?} {home:?}"
+            );
         }
     }
 
     // spec: LC-1
     #[test]
-    fn a_context_is_a_socket_or_an_owners_and_nothing_between() {
+    fn context_is_either_a_socket_or_an_owner() {
         let owner = r#"controller = "https://controller.test:8443"
             root = "home/root.pem"
             name = "alice"

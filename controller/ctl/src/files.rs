@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -28,24 +28,24 @@ const OTHERS_WRITE: u32 = 0o022;
 problems! {
     /// Why a file cannot be used.
     pub(crate) enum FileError {
-        Io(path: PathBuf, source: io::Error) = "", FAILED, ["{}: {source}", name(path)];
-        Kind(path: PathBuf) = "file_irregular", FAILED, ["{} is not a regular file", name(path)], ["replace it with the actual file"];
-        Owner(path: PathBuf) = "file_foreign", FAILED, ["{} belongs to another user", name(path)],
+        Io(path: PathBuf, source: io::Error) = "", FAILED, ["{}: {source}", display_path(path)];
+        Kind(path: PathBuf) = "file_irregular", FAILED, ["{} is not a regular file", display_path(path)], ["replace it with the actual file"];
+        Owner(path: PathBuf) = "file_foreign", FAILED, ["{} belongs to another user", display_path(path)],
             ["run luciactl as that user, or use a file of your own"];
         Mode(path: PathBuf, mode: u32, what: &'static str, right: &'static str) = "file_mode", FAILED,
-            ["{} has mode {mode:04o}, which lets other users {what} it", name(path)], ["run chmod {right} {}", name(path)];
-        TooLong(path: PathBuf, max: usize) = "file_too_long", FAILED, ["{} is larger than {max} bytes", name(path)],
+            ["{} has mode {mode:04o}, which lets other users {what} it", display_path(path)], ["run chmod {right} {}", display_path(path)];
+        TooLong(path: PathBuf, max: usize) = "file_too_long", FAILED, ["{} is larger than {max} bytes", display_path(path)],
             ["check that it is the right file"];
         Newer(path: PathBuf, found: u64) = "file_newer", FAILED,
-            ["{} has format {found}, but this luciactl reads only format 1", name(path)], ["upgrade luciactl"];
-        Note(path: PathBuf) = "", FAILED, ["{} is corrupt or was not written by luciactl", name(path)], ["remove it if you are sure that no one has tampered with it"];
-        Text(path: PathBuf) = "file_not_text", FAILED, ["{} is not a UTF-8 text file", name(path)];
+            ["{} has format {found}, but this luciactl reads only format 1", display_path(path)], ["upgrade luciactl"];
+        Note(path: PathBuf) = "", FAILED, ["{} is corrupt or was not written by luciactl", display_path(path)], ["remove it if you are sure that no one has tampered with it"];
+        Text(path: PathBuf) = "file_not_text", FAILED, ["{} is not a UTF-8 text file", display_path(path)];
     }
 }
 
 /// Formats a path for display.
-pub(crate) fn name(path: &Path) -> String {
-    shown(&path.to_string_lossy())
+pub(crate) fn display_path(path: &Path) -> String {
+    escape(&path.to_string_lossy())
 }
 
 /// Returns a file's directory; `None` for a bare name.
@@ -60,34 +60,39 @@ impl FileError {
 }
 
 /// The write lock of a directory. The kernel releases it when the process exits, even after a crash.
-pub(crate) struct Turn {
+pub(crate) struct DirectoryLock {
     directory: PathBuf,
     _lock: File,
 }
 
-impl Turn {
+impl DirectoryLock {
     /// Waits for the write lock of the directory that contains `path`.
     ///
     /// # Errors
     /// If the lock cannot be created or acquired.
-    pub(crate) fn beside(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn acquire_for(path: &Path) -> Result<Self, FileError> {
         let directory = parent(path).unwrap_or_else(|| Path::new(".")).to_owned();
         // A run by another user may have left a lock file that we cannot open.
         let failed = |source| FileError::Io(directory.join(LOCK), source);
-        let mut how = OpenOptions::new();
-        how.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let lock = how.custom_flags(nix::libc::O_NOFOLLOW).open(directory.join(LOCK)).map_err(failed)?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let lock = options.custom_flags(nix::libc::O_NOFOLLOW).open(directory.join(LOCK)).map_err(failed)?;
         lock.lock().map_err(failed)?;
         Ok(Self { directory, _lock: lock })
     }
 
     /// Stores a JSON note for later runs, replacing the previous one.
-    pub(crate) fn note(&self, path: &Path, value: &impl Serialize) -> Result<(), FileError> {
+    pub(crate) fn write_note(&self, path: &Path, value: &impl Serialize) -> Result<(), FileError> {
         let text = json::to_string(value).map_err(|_| FileError::Note(path.to_owned()))?;
-        self.whole(path, &text, |from, to| std::fs::rename(from, to))
+        self.write_atomically(path, &text, |from, to| std::fs::rename(from, to))
     }
 
-    fn whole(&self, path: &Path, text: &str, put: fn(&Path, &Path) -> io::Result<()>) -> Result<(), FileError> {
+    fn write_atomically(
+        &self,
+        path: &Path,
+        text: &str,
+        put: fn(&Path, &Path) -> io::Result<()>,
+    ) -> Result<(), FileError> {
         let failed = |source| FileError::Io(path.to_owned(), source);
         let beside = path.with_added_extension("new");
         match std::fs::remove_file(&beside) {
@@ -126,7 +131,7 @@ pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, Fi
     if !found.is_file() {
         return Err(FileError::Kind(path.to_owned()));
     }
-    narrow(path, &found, secret)?;
+    check_permissions(path, &found, secret)?;
     let mut text = Vec::new();
     if file.take(max as u64 + 1).read_to_end(&mut text).map_err(failed)? > max {
         return Err(FileError::TooLong(path.to_owned(), max));
@@ -138,7 +143,7 @@ pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, Fi
 ///
 /// # Errors
 /// As [`read`].
-pub(crate) fn find(path: &Path, max: usize) -> Result<Option<String>, FileError> {
+pub(crate) fn read_optional(path: &Path, max: usize) -> Result<Option<String>, FileError> {
     match read(path, max, Secret::Yes) {
         Err(error) if error.is_missing() => Ok(None),
         found => {
@@ -149,21 +154,21 @@ pub(crate) fn find(path: &Path, max: usize) -> Result<Option<String>, FileError>
 }
 
 /// Reads the JSON note of an earlier run, if there is one.
-pub(crate) fn noted<T: DeserializeOwned>(path: &Path, max: usize) -> Result<Option<T>, FileError> {
+pub(crate) fn read_note<T: DeserializeOwned>(path: &Path, max: usize) -> Result<Option<T>, FileError> {
     let read = |text: String| json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|_| FileError::Note(path.to_owned()));
-    find(path, max)?.map(read).transpose()
+    read_optional(path, max)?.map(read).transpose()
 }
 
 /// Reads the first line of `path`, which may be a file or an inherited descriptor.
 ///
 /// # Errors
 /// If it cannot be read, or is a file that others can read.
-pub(crate) fn first_line(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
+pub(crate) fn read_first_line(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     let file = File::open(path).map_err(failed)?;
     let found = file.metadata().map_err(failed)?;
     if found.is_file() {
-        narrow(path, &found, Secret::Yes)?;
+        check_permissions(path, &found, Secret::Yes)?;
     }
     // Allocate up front, because reallocating would leave copies of the secret behind.
     let mut text = zeroize::Zeroizing::new(String::with_capacity(max + 2));
@@ -177,19 +182,19 @@ pub(crate) fn first_line(path: &Path, max: usize) -> Result<zeroize::Zeroizing<S
 ///
 /// # Errors
 /// If it cannot be created, belongs to another user, or is writable by others.
-pub(crate) fn directory(path: &Path) -> Result<(), FileError> {
+pub(crate) fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
-    checked_directory(path)
+    check_directory(path)
 }
 
 /// Checks a directory that must exist.
 ///
 /// # Errors
 /// If it is missing, belongs to another user, or is writable by others.
-pub(crate) fn checked_directory(path: &Path) -> Result<(), FileError> {
+pub(crate) fn check_directory(path: &Path) -> Result<(), FileError> {
     let found = std::fs::metadata(path).map_err(|source| FileError::Io(path.to_owned(), source))?;
-    narrow(path, &found, Secret::No)
+    check_permissions(path, &found, Secret::No)
 }
 
 /// Creates a new file.
@@ -197,7 +202,7 @@ pub(crate) fn checked_directory(path: &Path) -> Result<(), FileError> {
 /// # Errors
 /// If it exists or cannot be written.
 pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
-    Turn::beside(path)?.whole(path, text, |from, to| {
+    DirectoryLock::acquire_for(path)?.write_atomically(path, text, |from, to| {
         // Unlike a rename, a link fails if the target exists, so a key is never overwritten.
         std::fs::hard_link(from, to)?;
         std::fs::remove_file(from)
@@ -209,19 +214,19 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
 /// # Errors
 /// If it cannot be written.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    Turn::beside(path)?.whole(path, text, |from, to| std::fs::rename(from, to))
+    DirectoryLock::acquire_for(path)?.write_atomically(path, text, |from, to| std::fs::rename(from, to))
 }
 
 /// Checks that it belongs to us or to root, and is closed to others.
-fn narrow(path: &Path, found: &Metadata, secret: Secret) -> Result<(), FileError> {
+fn check_permissions(path: &Path, found: &Metadata, secret: Secret) -> Result<(), FileError> {
     if found.uid() != 0 && found.uid() != nix::unistd::geteuid().as_raw() {
         return Err(FileError::Owner(path.to_owned()));
     }
     let mode = found.mode() & 0o7777;
-    let (mask, what, cure) = match secret {
+    let (mask, what, safe_mode) = match secret {
         Secret::Yes => (OTHERS, "read or write", "600"),
         Secret::No if found.is_dir() => (OTHERS_WRITE, "write in", "700"),
         Secret::No => (OTHERS_WRITE, "write", "644"),
     };
-    if mode & mask == 0 { Ok(()) } else { Err(FileError::Mode(path.to_owned(), mode, what, cure)) }
+    if mode & mask == 0 { Ok(()) } else { Err(FileError::Mode(path.to_owned(), mode, what, safe_mode)) }
 }

@@ -1,46 +1,28 @@
 //! `luciactl`, the controller's command-line client. The operator uses the Unix socket. Owners use TLS from their own
 //! machine, with a key that never leaves it.
 //!
-//! `verbs` has one file per noun, with its arguments, call, output and errors. Below that, `context` selects the
-//! controller and identity, `session` opens them, and `client` and `tls` make the calls. `order` and `sign` draft and
-//! sign orders, `table` and `text` format output, and `problem` defines what all errors share.
+//! `commands` has one file per noun, with its arguments, call, output and errors. Below that, `context` selects the
+//! controller and identity, `session` opens them, `keys` signs, and `client` and `tls` make the calls. `select` finds
+//! nodes, `orders` drafts and signs orders, `output` formats, and `problem` defines what all errors share.
 
 mod apply;
 mod args;
-mod call;
-mod choose;
+mod call_error;
 mod client;
-mod confirmed;
+mod commands;
 mod context;
 mod files;
-mod find;
-mod fingerprint;
-mod follow;
-mod given;
-mod happened;
-mod hostnames;
-mod names;
-mod nodes_named;
+mod input;
+mod keys;
 mod old_spellings;
-mod order;
-mod owner_key;
-mod passphrase;
-mod patience;
-mod prefix;
+mod orders;
+mod output;
 mod problem;
-mod rollout;
+mod retry;
 mod roster;
+mod select;
 mod session;
-mod session_file;
-mod sign;
-mod signer;
-mod spinner;
-mod ssh_agent;
-mod table;
-mod tell;
-mod text;
 mod tls;
-mod verbs;
 
 use std::io::ErrorKind;
 use std::process::ExitCode;
@@ -48,14 +30,14 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use lucia_daemon::exit;
 
-use crate::args::{Args, Output};
+use crate::args::{Args, OutputFormat};
+use crate::output::{Output, TerminalError};
 use crate::problem::Failure;
-use crate::session::At;
-use crate::tell::{AskError, Out};
+use crate::session::Invocation;
 
 fn main() -> ExitCode {
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
-    let _ = lucia_daemon::process::protect();
+    let _ = lucia_daemon::process::harden();
     let command = args::command();
     let line = old_spellings::translate(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
@@ -65,35 +47,35 @@ fn main() -> ExitCode {
             if error.use_stderr()
                 && std::env::args().any(|word| matches!(word.as_str(), "--json" | "--output=json" | "-ojson")) =>
         {
-            tell::error_in_json("usage", &error.to_string(), None);
+            output::print_json_error("usage", &error.to_string(), None);
             return exit::USAGE.into();
         }
-        Err(error) => return exit::unparsed(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
-    let json = args.in_json();
+    let json = args.is_json();
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if json {
-                tell::error_in_json(failure.code(), &failure.sentence(), failure.cure().as_deref());
+                output::print_json_error(failure.code(), &failure.message(), failure.hint().as_deref());
             } else {
-                tell::note(&format!("luciactl: {}", failure.sentence()));
+                output::note(&format!("luciactl: {}", failure.message()));
             }
-            failure.exit().into()
+            failure.exit_status().into()
         }
     }
 }
 
 fn run(args: Args) -> Result<(), Failure> {
-    let out = Out::new(args.in_json(), args.output == Output::Wide);
-    let at = At { place: args.place, out, command: args::command() };
+    let out = Output::new(args.is_json(), args.output == OutputFormat::Wide);
+    let at = Invocation { place: args.place, out, command: args::command() };
     if out.json {
-        spinner::turn_off();
+        output::spinner::turn_off();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
-    match runtime.map_err(AskError::Start)?.block_on(spinner::around(args.verb.run(&at))) {
+    match runtime.map_err(TerminalError::Start)?.block_on(output::spinner::with_spinner(args.verb.run(&at))) {
         // `luciactl nodes events --follow | head` has seen enough.
-        Err(failure) if matches!(failure.as_a(), Some(AskError::Output(error)) if error.kind() == ErrorKind::BrokenPipe) => {
+        Err(failure) if matches!(failure.downcast_ref(), Some(TerminalError::Output(error)) if error.kind() == ErrorKind::BrokenPipe) => {
             Ok(())
         }
         result => result,

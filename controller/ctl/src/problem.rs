@@ -19,17 +19,17 @@ pub(crate) trait Problem: Any + Debug + Display {
     /// Returns the machine-readable code; empty if the exit status is enough.
     fn code(&self) -> &'static str;
 
-    fn exit(&self) -> u8;
+    fn exit_status(&self) -> u8;
 
     /// Returns the fix; empty if the message is enough. A fix that starts with a capital letter goes on its own line.
-    fn cure(&self) -> String;
+    fn hint(&self) -> String;
 }
 
-/// Defines a table of problems: `Variant(member: Type) = code, exit status, [text], [cure];`. The last two are
+/// Defines a table of problems: `Variant(member: Type) = code, exit status, [text], [hint];`. The last two are
 /// `format!` arguments.
 macro_rules! problems {
     ($(#[$meta:meta])* $vis:vis enum $name:ident {
-        $($variant:ident $(($($member:ident: $type:ty),+))? = $code:expr, $exit:expr, [$($text:tt)+] $(, [$($cure:tt)+])?;)+
+        $($variant:ident $(($($member:ident: $type:ty),+))? = $code:expr, $exit:expr, [$($text:tt)+] $(, [$($hint:tt)+])?;)+
     }) => {
         $(#[$meta])*
         #[derive(Debug)]
@@ -42,29 +42,29 @@ macro_rules! problems {
             }
         }
 
-        #[allow(unused_variables, reason = "nor a code, nor a cure")]
+        #[allow(unused_variables, reason = "nor a code, nor a hint")]
         impl $crate::problem::Problem for $name {
             fn code(&self) -> &'static str {
                 match self { $(Self::$variant $(($($member),+))? => $code),+ }
             }
 
-            fn exit(&self) -> u8 {
+            fn exit_status(&self) -> u8 {
                 match self { $(Self::$variant $(($($member),+))? => $exit),+ }
             }
 
-            fn cure(&self) -> String {
-                match self { $(Self::$variant $(($($member),+))? => problems!(@cure $($($cure)+)?)),+ }
+            fn hint(&self) -> String {
+                match self { $(Self::$variant $(($($member),+))? => problems!(@hint $($($hint)+)?)),+ }
             }
         }
     };
-    (@cure) => { String::new() };
-    (@cure $($cure:tt)+) => { format!($($cure)+) };
+    (@hint) => { String::new() };
+    (@hint $($hint:tt)+) => { format!($($hint)+) };
 }
 pub(crate) use problems;
 
 /// How far an order got if it failed after it was shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum SigningOutcome {
     /// Nothing was signed.
     Unsigned,
     /// It was signed, but the signature was not sent.
@@ -72,12 +72,12 @@ pub(crate) enum Ending {
     /// It was signed, but the controller did not respond.
     Unanswered(VerificationCode),
     /// The controller refused the signature.
-    NotTaken(VerificationCode),
+    Rejected(VerificationCode),
 }
 
-impl Ending {
+impl SigningOutcome {
     /// Returns the line to print below the error, and the command to run.
-    fn words(&self) -> (&'static str, String) {
+    fn describe(&self) -> (&'static str, String) {
         match self {
             Self::Unsigned => ("Nothing was signed.", String::new()),
             Self::Unsent(code) => ("The order was signed but not sent:", format!("run luciactl sign {code} again.")),
@@ -85,7 +85,7 @@ impl Ending {
                 "The order was signed, but the signature may not have arrived:",
                 format!("run luciactl sign {code} again to check."),
             ),
-            Self::NotTaken(code) => (
+            Self::Rejected(code) => (
                 "The order was signed, but the controller rejected the signature.",
                 format!("After fixing that, run: luciactl sign {code}"),
             ),
@@ -97,40 +97,40 @@ impl Ending {
 #[derive(Debug)]
 pub(crate) struct Failure {
     problem: Box<dyn Problem>,
-    ending: Option<Ending>,
+    outcome: Option<SigningOutcome>,
 }
 
 impl<P: Problem> From<P> for Failure {
     fn from(problem: P) -> Self {
-        Self { problem: Box::new(problem), ending: None }
+        Self { problem: Box::new(problem), outcome: None }
     }
 }
 
 impl Failure {
     /// Returns the human-readable message.
-    pub(crate) fn sentence(&self) -> String {
-        let (problem, cure) = (&self.problem, self.problem.cure());
-        let mut sentence = match cure.chars().next() {
+    pub(crate) fn message(&self) -> String {
+        let (problem, hint) = (&self.problem, self.problem.hint());
+        let mut sentence = match hint.chars().next() {
             None => problem.to_string(),
-            Some(first) if first.is_uppercase() => format!("{problem}\n{cure}"),
-            Some(_) => format!("{problem}; {cure}"),
+            Some(first) if first.is_uppercase() => format!("{problem}\n{hint}"),
+            Some(_) => format!("{problem}; {hint}"),
         };
-        if let Some(ending) = &self.ending {
-            let (what, cure) = ending.words();
-            sentence.push_str(format!("\n{what} {cure}").trim_end());
+        if let Some(outcome) = &self.outcome {
+            let (what, hint) = outcome.describe();
+            sentence.push_str(format!("\n{what} {hint}").trim_end());
         }
         sentence
     }
 
     /// Returns the fix, if one is known.
-    pub(crate) fn cure(&self) -> Option<String> {
-        let ending = self.ending.as_ref().map(|ending| ending.words().1);
-        [ending.unwrap_or_default(), self.problem.cure()].into_iter().find(|cure| !cure.is_empty())
+    pub(crate) fn hint(&self) -> Option<String> {
+        let outcome = self.outcome.as_ref().map(|outcome| outcome.describe().1);
+        [outcome.unwrap_or_default(), self.problem.hint()].into_iter().find(|hint| !hint.is_empty())
     }
 
     /// Returns the machine-readable code: the controller's for a refusal, otherwise ours.
     pub(crate) fn code(&self) -> &'static str {
-        match (self.problem.code(), self.exit()) {
+        match (self.problem.code(), self.exit_status()) {
             ("", USAGE) => "usage",
             ("", UNAVAILABLE) => "unreachable",
             ("", CONFIG) => "config",
@@ -139,28 +139,28 @@ impl Failure {
         }
     }
 
-    pub(crate) fn exit(&self) -> u8 {
-        self.problem.exit()
+    pub(crate) fn exit_status(&self) -> u8 {
+        self.problem.exit_status()
     }
 
     /// Downcasts the problem to `P`.
-    pub(crate) fn as_a<P: Problem>(&self) -> Option<&P> {
+    pub(crate) fn downcast_ref<P: Problem>(&self) -> Option<&P> {
         (&*self.problem as &dyn Any).downcast_ref()
     }
 
     /// Records how far the order got, unless that is already recorded.
-    pub(crate) fn ended(self, ending: Ending) -> Self {
-        Self { ending: self.ending.or(Some(ending)), ..self }
+    pub(crate) fn with_outcome(self, outcome: SigningOutcome) -> Self {
+        Self { outcome: self.outcome.or(Some(outcome)), ..self }
     }
 
     /// Records that the order was shown but not signed.
     pub(crate) fn unsigned(self) -> Self {
-        if self.code() == NOT_CONFIRMED { self } else { self.ended(Ending::Unsigned) }
+        if self.code() == NOT_CONFIRMED { self } else { self.with_outcome(SigningOutcome::Unsigned) }
     }
 
     /// Returns whether the order was signed before the failure.
     pub(crate) const fn is_signed(&self) -> bool {
-        !matches!(self.ending, None | Some(Ending::Unsigned))
+        !matches!(self.outcome, None | Some(SigningOutcome::Unsigned))
     }
 }
 

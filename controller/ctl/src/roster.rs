@@ -9,7 +9,7 @@ use lucia_people::owner_api::RosterView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
-use lucia_proto::base::text::{chain, shown};
+use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::orders::lists::ListError;
 use lucia_proto::orders::owner::{Owner, OwnerId, OwnerName, Role};
 use lucia_proto::orders::roster::{self, Roster, RosterError, TakenRoster, VerifiedRoster};
@@ -18,8 +18,8 @@ use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, Me};
-use crate::files::{self, FileError, Turn};
+use crate::client::{Client, OwnerIdentity};
+use crate::files::{self, DirectoryLock, FileError};
 use crate::problem::{FAILED, Failure, REFUSED, problems};
 
 /// A mark holds a version, a hash and the signer, in about 230 bytes.
@@ -38,16 +38,16 @@ problems! {
             ["upgrade lucia-controller"];
         Bundle(why: BundleError) = "bundle_invalid", FAILED,
             ["cannot verify the roster: {}. The controller is compromised, or this context has another fleet's \
-                 root certificate", chain(why)];
-        OldBundle(why: BundleError, note: String) = old_bundle(why), FAILED,
+                 root certificate", error_chain(why)];
+        OldBundle(why: BundleError, note: String) = old_bundle_code(why), FAILED,
             ["cannot verify the roster: {why}. An outdated bundle could make a retired worker key valid again."],
             ["Make sure the controller has the current bundle (see lucia-enrollment-worker status). If the fleet \
-                 was restored from a backup, remove {}", shown(note)];
-        Roster(why: RosterError) = refused(why), FAILED,
-            ["cannot verify the roster: {}. It was modified, or a newer one is being withheld", shown(&chain(why))];
-        Mark(error: FileError) = "", FAILED, ["cannot record the latest version seen: {error}"], ["{}", error.cure()];
+                 was restored from a backup, remove {}", escape(note)];
+        Roster(why: RosterError) = roster_error_code(why), FAILED,
+            ["cannot verify the roster: {}. It was modified, or a newer one is being withheld", escape(&error_chain(why))];
+        Mark(error: FileError) = "", FAILED, ["cannot record the latest version seen: {error}"], ["{}", error.hint()];
         Strange(why: String) = "", FAILED, ["cannot parse the roster ({why})"], ["check that luciactl and the controller have the same version"];
-        List(why: ListError) = "", FAILED, ["{}", shown(&chain(why))];
+        List(why: ListError) = "", FAILED, ["{}", escape(&error_chain(why))];
         NotIn = "not_in_roster", REFUSED, ["nothing was done: this context's key is not in the roster."],
             ["Run luciactl login again and approve the key on the worker's host, or use another context (see \
                  luciactl account context list)"];
@@ -60,11 +60,11 @@ problems! {
     }
 }
 
-const fn old_bundle(why: &BundleError) -> &'static str {
+const fn old_bundle_code(why: &BundleError) -> &'static str {
     if matches!(why, BundleError::Conflict { .. }) { "bundle_conflict" } else { "bundle_older" }
 }
 
-const fn refused(why: &RosterError) -> &'static str {
+const fn roster_error_code(why: &RosterError) -> &'static str {
     match why {
         RosterError::Signature => "roster_signature_invalid",
         RosterError::OtherFleet(_) => "other_fleet",
@@ -74,12 +74,12 @@ const fn refused(why: &RosterError) -> &'static str {
     }
 }
 
-/// Fetches the roster, once per run, and verifies it with [`newest`].
-pub(crate) async fn ask(client: &Client, me: &Me) -> Result<VerifiedRoster, Failure> {
+/// Fetches the roster, once per run, and verifies it with [`verify_newest`].
+pub(crate) async fn fetch(client: &Client, me: &OwnerIdentity) -> Result<VerifiedRoster, Failure> {
     if let Some(seen) = me.roster.get() {
         return Ok(seen.clone());
     }
-    let roster = newest(&client.call(PeopleCall::Roster, &"").await?, me)?;
+    let roster = verify_newest(&client.call(PeopleCall::Roster, &"").await?, me)?;
     Ok(me.roster.get_or_init(|| roster).clone())
 }
 
@@ -87,29 +87,33 @@ pub(crate) type OwnerNames = BTreeMap<OwnerId, OwnerName>;
 
 /// Returns the names of the roster's owners, unless `of` is empty. Failures to fetch or verify them are ignored, so
 /// that the list is still shown.
-pub(crate) async fn names(client: &Client, of: impl Iterator<Item = &OwnerId>) -> OwnerNames {
+pub(crate) async fn owner_names(client: &Client, of: impl Iterator<Item = &OwnerId>) -> OwnerNames {
     if of.count() == 0 {
         return OwnerNames::new();
     }
-    let owners = to_show(client).await.map(|roster| roster.owners).unwrap_or_default();
+    let owners = fetch_for_display(client).await.map(|roster| roster.owners).unwrap_or_default();
     owners.into_iter().map(|owner| (owner.id, owner.name)).collect()
 }
 
 /// Returns the roster if its policy and this key's role allow signing each of `kinds`. Call this before showing an
 /// order, so that the user does not confirm it in vain.
-pub(crate) async fn signer(client: &Client, me: &Me, kinds: &[OrderKind]) -> Result<VerifiedRoster, Failure> {
-    let roster = ask(client, me).await?;
-    let (owner, _) = roster.caller(&me.key.public().fingerprint()).ok_or(RosterProblem::NotIn)?;
+pub(crate) async fn require_signer(
+    client: &Client,
+    me: &OwnerIdentity,
+    kinds: &[OrderKind],
+) -> Result<VerifiedRoster, Failure> {
+    let roster = fetch(client, me).await?;
+    let (owner, _) = roster.find_owner_key(&me.key.public().fingerprint()).ok_or(RosterProblem::NotIn)?;
     match owner.role {
         Role::Owner => (),
         Role::Viewer => return Err(RosterProblem::Viewer(owner.name.clone()).into()),
     }
-    kinds.iter().try_for_each(|kind| may_order(&roster, *kind))?;
+    kinds.iter().try_for_each(|kind| check_policy(&roster, *kind))?;
     Ok(roster)
 }
 
 /// Checks that the policy allows this kind of order.
-pub(crate) fn may_order(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), RosterProblem> {
+pub(crate) fn check_policy(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), RosterProblem> {
     match roster.policy().rule(kind) {
         Rule::Allow | Rule::TwoOwners => Ok(()),
         Rule::Forbid => Err(RosterProblem::Forbidden(kind)),
@@ -117,33 +121,38 @@ pub(crate) fn may_order(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), 
 }
 
 /// Verifies the roster, checks that neither it nor its bundle is older than one seen before, and records both.
-pub(crate) fn newest(view: &RosterView, me: &Me) -> Result<VerifiedRoster, RosterProblem> {
+pub(crate) fn verify_newest(view: &RosterView, me: &OwnerIdentity) -> Result<VerifiedRoster, RosterProblem> {
     let signed = view.roster.as_ref().ok_or(RosterProblem::None)?;
     let bundle = view.bundle.as_ref().ok_or(RosterProblem::NoBundle)?;
-    let bundle = newest_bundle(bundle, me)?;
+    let bundle = verify_newest_bundle(bundle, me)?;
     let roster = signed.verify(&bundle, &me.fleet()).map_err(RosterProblem::Roster)?;
-    advance(&note(me, NOTE), Some(me.note(NOTE)), &roster.taken(), |held: Option<&TakenRoster>| {
-        roster::accept(held, roster.clone(), &bundle).map(drop).map_err(RosterProblem::Roster)
-    })?;
-    if let Some((owner, _)) = roster.caller(&me.key.public().fingerprint()) {
-        me.note_owner(&owner.id).map_err(RosterProblem::Mark)?;
+    advance_mark(
+        &fleet_note_path(me, NOTE),
+        Some(me.note_path(NOTE)),
+        &roster.high_water_mark(),
+        |current: Option<&TakenRoster>| {
+            roster::accept(current, roster.clone(), &bundle).map(drop).map_err(RosterProblem::Roster)
+        },
+    )?;
+    if let Some((owner, _)) = roster.find_owner_key(&me.key.public().fingerprint()) {
+        me.record_owner(&owner.id).map_err(RosterProblem::Mark)?;
     }
     Ok(roster)
 }
 
 /// Returns this key's owner in the roster; `None` also if there is no roster yet.
-pub(crate) fn entry(view: &RosterView, me: &Me) -> Result<Option<Owner>, RosterProblem> {
-    let roster = view.roster.is_some().then(|| newest(view, me)).transpose()?;
-    Ok(roster.and_then(|roster| Some(roster.caller(&me.key.public().fingerprint())?.0.clone())))
+pub(crate) fn own_entry(view: &RosterView, me: &OwnerIdentity) -> Result<Option<Owner>, RosterProblem> {
+    let roster = view.roster.is_some().then(|| verify_newest(view, me)).transpose()?;
+    Ok(roster.and_then(|roster| Some(roster.find_owner_key(&me.key.public().fingerprint())?.0.clone())))
 }
 
 /// Verifies a bundle, checks that it is not older than one seen before, and records it. The root signed it, so it is
 /// valid regardless of what accompanies it.
-pub(crate) fn newest_bundle(signed: &SignedBundle, me: &Me) -> Result<VerifiedBundle, RosterProblem> {
+pub(crate) fn verify_newest_bundle(signed: &SignedBundle, me: &OwnerIdentity) -> Result<VerifiedBundle, RosterProblem> {
     let bundle = signed.verify(&me.root).map_err(RosterProblem::Bundle)?;
-    let (file, offered) = (note(me, BUNDLE_NOTE), BundleMark::of(&bundle));
-    advance(&file, None, &offered, |held| {
-        let taken = held.map_or(Ok(()), |held| held.takes(&offered));
+    let (file, offered) = (fleet_note_path(me, BUNDLE_NOTE), BundleMark::from_bundle(&bundle));
+    advance_mark(&file, None, &offered, |current| {
+        let taken = current.map_or(Ok(()), |current| current.check_successor(&offered));
         taken.map_err(|why| RosterProblem::OldBundle(why, file.to_string_lossy().into_owned()))
     })?;
     Ok(bundle)
@@ -159,12 +168,12 @@ struct BundleMark {
 }
 
 impl BundleMark {
-    fn of(bundle: &VerifiedBundle) -> Self {
+    fn from_bundle(bundle: &VerifiedBundle) -> Self {
         Self { version: bundle.bundle().version, sha256: Digest::of(bundle.signed().parts().payload()) }
     }
 
     /// Accepts a higher version, or the identical bundle.
-    fn takes(&self, offered: &Self) -> Result<(), BundleError> {
+    fn check_successor(&self, offered: &Self) -> Result<(), BundleError> {
         if offered.version < self.version {
             Err(BundleError::Older { current: self.version, offered: offered.version })
         } else if offered.version == self.version && offered.sha256 != self.sha256 {
@@ -176,40 +185,40 @@ impl BundleMark {
 }
 
 /// Returns the path of a mark beside the key. Each fleet has its own, so that two fleets can share a key.
-pub(crate) fn note(me: &Me, what: &str) -> PathBuf {
+pub(crate) fn fleet_note_path(me: &OwnerIdentity, what: &str) -> PathBuf {
     let fleet: String = me.fleet().to_string().chars().take(16).collect();
-    me.note(&format!("{what}-{fleet}"))
+    me.note_path(&format!("{what}-{fleet}"))
 }
 
 /// Records `offered` if `accepts` allows it to replace the current mark. A concurrent run checks against what the first
 /// one recorded, so a mark never moves backward.
-pub(crate) fn advance<M: Serialize + DeserializeOwned + PartialEq>(
+pub(crate) fn advance_mark<M: Serialize + DeserializeOwned + PartialEq>(
     file: &Path,
     former: Option<PathBuf>,
     offered: &M,
     mut accepts: impl FnMut(Option<&M>) -> Result<(), RosterProblem>,
 ) -> Result<(), RosterProblem> {
-    let mark = |file: &Path| files::noted::<M>(file, MARK_MAX).map_err(RosterProblem::Mark);
-    let mut is_noted = |held: Option<M>| accepts(held.as_ref()).map(|()| held.as_ref() == Some(offered));
+    let mark = |file: &Path| files::read_note::<M>(file, MARK_MAX).map_err(RosterProblem::Mark);
+    let mut is_noted = |current: Option<M>| accepts(current.as_ref()).map(|()| current.as_ref() == Some(offered));
     // Most runs see nothing new and need no lock.
     if is_noted(mark(file)?)? {
         return Ok(());
     }
-    let turn = Turn::beside(file).map_err(RosterProblem::Mark)?;
+    let lock = DirectoryLock::acquire_for(file).map_err(RosterProblem::Mark)?;
     is_noted(match (mark(file)?, former) {
         (None, Some(former)) => mark(&former)?,
-        (held, _) => held,
+        (current, _) => current,
     })?;
-    turn.note(file, offered).map_err(RosterProblem::Mark)
+    lock.write_note(file, offered).map_err(RosterProblem::Mark)
 }
 
 /// Fetches the roster for display. It is verified for an owner, but not on the controller's host, which has no root to
 /// verify it with.
-pub(crate) async fn to_show(client: &Client) -> Result<Roster, Failure> {
-    if let Some(me) = client.me() {
-        return Ok(ask(client, me).await?.roster().clone());
+pub(crate) async fn fetch_for_display(client: &Client) -> Result<Roster, Failure> {
+    if let Some(me) = client.identity() {
+        return Ok(fetch(client, me).await?.roster().clone());
     }
     let signed = client.call::<RosterView>(PeopleCall::Roster, &"").await?.roster.ok_or(RosterProblem::None)?;
     let roster = json::from_slice(signed.parts().payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX);
-    Ok(roster.map_err(|error| RosterProblem::Strange(shown(&error.to_string())))?)
+    Ok(roster.map_err(|error| RosterProblem::Strange(escape(&error.to_string())))?)
 }

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_daemon::reach::{Reach, Unreached};
-use lucia_daemon::tls::{Failure, FetchRootError, failure, fetch_root, trusting_for_http};
+use lucia_daemon::dial::{ConnectError, Dialer};
+use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, fetch_root, http_client_config};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::owner::PageOrigin;
 use lucia_proto::pki::chain::Root;
@@ -16,10 +16,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::call::CallError;
+use crate::call_error::CallError;
 
 /// The timeout for connecting and the handshake, across all addresses.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A controller's address, and the name that its certificate must have.
 pub(crate) struct Address {
@@ -52,14 +52,15 @@ impl Address {
     }
 
     async fn connect<S>(&self, handshake: impl AsyncFn(TcpStream) -> io::Result<S>) -> Result<S, CallError> {
-        let connected = Reach::new(&self.host, self.port).connect(CONNECT, async |_, tcp| handshake(tcp).await).await;
+        let connected =
+            Dialer::new(&self.host, self.port).connect(CONNECT_TIMEOUT, async |_, tcp| handshake(tcp).await).await;
         connected.map_err(|unreached| match unreached {
-            Unreached::Late => self.unreachable(io::ErrorKind::TimedOut.into()),
-            Unreached::Name(source) | Unreached::Closed { source, .. } => self.unreachable(source),
-            Unreached::Unusable { error, .. } => match failure(&error) {
-                Failure::Time => CallError::Clock(self.authority()),
-                Failure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
-                Failure::Protocol | Failure::Connection => self.unreachable(error),
+            ConnectError::TimedOut => self.unreachable(io::ErrorKind::TimedOut.into()),
+            ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => self.unreachable(source),
+            ConnectError::Unusable { error, .. } => match classify_error(&error) {
+                TlsFailure::Time => CallError::Clock(self.authority()),
+                TlsFailure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
+                TlsFailure::Protocol | TlsFailure::Connection => self.unreachable(error),
             },
         })
     }
@@ -78,7 +79,7 @@ pub(crate) struct Tls {
 impl Tls {
     /// Creates a connector that trusts only `root`.
     pub(crate) fn new(controller: &PageOrigin, root: &Root) -> Result<Self, CallError> {
-        let config = trusting_for_http(root).map_err(|error| CallError::Root(error.to_string()))?;
+        let config = http_client_config(root).map_err(|error| CallError::Root(error.to_string()))?;
         Ok(Self { address: Address::new(controller)?, connector: TlsConnector::from(Arc::new(config)) })
     }
 

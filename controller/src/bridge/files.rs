@@ -2,48 +2,50 @@
 
 use lucia_durable::{DirError, FileName, FileRules, Loaded, Owner, PrivateDir};
 
-use crate::refusal::{Refusal, chain};
-use crate::store::layout::{Responses, SHARED_FILE, name};
+use crate::refusal::{Refusal, error_chain};
+use crate::store::layout::{ResponseDir, SHARED_FILE, file_name};
 
 /// A directory that the controller owns. Every failure here is `persistence_failed`.
 #[derive(Debug)]
 pub(super) struct Outbox(pub(super) PrivateDir);
 
 impl Outbox {
-    /// Removes leftovers of a crash, scanning at most `most` entries.
-    pub(super) fn clean(&self, most: usize) -> Result<(), Refusal> {
-        self.0.remove_leftovers(most).map(drop).map_err(Refusal::persistence)
+    /// Removes leftovers of a crash, scanning at most `max_entries` entries.
+    pub(super) fn remove_leftovers(&self, max_entries: usize) -> Result<(), Refusal> {
+        self.0.remove_leftovers(max_entries).map(drop).map_err(Refusal::persistence)
     }
 
-    pub(super) fn list(&self, most: usize) -> Result<Vec<FileName>, Refusal> {
-        Ok(self.0.list(most).map_err(Refusal::persistence)?.names)
+    pub(super) fn list(&self, max_entries: usize) -> Result<Vec<FileName>, Refusal> {
+        Ok(self.0.list(max_entries).map_err(Refusal::persistence)?.names)
     }
 
     pub(super) fn read(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        let (file, max) = (name(file).map_err(Refusal::persistence)?, u64::try_from(max).unwrap_or(u64::MAX));
+        let (file, max) = (file_name(file).map_err(Refusal::persistence)?, u64::try_from(max).unwrap_or(u64::MAX));
         let rules = FileRules { mode: SHARED_FILE, owner: Owner::Us };
         self.0.read(&file, max, rules).map(Loaded::found).map_err(Refusal::persistence)
     }
 
     pub(super) fn write(&self, file: &str, bytes: &[u8]) -> Result<(), Refusal> {
-        self.0.replace(&name(file).map_err(Refusal::persistence)?, bytes, SHARED_FILE).map_err(Refusal::persistence)
+        self.0
+            .replace(&file_name(file).map_err(Refusal::persistence)?, bytes, SHARED_FILE)
+            .map_err(Refusal::persistence)
     }
 
     /// Removes a file if it exists.
     pub(super) fn remove(&self, file: &str) -> Result<(), Refusal> {
-        self.0.remove(&name(file).map_err(Refusal::persistence)?).map(drop).map_err(Refusal::persistence)
+        self.0.remove(&file_name(file).map_err(Refusal::persistence)?).map(drop).map_err(Refusal::persistence)
     }
 }
 
 /// An open directory that the worker owns.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct AnswerDir {
     pub(super) dir: PrivateDir,
     owner: Owner,
 }
 
-impl Answers {
-    pub(super) fn open(responses: &Responses) -> Result<Self, DirError> {
+impl AnswerDir {
+    pub(super) fn open(responses: &ResponseDir) -> Result<Self, DirError> {
         Ok(Self { dir: PrivateDir::open(&responses.path, responses.rules)?, owner: responses.rules.owner })
     }
 
@@ -52,8 +54,9 @@ impl Answers {
     /// # Errors
     /// Why it cannot be read, for the log.
     pub(crate) fn read(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, String> {
-        let (file, max) = (name(file).map_err(|error| chain(&error))?, u64::try_from(max).unwrap_or(u64::MAX));
+        let (file, max) =
+            (file_name(file).map_err(|error| error_chain(&error))?, u64::try_from(max).unwrap_or(u64::MAX));
         let rules = FileRules { mode: SHARED_FILE, owner: self.owner };
-        self.dir.read(&file, max, rules).map(Loaded::found).map_err(|error| chain(&error))
+        self.dir.read(&file, max, rules).map(Loaded::found).map_err(|error| error_chain(&error))
     }
 }

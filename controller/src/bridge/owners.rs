@@ -6,45 +6,45 @@
 use std::collections::BTreeSet;
 
 use lucia_durable::{DirError, PrivateDir};
-use lucia_proto::base::limits::{APPLICATIONS_MAX, DEVICES_MAX, DRAFTS_MAX};
+use lucia_proto::base::limits::{APPLICATIONS_MAX, DRAFTS_MAX, MACHINES_MAX};
 use lucia_proto::files::owner_queue::OwnerFile;
 
-use super::files::{Answers, Outbox};
+use super::files::{AnswerDir, Outbox};
 use crate::refusal::Refusal;
-use crate::store::layout::Responses;
+use crate::store::layout::ResponseDir;
 
 /// Maximum entries scanned in one directory: a question for each node, and every draft.
-const ENTRIES_MAX: usize = 2 * (DEVICES_MAX + DRAFTS_MAX + APPLICATIONS_MAX);
+const ENTRIES_MAX: usize = 2 * (MACHINES_MAX + DRAFTS_MAX + APPLICATIONS_MAX);
 
 /// The two directories. Callers serialise their calls.
 #[derive(Debug)]
 pub(crate) struct OwnerQueue {
     requests: Outbox,
-    responses: Responses,
+    responses: ResponseDir,
 }
 
 impl OwnerQueue {
-    pub(crate) const fn new(requests: PrivateDir, responses: Responses) -> Self {
+    pub(crate) const fn new(requests: PrivateDir, responses: ResponseDir) -> Self {
         Self { requests: Outbox(requests), responses }
     }
 
     /// Removes leftovers of a crash from the controller's directory.
-    pub(crate) fn clean(&self) -> Result<(), Refusal> {
-        self.requests.clean(ENTRIES_MAX)
+    pub(crate) fn remove_leftovers(&self) -> Result<(), Refusal> {
+        self.requests.remove_leftovers(ENTRIES_MAX)
     }
 
     /// Lists the queued requests.
-    pub(crate) fn requests(&self) -> Result<BTreeSet<OwnerFile>, Refusal> {
-        Ok(self.requests.list(ENTRIES_MAX)?.iter().filter_map(|file| OwnerFile::of_name(file.as_str())).collect())
+    pub(crate) fn list_requests(&self) -> Result<BTreeSet<OwnerFile>, Refusal> {
+        Ok(self.requests.list(ENTRIES_MAX)?.iter().filter_map(|file| OwnerFile::from_name(file.as_str())).collect())
     }
 
     /// Reads a queued request.
-    pub(crate) fn request(&self, file: &OwnerFile, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
+    pub(crate) fn read_request(&self, file: &OwnerFile, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
         self.requests.read(&file.name(), max)
     }
 
     /// Writes a request.
-    pub(crate) fn ask(&self, file: &OwnerFile, bytes: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn write_request(&self, file: &OwnerFile, bytes: &[u8]) -> Result<(), Refusal> {
         self.requests.write(&file.name(), bytes)
     }
 
@@ -57,15 +57,15 @@ impl OwnerQueue {
     ///
     /// # Errors
     /// An older worker has not created it, or it cannot be trusted.
-    pub(crate) fn answers(&self) -> Result<Answers, DirError> {
-        Answers::open(&self.responses)
+    pub(crate) fn open_answers(&self) -> Result<AnswerDir, DirError> {
+        AnswerDir::open(&self.responses)
     }
 }
 
-impl Answers {
+impl AnswerDir {
     /// Lists the answers in the directory.
     pub(crate) fn owner_files(&self) -> BTreeSet<OwnerFile> {
         let names = self.dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
-        names.iter().filter_map(|file| OwnerFile::of_name(file.as_str())).collect()
+        names.iter().filter_map(|file| OwnerFile::from_name(file.as_str())).collect()
     }
 }

@@ -6,7 +6,7 @@ use lucia_durable::{FileName, PrivateDir};
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
-use lucia_proto::base::limits::{ANSWER_FILE_MAX, DEVICES_MAX, QUEUE_FILE_MAX};
+use lucia_proto::base::limits::{ANSWER_FILE_MAX, MACHINES_MAX, QUEUE_FILE_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::SignedAnswer;
@@ -15,30 +15,30 @@ use lucia_proto::node::enrollment::{
 };
 use lucia_proto::pki::key::Fingerprint;
 
-use super::files::{Answers, Outbox};
+use super::files::{AnswerDir, Outbox};
 use super::worker;
-use crate::refusal::{Refusal, chain};
-use crate::store::layout::{Responses, file_of, id_of};
+use crate::refusal::{Refusal, error_chain};
+use crate::store::layout::{ResponseDir, file_of, id_of};
 
 /// An unanswered request expires after this long. Asking again then creates a new one.
 const REQUEST_LIFETIME: std::time::Duration = std::time::Duration::from_secs(10 * 60);
 /// An answered request can be collected for this much longer. A waiting node may back off for up to 15 minutes, and
 /// would wait forever if its answer were gone by then.
-const COLLECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(50 * 60);
+const COLLECTION_WINDOW: std::time::Duration = std::time::Duration::from_secs(50 * 60);
 /// The controller's own request.
 const ENDPOINT: &str = "endpoint.json";
 
 /// The directories of the queue. Callers serialise their calls.
 #[derive(Debug)]
-pub(crate) struct Queue {
+pub(crate) struct EnrollmentQueue {
     requests: Outbox,
     removals: Outbox,
-    responses: Responses,
+    responses: ResponseDir,
 }
 
 /// A node's certificate request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct CertificateRequest {
     pub(crate) node_id: NodeId,
     pub(crate) task_id: TaskId,
     pub(crate) hostname: Hostname,
@@ -62,42 +62,42 @@ pub(crate) struct QueuedRequest {
 
 /// How to handle a request, given the one already queued.
 #[derive(Debug, PartialEq, Eq)]
-enum Decision {
+enum QueueDecision {
     /// No request is queued, or it has expired: write this one.
-    Ask,
+    Submit,
     /// The same request is queued: check for its answer.
     Wait,
     /// A different request is still open. Holds the first field that differs.
     Refuse(&'static str),
 }
 
-fn decide(there: Option<&EnrollmentRequest>, wanted: &Wanted, now: UnixTime) -> Decision {
-    match there.filter(|there| there.expires_at > now) {
-        None => Decision::Ask,
-        Some(there) if wanted.is_renamed && there.hostname != wanted.hostname => Decision::Ask,
-        Some(there) => difference(there, wanted).map_or(Decision::Wait, Decision::Refuse),
+fn decide(existing: Option<&EnrollmentRequest>, desired: &CertificateRequest, now: UnixTime) -> QueueDecision {
+    match existing.filter(|existing| existing.expires_at > now) {
+        None => QueueDecision::Submit,
+        Some(existing) if desired.is_renamed && existing.hostname != desired.hostname => QueueDecision::Submit,
+        Some(existing) => first_differing_field(existing, desired).map_or(QueueDecision::Wait, QueueDecision::Refuse),
     }
 }
 
 /// Returns the first field in which the queued request differs from the wanted one.
-fn difference(there: &EnrollmentRequest, wanted: &Wanted) -> Option<&'static str> {
+fn first_differing_field(existing: &EnrollmentRequest, desired: &CertificateRequest) -> Option<&'static str> {
     let differs = [
-        ("nodeId", there.node_id != wanted.node_id),
-        ("taskId", there.task_id != wanted.task_id),
-        ("hostname", there.hostname != wanted.hostname),
-        ("publicKeyFingerprint", there.public_key_fingerprint != wanted.fingerprint),
-        ("csrPem", there.csr_pem.as_str() != wanted.csr_pem),
+        ("nodeId", existing.node_id != desired.node_id),
+        ("taskId", existing.task_id != desired.task_id),
+        ("hostname", existing.hostname != desired.hostname),
+        ("publicKeyFingerprint", existing.public_key_fingerprint != desired.fingerprint),
+        ("csrPem", existing.csr_pem.as_str() != desired.csr_pem),
     ];
     differs.iter().find(|(_, differs)| *differs).map(|(field, _)| *field)
 }
 
 /// Whether the answer to this request can still be collected.
-fn is_kept(request: &EnrollmentRequest, now: UnixTime) -> bool {
-    request.expires_at.plus(COLLECTED_WITHIN) > now
+fn is_collectable(request: &EnrollmentRequest, now: UnixTime) -> bool {
+    request.expires_at.plus(COLLECTION_WINDOW) > now
 }
 
-impl Queue {
-    pub(crate) const fn new(requests: PrivateDir, removals: PrivateDir, responses: Responses) -> Self {
+impl EnrollmentQueue {
+    pub(crate) const fn new(requests: PrivateDir, removals: PrivateDir, responses: ResponseDir) -> Self {
         Self { requests: Outbox(requests), removals: Outbox(removals), responses }
     }
 
@@ -106,7 +106,7 @@ impl Queue {
         self.requests.0.path()
     }
 
-    pub(crate) const fn responses(&self) -> &Responses {
+    pub(crate) const fn responses(&self) -> &ResponseDir {
         &self.responses
     }
 
@@ -115,26 +115,32 @@ impl Queue {
     /// # Errors
     /// `enrollment_mismatch` if an open request differs; `node_worker_unavailable`; `node_enrollment_failed` with the
     /// worker's reason until the refused request expires.
-    pub(crate) fn prepare(&self, wanted: &Wanted, now: UnixTime) -> Result<Option<SignedAnswer>, Refusal> {
-        let file = file_of(&wanted.node_id);
+    pub(crate) fn submit_or_poll(
+        &self,
+        desired: &CertificateRequest,
+        now: UnixTime,
+    ) -> Result<Option<SignedAnswer>, Refusal> {
+        let file = file_of(&desired.node_id);
         let bytes = self.requests.read(&file, QUEUE_FILE_MAX)?;
-        let there = bytes.as_deref().and_then(|bytes| EnrollmentRequest::from_bytes(bytes).ok());
-        match decide(there.as_ref(), wanted, now) {
-            Decision::Refuse(field) => Err(Refusal::new(
+        let existing = bytes.as_deref().and_then(|bytes| EnrollmentRequest::from_bytes(bytes).ok());
+        match decide(existing.as_ref(), desired, now) {
+            QueueDecision::Refuse(field) => Err(Refusal::new(
                 Code::EnrollmentMismatch,
                 format!("{field}: differs from this node's pending request, which expires within 10 min."),
             )),
-            Decision::Ask => {
-                let same = there.filter(|there| is_kept(there, now) && difference(there, wanted).is_none());
+            QueueDecision::Submit => {
+                let same = existing.filter(|existing| {
+                    is_collectable(existing, now) && first_differing_field(existing, desired).is_none()
+                });
                 let before = match (same, bytes.as_deref()) {
-                    (Some(_), Some(bytes)) => self.answer(wanted, &file, bytes),
+                    (Some(_), Some(bytes)) => self.signed_answer(desired, &file, bytes),
                     _ => Ok(None),
                 };
                 if let Ok(Some(answer)) = before {
                     return Ok(Some(answer));
                 }
-                worker::available(&self.responses, now)?;
-                self.ask(wanted, &file, now)?;
+                worker::check_available(&self.responses, now)?;
+                self.write_request(desired, &file, now)?;
                 match before {
                     // A node that polls less often than requests expire still gets the worker's refusal, while the
                     // worker checks again.
@@ -142,25 +148,25 @@ impl Queue {
                     _ => Ok(None),
                 }
             }
-            Decision::Wait => {
-                let answer = self.answer(wanted, &file, bytes.as_deref().unwrap_or_default())?;
+            QueueDecision::Wait => {
+                let answer = self.signed_answer(desired, &file, bytes.as_deref().unwrap_or_default())?;
                 if answer.is_none() {
-                    worker::available(&self.responses, now)?;
+                    worker::check_available(&self.responses, now)?;
                 }
                 Ok(answer)
             }
         }
     }
 
-    fn ask(&self, wanted: &Wanted, file: &str, now: UnixTime) -> Result<(), Refusal> {
-        let csr_pem = PemText::try_from(wanted.csr_pem.clone())
+    fn write_request(&self, desired: &CertificateRequest, file: &str, now: UnixTime) -> Result<(), Refusal> {
+        let csr_pem = PemText::try_from(desired.csr_pem.clone())
             .map_err(|error| Refusal::new(Code::EnrollmentMismatch, format!("csrPem: expected {error}.")))?;
         let request = EnrollmentRequest {
             schema_version: Version,
-            node_id: wanted.node_id.clone(),
-            task_id: wanted.task_id.clone(),
-            hostname: wanted.hostname.clone(),
-            public_key_fingerprint: wanted.fingerprint,
+            node_id: desired.node_id.clone(),
+            task_id: desired.task_id.clone(),
+            hostname: desired.hostname.clone(),
+            public_key_fingerprint: desired.fingerprint,
             csr_pem,
             expires_at: now.plus(REQUEST_LIFETIME),
         };
@@ -169,27 +175,32 @@ impl Queue {
     }
 
     /// Returns the answer for this node and task that acknowledges exactly these request bytes.
-    fn answer(&self, wanted: &Wanted, file: &str, request: &[u8]) -> Result<Option<SignedAnswer>, Refusal> {
+    fn signed_answer(
+        &self,
+        desired: &CertificateRequest,
+        file: &str,
+        request: &[u8],
+    ) -> Result<Option<SignedAnswer>, Refusal> {
         let Some(bytes) = self.read_answer(file, ANSWER_FILE_MAX)? else { return Ok(None) };
         let answer = EnrollmentAnswerFile::from_bytes(&bytes)
-            .map_err(|error| worker::unavailable(format!("rejected the worker's answer {file}: {error}")))?;
+            .map_err(|error| worker::worker_unavailable(format!("rejected the worker's answer {file}: {error}")))?;
         // The answer is not for this request, so the worker has not processed it yet.
         if answer.request_hash != request_hash(request) {
             return Ok(None);
         }
-        if answer.node_id != wanted.node_id || answer.task_id != wanted.task_id {
-            return Err(worker::unavailable(format!("the worker's answer {file} is for another node or task")));
+        if answer.node_id != desired.node_id || answer.task_id != desired.task_id {
+            return Err(worker::worker_unavailable(format!("the worker's answer {file} is for another node or task")));
         }
-        answer.answer.map(Some).ok_or_else(|| failed(answer.message.as_str()))
+        answer.answer.map(Some).ok_or_else(|| enrollment_failed(answer.message.as_str()))
     }
 
     /// Returns this node's queued request, if any.
-    pub(crate) fn asked(&self, id: &NodeId) -> Option<QueuedRequest> {
+    pub(crate) fn queued_request(&self, id: &NodeId) -> Option<QueuedRequest> {
         let file = file_of(id);
         let bytes = self.requests.read(&file, QUEUE_FILE_MAX).ok()??;
         let request = EnrollmentRequest::from_bytes(&bytes).ok()?;
         // Reaching the request too late is not a verdict on it. The next request gets one.
-        let answer = self.answer_to(&file, &bytes).filter(|answer| answer.checked_at < request.expires_at);
+        let answer = self.matching_answer(&file, &bytes).filter(|answer| answer.checked_at < request.expires_at);
         Some(QueuedRequest {
             hostname: request.hostname,
             since: request.expires_at.minus(REQUEST_LIFETIME),
@@ -217,29 +228,30 @@ impl Queue {
     }
 
     /// Nodes whose removal is announced.
-    pub(crate) fn removals(&self) -> Result<Vec<NodeId>, Refusal> {
-        Ok(self.removals.list(DEVICES_MAX * 8)?.iter().filter_map(id_of).collect())
+    pub(crate) fn announced_removals(&self) -> Result<Vec<NodeId>, Refusal> {
+        Ok(self.removals.list(MACHINES_MAX * 8)?.iter().filter_map(id_of).collect())
     }
 
     /// Deletes a node's request, if there is one.
-    pub(crate) fn forget(&self, id: &NodeId) -> Result<(), Refusal> {
+    pub(crate) fn remove_request(&self, id: &NodeId) -> Result<(), Refusal> {
         self.requests.remove(&file_of(id))
     }
 
     /// Returns the worker's answer to these request bytes: a signature or a refusal.
-    fn answer_to(&self, file: &str, request: &[u8]) -> Option<EnrollmentAnswerFile> {
+    fn matching_answer(&self, file: &str, request: &[u8]) -> Option<EnrollmentAnswerFile> {
         let answer = EnrollmentAnswerFile::from_bytes(&self.read_answer(file, ANSWER_FILE_MAX).ok()??).ok()?;
         (answer.request_hash == request_hash(request)).then_some(answer)
     }
 
     /// Deletes expired and malformed requests.
-    pub(crate) fn expire(&self, now: UnixTime) -> Result<(), Refusal> {
-        let files = self.requests.list(DEVICES_MAX * 2)?;
+    pub(crate) fn remove_expired(&self, now: UnixTime) -> Result<(), Refusal> {
+        let files = self.requests.list(MACHINES_MAX * 2)?;
         for file in files.iter().filter(|file| id_of::<NodeId>(file).is_some()).map(FileName::as_str) {
             let bytes = self.requests.read(file, QUEUE_FILE_MAX)?.unwrap_or_default();
             let request = EnrollmentRequest::from_bytes(&bytes).ok();
             let stays = request.is_some_and(|request| {
-                request.expires_at > now || (is_kept(&request, now) && self.answer_to(file, &bytes).is_some())
+                request.expires_at > now
+                    || (is_collectable(&request, now) && self.matching_answer(file, &bytes).is_some())
             });
             if !stays {
                 self.requests.remove(file)?;
@@ -249,13 +261,13 @@ impl Queue {
     }
 
     /// Removes leftovers of a crash from the controller's directories.
-    pub(crate) fn clean(&self) -> Result<(), Refusal> {
-        self.requests.clean(DEVICES_MAX * 8)?;
-        self.removals.clean(DEVICES_MAX * 8)
+    pub(crate) fn remove_leftovers(&self) -> Result<(), Refusal> {
+        self.requests.remove_leftovers(MACHINES_MAX * 8)?;
+        self.removals.remove_leftovers(MACHINES_MAX * 8)
     }
 
     /// Requests the endpoint's certificate. Idempotent for the same CSR.
-    pub(crate) fn endpoint_request(&self, csr_pem: &str) -> Result<(), Refusal> {
+    pub(crate) fn request_endpoint_certificate(&self, csr_pem: &str) -> Result<(), Refusal> {
         let csr_pem = PemText::try_from(csr_pem.to_owned()).map_err(|error| {
             Refusal::new(Code::InvalidBody, format!("The controller's CSR is invalid: expected {error}."))
         })?;
@@ -271,23 +283,23 @@ impl Queue {
     pub(crate) fn endpoint_answer(&self, now: UnixTime) -> Result<Option<String>, Refusal> {
         let Some(request) = self.requests.read(ENDPOINT, QUEUE_FILE_MAX)? else { return Ok(None) };
         let answer = self.read_answer(ENDPOINT, QUEUE_FILE_MAX)?.as_deref().map(EndpointAnswer::from_bytes).transpose();
-        let answer =
-            answer.map_err(|error| worker::unavailable(format!("rejected the worker's answer {ENDPOINT}: {error}")))?;
+        let answer = answer
+            .map_err(|error| worker::worker_unavailable(format!("rejected the worker's answer {ENDPOINT}: {error}")))?;
         match answer.filter(|answer| answer.request_hash == request_hash(&request)) {
-            None => worker::available(&self.responses, now).map(|()| None),
+            None => worker::check_available(&self.responses, now).map(|()| None),
             Some(EndpointAnswer { certificate_pem: Some(pem), .. }) => Ok(Some(pem.as_str().to_owned())),
-            Some(answer) => Err(failed(answer.message.as_str())),
+            Some(answer) => Err(enrollment_failed(answer.message.as_str())),
         }
     }
 
     fn read_answer(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        let answers = Answers::open(&self.responses).map_err(|error| chain(&error));
-        answers.and_then(|answers| answers.read(file, max)).map_err(worker::unavailable)
+        let answers = AnswerDir::open(&self.responses).map_err(|error| error_chain(&error));
+        answers.and_then(|answers| answers.read(file, max)).map_err(worker::worker_unavailable)
     }
 }
 
 /// Builds the refusal for a request that the worker refused.
-fn failed(message: &str) -> Refusal {
+fn enrollment_failed(message: &str) -> Refusal {
     Refusal::new(Code::NodeEnrollmentFailed, format!("The enrollment worker refused: {message}"))
 }
 

@@ -6,36 +6,36 @@ use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
 
-use super::files::Answers;
-use crate::refusal::{Refusal, chain};
-use crate::store::layout::Responses;
+use super::files::AnswerDir;
+use crate::refusal::{Refusal, error_chain};
+use crate::store::layout::ResponseDir;
 
 /// The worker's status file.
 const STATUS: &str = "enrollment-worker.json";
 
 /// Fails unless the worker reported in the last 45 s that it can issue.
-pub(crate) fn available(responses: &Responses, now: UnixTime) -> Result<(), Refusal> {
-    let status = status(responses).map_err(unavailable)?;
-    status.fresh(now).map_err(|error| unavailable(error.to_string()))
+pub(crate) fn check_available(responses: &ResponseDir, now: UnixTime) -> Result<(), Refusal> {
+    let status = read_status(responses).map_err(worker_unavailable)?;
+    status.check_available(now).map_err(|error| worker_unavailable(error.to_string()))
 }
 
 /// Returns the worker's status for display.
-pub(crate) fn view(responses: &Responses, now: UnixTime) -> WorkerView {
-    let status = status(responses);
+pub(crate) fn status_view(responses: &ResponseDir, now: UnixTime) -> WorkerView {
+    let status = read_status(responses);
     let checked_at = status.as_ref().ok().map(|status| status.checked_at);
-    let trouble = status.and_then(|status| status.fresh(now).map_err(|error| error.to_string())).err();
-    WorkerView { ready: trouble.is_none(), checked_at, message: trouble.and_then(|text| Message::fitted(&text)) }
+    let trouble = status.and_then(|status| status.check_available(now).map_err(|error| error.to_string())).err();
+    WorkerView { ready: trouble.is_none(), checked_at, message: trouble.and_then(|text| Message::truncated(&text)) }
 }
 
-fn status(responses: &Responses) -> Result<WorkerStatus, String> {
+fn read_status(responses: &ResponseDir) -> Result<WorkerStatus, String> {
     let path = responses.path.join(STATUS);
-    let bytes = Answers::open(responses).map_err(|error| chain(&error))?.read(STATUS, WORKER_STATUS_MAX)?;
+    let bytes = AnswerDir::open(responses).map_err(|error| error_chain(&error))?.read(STATUS, WORKER_STATUS_MAX)?;
     let bytes = bytes.ok_or_else(|| format!("the enrollment worker has not written {}", path.display()))?;
     WorkerStatus::from_bytes(&bytes).map_err(|error| format!("rejected {}: {error}", path.display()))
 }
 
 /// Refusal of a call that needs the worker.
-pub(crate) fn unavailable(log: impl Into<String>) -> Refusal {
+pub(crate) fn worker_unavailable(log: impl Into<String>) -> Refusal {
     let message = "The enrollment worker is not responding. On its host, check that it is running and read its log.";
     Refusal::logged(Code::NodeWorkerUnavailable, message, log)
 }

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_says_what_it_means() {
+    fn network_parses_strictly_and_matches_addresses() {
         for (text, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
             ("10.0.0.0/8", "::ffff:10.1.2.3", "::10.1.2.3"),

@@ -7,7 +7,7 @@ const DEFAULT: &str = include_str!("../../controller.toml");
 
 // spec: CF-1, JO-7
 #[test]
-fn the_default_file_says_what_the_code_does() {
+fn shipped_file_documents_the_real_defaults() {
     let as_shipped = Config::parse(DEFAULT).unwrap();
     assert_eq!(as_shipped, Config::parse("names = [\"controller.lucia.home.arpa\"]").unwrap());
     // Uncommenting any setting changes nothing, so the file documents the real defaults.
@@ -46,7 +46,7 @@ fn the_default_file_says_what_the_code_does() {
 
 // spec: CF-2
 #[test]
-fn what_cannot_work_is_refused_by_name() {
+fn invalid_setting_is_named_in_the_error() {
     for (text, word) in [
         ("", "names"),
         ("names = []", "names"),
@@ -74,7 +74,7 @@ fn what_cannot_work_is_refused_by_name() {
 
 // spec: PG-9
 #[test]
-fn the_page_is_at_the_first_dns_name_unless_told_otherwise() {
+fn page_origin_defaults_to_first_dns_name() {
     for (text, want) in [
         ("names = [\"a.test\"]", Some("https://a.test:8443")),
         ("names = [\"192.0.2.1\", \"b.test\"]\nlisten = \"[::]:443\"", Some("https://b.test")),
@@ -87,14 +87,14 @@ fn the_page_is_at_the_first_dns_name_unless_told_otherwise() {
 }
 
 #[test]
-fn an_empty_group_or_worker_leaves_it_alone() {
+fn empty_group_and_worker_user_mean_none() {
     let config = Config::parse("names = [\"a\"]\ngroup = \"\"\nworker-user = \"\"").unwrap();
     assert_eq!((config.group, config.worker_user), (None, None));
 }
 
 // spec: OB-1
 #[test]
-fn metrics_are_for_this_machine_alone_and_off_unless_asked_for() {
+fn metrics_are_loopback_only_and_off_by_default() {
     let parse = |listen: &str| Config::parse(&format!("names = [\"a\"]\n[metrics]\nlisten = \"{listen}\""));
     assert_eq!(Config::parse("names = [\"a\"]").unwrap().metrics, None);
     assert_eq!(parse("").unwrap().metrics, None);

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use serde::Serialize;
 
-use super::wire::body::Body;
+use super::wire::body::ResponseBody;
 
 /// An answer that is not a refusal.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct HttpAnswer {
 }
 
 impl HttpAnswer {
-    pub(super) fn with<T: Serialize>(status: StatusCode, value: &T) -> Self {
+    pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Self {
         // Our types always serialize: strings, numbers, lists, and maps with text keys.
         Self { status, body: serde_json::to_vec(value).unwrap_or_default().into(), headers: Vec::new() }
     }
@@ -32,12 +32,12 @@ impl HttpAnswer {
     }
 }
 
-pub(super) fn respond(answer: HttpAnswer) -> Response<Body> {
+pub(super) fn into_response(answer: HttpAnswer) -> Response<ResponseBody> {
     let body = match answer.body {
-        Cow::Borrowed(bytes) => Body::File(Full::from(bytes)),
-        Cow::Owned(bytes) => Body::Whole(Full::from(bytes)),
+        Cow::Borrowed(bytes) => ResponseBody::File(Full::from(bytes)),
+        Cow::Owned(bytes) => ResponseBody::Buffered(Full::from(bytes)),
     };
-    let mut response = response(answer.status, "application/json", body);
+    let mut response = base_response(answer.status, "application/json", body);
     for (name, value) in answer.headers {
         response.headers_mut().insert(name, value);
     }
@@ -45,7 +45,7 @@ pub(super) fn respond(answer: HttpAnswer) -> Response<Body> {
 }
 
 /// Builds a response with the common headers.
-pub(super) fn response(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+pub(super) fn base_response(status: StatusCode, kind: &'static str, body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();

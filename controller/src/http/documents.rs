@@ -5,9 +5,9 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use lucia_people::audit::AuditVia;
+use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
 use lucia_people::owner_api::{DraftLine, DraftState};
-use lucia_people::why::Why;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::AccountName;
@@ -19,16 +19,16 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, Account, Audit, AuditPart, CsvPart, Device, Drafting, Frame, GivenKeys, Gone, JobCandidate, JobFacts,
-    Keys, ListFilter, LogsPage, ORDER_LIST, Order, OrderFacts, OrderSearch, OrderedKeys, Orders, Owners, RestartPage,
-    RunPage, ScriptsPage, Server, ServerFacts, ServerHistory, ServerRecord, Servers, SignIn, UpdatesPage, Who, Window,
-    render,
+    AUDIT_LIST, AccountPage, AuditPage, AuditPart, CsvPart, CurrentUser, Drafting, Frame, GivenKeys, JobCandidate,
+    JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrderedKeys,
+    OrdersPage, OwnersPage, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
+    ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
 };
-use crate::parts::{By, InSession, Parts};
-use crate::refusal::{Refusal, chain};
+use crate::parts::{Parts, Requester, SessionUser};
+use crate::refusal::{Refusal, error_chain};
 
 /// How many events a server's document shows.
-const EVENTS_OF_ONE: usize = 20;
+const NODE_EVENTS_MAX: usize = 20;
 /// Audit entries that one request searches. The reader continues from there.
 const SEARCHED_MAX: u64 = 100_000;
 
@@ -36,13 +36,13 @@ const SEARCHED_MAX: u64 = 100_000;
 pub(super) struct DocumentCall {
     pub(super) page: Page,
     pub(super) target: RouteTarget,
-    pub(super) session: Option<InSession>,
+    pub(super) session: Option<SessionUser>,
     pub(super) token: Option<String>,
     pub(super) origin: PageOrigin,
     pub(super) login_address: Option<PageOrigin>,
 }
 
-fn not_there() -> Refusal {
+fn not_found() -> Refusal {
     Refusal::new(Code::NotFound, "Nothing was found at this path.")
 }
 
@@ -54,15 +54,15 @@ fn bad_filter() -> Refusal {
 }
 
 impl DocumentCall {
-    pub(super) fn who(&self) -> Option<Who> {
-        self.session.as_ref().map(|session| Who { name: session.name.clone(), role: session.role })
+    pub(super) fn current_user(&self) -> Option<CurrentUser> {
+        self.session.as_ref().map(|session| CurrentUser { name: session.name.clone(), role: session.role })
     }
 
-    fn by(&self) -> Option<By> {
+    fn actor(&self) -> Option<Requester> {
         let session = self.session.as_ref()?;
         // Only the identity matters here. The address is only used for changes.
         let from = std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
-        Some(By::Owner { id: session.id.clone(), name: session.name.clone(), from, via: AuditVia::Session })
+        Some(Requester::Owner { id: session.id.clone(), name: session.name.clone(), from, via: AuditVia::Session })
     }
 
     /// Drafting is available only to an owner, in a fleet with a roster.
@@ -74,47 +74,52 @@ impl DocumentCall {
             .map(VerifiedRoster::roster)
             .filter(|roster| roster.page_origin.as_ref() == Some(&self.origin));
         let page_kinds = here.map(|roster| roster.page_kinds.to_vec()).unwrap_or_default();
-        Some(Drafting { fleet: parts.verifier.fleet(), owner: session.id.clone(), page_kinds })
+        Some(Drafting { fleet: parts.verifier.fleet_id(), owner: session.id.clone(), page_kinds })
     }
 
     fn id(&self) -> Result<&NodeId, Refusal> {
-        self.target.id.as_ref().ok_or_else(not_there)
+        self.target.id.as_ref().ok_or_else(not_found)
     }
 
     /// Returns the value of the query parameter `name`, if present.
     fn query<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
         let Some(query) = &self.target.query else { return Ok(None) };
         let value = query.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
-        value.and_then(|value| value.parse().ok()).map(Some).ok_or_else(not_there)
+        value.and_then(|value| value.parse().ok()).map(Some).ok_or_else(not_found)
     }
 
-    fn audit<T>(
+    fn with_audit_search<T>(
         &self,
         parts: &Parts,
         show: impl FnOnce(&AuditPart<'_>, Option<u64>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let wanted = ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
-        let before = wanted.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| bad_filter())?;
-        let names = parts.journal.names();
-        let part = AuditPart::new(&wanted, &names, parts.orders.kinds());
+        let list_filter = ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
+        let before = list_filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| bad_filter())?;
+        let names = parts.journal.hostnames();
+        let part = AuditPart::new(&list_filter, &names, parts.orders.kinds_by_order());
         let mut part = if self.page == Page::AuditExport { part.for_export() } else { part };
-        let older = parts.audit.search(before, SEARCHED_MAX, |entry| part.take(entry))?;
+        let older = parts.audit.search(before, SEARCHED_MAX, |entry| part.try_add(entry))?;
         show(&part, older)
     }
 
-    fn orders<T>(&self, parts: &Parts, show: impl FnOnce(&OrderSearch<'_>) -> Option<T>) -> Result<T, Refusal> {
-        let wanted = ListFilter::parse(&ORDER_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
-        let (orders, names, roster) = (parts.orders.listed(), parts.journal.names(), parts.people.verified_roster());
+    fn with_order_search<T>(
+        &self,
+        parts: &Parts,
+        show: impl FnOnce(&OrderSearch<'_>) -> Option<T>,
+    ) -> Result<T, Refusal> {
+        let list_filter = ListFilter::parse(&ORDER_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
+        let (orders, names, roster) =
+            (parts.orders.list_with_nodes(), parts.journal.hostnames(), parts.people.verified_roster());
         let roster = roster.as_deref().map(VerifiedRoster::roster);
-        show(&OrderSearch { wanted: &wanted, orders: &orders, names: &names, roster }).ok_or_else(bad_filter)
+        show(&OrderSearch { wanted: &list_filter, orders: &orders, names: &names, roster }).ok_or_else(bad_filter)
     }
 
     /// One part of the export of Audit or Orders.
     pub(super) fn export(&self, parts: &Parts) -> Result<CsvPart, Refusal> {
         if self.page == Page::AuditExport {
-            self.audit(parts, |part, older| Ok(part.csv(older)))
+            self.with_audit_search(parts, |part, older| Ok(part.csv(older)))
         } else {
-            self.orders(parts, |search| search.csv())
+            self.with_order_search(parts, |search| search.csv())
         }
     }
 
@@ -122,41 +127,45 @@ impl DocumentCall {
     ///
     /// # Errors
     /// Its subject does not exist; `busy` if a template fails to render.
-    pub(super) fn document(&self, parts: &Parts) -> Result<String, Refusal> {
+    pub(super) fn render_document(&self, parts: &Parts) -> Result<String, Refusal> {
         // Read this first, so that watchers learn of anything that happens while rendering.
         let sequence = parts.journal.events(u64::MAX, 1).last_sequence;
         let frame = |title: &str| {
-            let frame = Frame::new(title, self.page.path(), self.who(), parts.clock.now());
-            frame.drafting(self.drafting(parts)).after(sequence)
+            let frame = Frame::new(title, self.page.path(), self.current_user(), parts.clock.now());
+            frame.with_drafting(self.drafting(parts)).with_sequence(sequence)
         };
         match self.page {
             Page::Servers => render(
-                &Servers::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.servers())
-                    .labelled(|id| parts.labels.of(id)),
+                &ServersPage::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.server_rows())
+                    .with_labels(|id| parts.labels.for_node(id)),
             ),
             // A machine may become a node, or a node be removed, while its page is open. Show what it is now.
-            Page::Server | Page::Device => {
+            Page::Server | Page::Machine => {
                 let id = self.id()?;
-                if let Some(removed) = parts.orders.removed(id) {
-                    return render(&Gone::new(frame(&removed.name()), &removed, &newest_of(parts, id)));
+                if let Some(removed) = parts.orders.removed_node(id) {
+                    return render(&RemovedPage::new(frame(&removed.name()), &removed, &recent_events(parts, id)));
                 }
                 let onboarding = parts.enrollment.onboarding();
-                if let Some(device) = onboarding.devices.iter().find(|device| device.device_id == *id) {
-                    let title = match &device.task {
+                if let Some(machine) = onboarding.machines.iter().find(|machine| machine.machine_id == *id) {
+                    let title = match &machine.task {
                         Some(task) => task.hostname.to_string(),
-                        None => format!("Machine {}", device.verification_code),
+                        None => format!("Machine {}", machine.verification_code),
                     };
-                    let admission = admission(parts, id);
-                    let document = Device::new(frame(&title), device, admission.as_ref());
+                    let admission = latest_viable_admission(parts, id);
+                    let document = MachinePage::new(frame(&title), machine, admission.as_ref());
                     return render(&document.with_removed(parts.journal.removed_names()));
                 }
                 let unknown = |refusal: Refusal| {
                     let words = "This machine is not waiting for a decision.";
-                    if matches!(self.page, Page::Device) { Refusal::new(Code::DeviceNotFound, words) } else { refusal }
+                    if matches!(self.page, Page::Machine) {
+                        Refusal::new(Code::MachineNotFound, words)
+                    } else {
+                        refusal
+                    }
                 };
                 let view = parts.node(id).map_err(unknown)?;
-                let why = Why::of(&view, &parts.orders.drafts(None)?.drafts);
-                let (events, certificate) = (newest_of(parts, id), parts.fleet.certificate_of(id));
+                let why = Diagnosis::from_view(&view, &parts.orders.drafts(None)?.drafts);
+                let (events, certificate) = (recent_events(parts, id), parts.fleet.certificate_of(id));
                 let agent = parts.fleet.agent_of(id);
                 let (certificate, agent) = (certificate.as_ref(), agent.as_ref());
                 let facts = ServerFacts { view: &view, why: &why, events: &events, certificate, agent };
@@ -168,7 +177,7 @@ impl DocumentCall {
                     Some(days) => (days, usage(days)),
                     None => {
                         let all = usage(ServerHistory::DAYS_MAX);
-                        let days = ServerHistory::fitting(all.as_ref());
+                        let days = ServerHistory::shortest_range_days(all.as_ref());
                         (days, if days == ServerHistory::DAYS_MAX { all } else { usage(days) })
                     }
                 };
@@ -180,36 +189,36 @@ impl DocumentCall {
                     machine: parts.fleet.machine_of(id),
                 };
                 render(
-                    &Server::new(frame(view.node.hostname.as_str()), &facts)
+                    &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
                         .with_record(record)
                         .with_history(history)
-                        .labelled(parts.labels.of(id)),
+                        .with_labels(parts.labels.for_node(id)),
                 )
             }
-            Page::Orders => {
-                self.orders(parts, |search| Orders::new(frame("Orders"), search).map(|list| render(&list)))?
-            }
+            Page::Orders => self.with_order_search(parts, |search| {
+                OrdersPage::new(frame("Orders"), search).map(|list| render(&list))
+            })?,
             Page::Order => {
-                let code = self.target.code.as_ref().ok_or_else(not_there)?;
+                let code = self.target.code.as_ref().ok_or_else(not_found)?;
                 let view = parts.orders.draft(code)?;
-                let line = parts.orders.line(code)?;
-                let read = view.draft.read();
+                let line = parts.orders.draft_line(code)?;
+                let read = view.draft.parse();
                 let read =
-                    read.map_err(|error| Refusal::logged(Code::NotFound, "It cannot be read.", chain(&error)))?;
+                    read.map_err(|error| Refusal::logged(Code::NotFound, "It cannot be read.", error_chain(&error)))?;
                 let roster = parts.people.verified_roster();
                 let roster = roster.as_deref().map(VerifiedRoster::roster);
-                let names = parts.journal.names();
+                let names = parts.journal.hostnames();
                 let facts = OrderFacts { line: &line, read: &read, roster, names: &names };
                 let (frame, only) = (frame(&format!("Order {code}")), self.query::<NodeId>("node")?);
-                let job = line.kind.is_job().then(|| job(parts, &frame, code, only.as_ref())).transpose()?;
-                render(&Order::new(frame, &facts).with_job(job))
+                let job = line.kind.is_job().then(|| job_facts(parts, &frame, code, only.as_ref())).transpose()?;
+                render(&OrderPage::new(frame, &facts).with_job(job))
             }
             Page::Run => render(&RunPage {
                 frame: frame("Run a script"),
-                nodes: &candidates(parts),
+                nodes: &job_candidates(parts),
                 scripts: &parts.scripts.all().scripts,
             }),
-            Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &candidates(parts) }),
+            Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &job_candidates(parts) }),
             Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &parts.scripts.all().scripts }),
             Page::Updates => {
                 let orders = parts.orders.select(|_, head| head.kind == OrderKind::InstallUpdates);
@@ -223,37 +232,51 @@ impl DocumentCall {
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.nodes().nodes }),
             Page::Keys => {
                 let nodes = parts.nodes().nodes;
-                render(&Keys::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes).labelled(parts.labels.all()))
+                render(
+                    &KeysPage::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes)
+                        .with_labels(parts.labels.all()),
+                )
             }
             Page::Owners => {
                 let roster = parts.people.verified_roster();
                 let roster = roster.as_deref().map(VerifiedRoster::roster);
-                render(&Owners::new(frame("Owners"), roster, &parts.people.applicants(), self.login_address.as_ref()))
+                render(&OwnersPage::new(
+                    frame("Owners"),
+                    roster,
+                    &parts.people.applicants(),
+                    self.login_address.as_ref(),
+                ))
             }
-            Page::Audit => {
-                self.audit(parts, |part, older| render(&Audit::new(frame("Audit"), part, older, parts.audit.size().0)))
-            }
-            Page::Window => render(&Window::new(frame("Discovery window"), &parts.enrollment.onboarding())),
-            Page::SignIn => render(&SignIn::new(frame("Sign in"), self.origin.rp_id())),
+            Page::Audit => self.with_audit_search(parts, |part, older| {
+                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.size().0))
+            }),
+            Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding())),
+            Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
             Page::Account | Page::Passkeys => {
-                let passkeys = self.by().map(|by| parts.people.passkeys(&by).passkeys).unwrap_or_default();
-                let sessions = self.by().map(|by| parts.people.sessions(&by, self.token.as_deref()));
+                let passkeys = self.actor().map(|by| parts.people.passkeys(&by).passkeys).unwrap_or_default();
+                let sessions = self.actor().map(|by| parts.people.sessions(&by, self.token.as_deref()));
                 let (sessions, read_only) = sessions.map(|view| (view.sessions, view.read_only)).unwrap_or_default();
-                let tokens = self.by().map(|by| parts.people.tokens(&by).tokens).unwrap_or_default();
+                let tokens = self.actor().map(|by| parts.people.tokens(&by).tokens).unwrap_or_default();
                 let title = if self.session.is_some() { "Account" } else { "Add a passkey" };
-                let asked: Option<VerificationCode> = self.query("asked")?;
-                let asked = asked.map(|code| parts.people.asked_passkey(&code));
-                let document = Account::new(frame(title), self.origin.rp_id(), (&passkeys, &sessions), asked);
-                render(&document.waiting(parts.people.waiting_passkeys()).access(&read_only, &tokens))
+                let passkey_request: Option<VerificationCode> = self.query("asked")?;
+                let passkey_request = passkey_request.map(|code| parts.people.passkey_status(&code));
+                let document =
+                    AccountPage::new(frame(title), self.origin.rp_id(), (&passkeys, &sessions), passkey_request);
+                render(&document.with_waiting(parts.people.waiting_passkeys()).with_access(&read_only, &tokens))
             }
             // Handled earlier.
-            Page::AuditExport | Page::OrdersExport | Page::File(_) => Err(not_there()),
+            Page::AuditExport | Page::OrdersExport | Page::File(_) => Err(not_found()),
         }
     }
 }
 
 /// A job's progress. The page of a wave shows the nodes of its whole rollout.
-fn job(parts: &Parts, frame: &Frame, code: &VerificationCode, only: Option<&NodeId>) -> Result<JobFacts, Refusal> {
+fn job_facts(
+    parts: &Parts,
+    frame: &Frame,
+    code: &VerificationCode,
+    only: Option<&NodeId>,
+) -> Result<JobFacts, Refusal> {
     let mut view = parts.jobs.progress(code)?;
     let rollout = view.wave.as_ref().map(|_| parts.jobs.rollout(code)).transpose()?;
     let waves = || rollout.iter().flat_map(|rollout| &rollout.waves);
@@ -269,9 +292,9 @@ fn job(parts: &Parts, frame: &Frame, code: &VerificationCode, only: Option<&Node
 }
 
 /// The nodes that can be chosen for a job, by name.
-fn candidates(parts: &Parts) -> Vec<JobCandidate> {
+fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
     let candidate = |line: NodeLine| JobCandidate {
-        labels: parts.labels.of(&line.node_id),
+        labels: parts.labels.for_node(&line.node_id),
         agent: parts.fleet.agent_of(&line.node_id),
         line,
     };
@@ -279,7 +302,7 @@ fn candidates(parts: &Parts) -> Vec<JobCandidate> {
 }
 
 /// Returns the newest order that admits this machine, unless it can no longer take effect.
-fn admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
+fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     let orders = parts.orders.select(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
     orders.into_iter().map(|(line, ..)| line).find(|line| match line.state {
         DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
@@ -294,7 +317,7 @@ fn admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
 
 /// Returns the orders about SSH keys, by account.
 fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
-    let there: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
+    let existing: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
     let mut accounts: BTreeMap<AccountName, OrderedKeys> = BTreeMap::new();
     for (line, head, body) in parts.orders.select(|_, head| head.kind == OrderKind::SshKey) {
         let (Body::SshKey(keys), Terms::State { revision, .. }) = (body, head.terms) else { continue };
@@ -317,7 +340,7 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
             | DraftState::NobodyLeft => {
                 if row.given.as_ref().is_none_or(|given| given.revision < revision) {
                     let (nodes, gone) =
-                        (head.nodes.len(), head.nodes.iter().filter(|node| !there.contains(node)).count());
+                        (head.nodes.len(), head.nodes.iter().filter(|node| !existing.contains(node)).count());
                     row.given = Some(GivenKeys { keys, nodes, gone, revision, code: line.code, state: line.state });
                 }
             }
@@ -327,12 +350,12 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
 }
 
 /// The newest events of one machine, newest first.
-fn newest_of(parts: &Parts, id: &NodeId) -> Vec<EventLine> {
+fn recent_events(parts: &Parts, id: &NodeId) -> Vec<EventLine> {
     let last = parts.journal.events(u64::MAX, 1).last_sequence;
     let most = u64::try_from(EVENTS_PER_ANSWER_MAX).unwrap_or(u64::MAX);
     let mut events = parts.journal.events(last.saturating_sub(most), EVENTS_PER_ANSWER_MAX).events;
     events.reverse();
-    events.retain(|event| event.device_id.as_ref() == Some(id));
-    events.truncate(EVENTS_OF_ONE);
+    events.retain(|event| event.machine_id.as_ref() == Some(id));
+    events.truncate(NODE_EVENTS_MAX);
     events
 }

@@ -4,12 +4,12 @@ use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use lucia_proto::base::code::{Code, ErrorBody, ErrorKind, ErrorText};
 
-use super::answer::{HttpAnswer, respond};
-use super::wire::body::Body;
+use super::answer::{HttpAnswer, into_response};
+use super::wire::body::ResponseBody;
 use crate::refusal::Refusal;
 
 /// Picks the kind of error from the raw request path.
-fn kind(path: &str, status: StatusCode) -> ErrorKind {
+fn error_kind(path: &str, status: StatusCode) -> ErrorKind {
     if path.starts_with("/api/boot") {
         ErrorKind::DiscoveryError
     } else if path.starts_with("/api/nodes") {
@@ -32,11 +32,12 @@ const fn retry_after(status: StatusCode) -> Option<&'static str> {
     }
 }
 
-pub(super) fn response(error: &Refusal, path: &str) -> Response<Body> {
+pub(super) fn response(error: &Refusal, path: &str) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let body =
-        ErrorBody { error: ErrorText { code: error.code, message: error.message.clone(), kind: kind(path, status) } };
-    let mut response = respond(HttpAnswer::with(status, &body));
+    let body = ErrorBody {
+        error: ErrorText { code: error.code, message: error.message.clone(), kind: error_kind(path, status) },
+    };
+    let mut response = into_response(HttpAnswer::json(status, &body));
     let headers = response.headers_mut();
     if let Some(seconds) = retry_after(status) {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static(seconds));
@@ -48,7 +49,7 @@ pub(super) fn response(error: &Refusal, path: &str) -> Response<Body> {
 }
 
 /// Returns the raw response to a request that could not be parsed.
-pub(super) fn unread(code: Code) -> Vec<u8> {
+pub(super) fn unparsed_request_response(code: Code) -> Vec<u8> {
     let message = match code {
         Code::HeadersTooLarge => "the headers are too long, or there are too many",
         _ => "this is not a well-formed HTTP/1.1 request",
@@ -58,7 +59,7 @@ pub(super) fn unread(code: Code) -> Vec<u8> {
     for (name, value) in &parts.headers {
         bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
     }
-    let body = body.whole();
+    let body = body.into_buffered();
     bytes.extend(format!("content-length: {}\r\n\r\n", body.len()).into_bytes());
     bytes.extend_from_slice(&body);
     bytes
@@ -70,7 +71,7 @@ mod tests {
 
     // spec: HT-11
     #[test]
-    fn every_code_travels_in_one_shape_and_the_log_text_stays() {
+    fn errors_share_one_shape_and_omit_log_text() {
         for code in Code::ALL.iter().copied() {
             let error = Refusal::new(code, "for the peer").log("for the log");
             for (path, kind) in
@@ -85,7 +86,7 @@ mod tests {
                 };
                 let want =
                     format!(r#"{{"error":{{"code":"{}","message":"for the peer","type":"{kind}"}}}}"#, code.as_str());
-                let Body::Whole(body) = response.body() else { panic!("a refusal is whole") };
+                let ResponseBody::Buffered(body) = response.body() else { panic!("a refusal is whole") };
                 assert_eq!(body.clone().into_inner().unwrap(), want.as_bytes());
                 assert_eq!(response.headers()["cache-control"], "no-store");
                 assert_eq!(response.headers().contains_key("retry-after"), matches!(code.status(), 429 | 503));

@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::lock::lock;
-use crate::parts::By;
+use crate::parts::Requester;
 use crate::refusal::Refusal;
 
 /// A stream authenticated by proof ends after this long, and the client must authenticate again.
-const PROVED_FOR: Duration = Duration::from_secs(3600);
+const PROOF_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 /// Messages buffered for a slow reader.
-pub(super) const WAITING_MAX: usize = 8;
+pub(super) const BUFFERED_MESSAGES_MAX: usize = 8;
 
 /// The credential that keeps a stream open.
 #[derive(Clone, Debug)]
@@ -36,8 +36,8 @@ pub(super) enum WatchGrant {
 pub(super) struct Watcher {
     pub(super) send: mpsc::Sender<Bytes>,
     /// The watcher's identity, as the journal records it.
-    pub(super) whose: EventActor,
-    pub(super) held: WatchGrant,
+    pub(super) actor: EventActor,
+    pub(super) grant: WatchGrant,
     /// The stream's deadline. A session tracks its own.
     pub(super) until: Instant,
     /// It has not received the full state yet.
@@ -48,30 +48,35 @@ pub(super) struct Watcher {
 pub(super) struct Hub(Mutex<Vec<Watcher>>);
 
 impl Hub {
-    pub(super) fn with<T>(&self, act: impl FnOnce(&mut Vec<Watcher>) -> T) -> T {
+    pub(super) fn with_watchers<T>(&self, act: impl FnOnce(&mut Vec<Watcher>) -> T) -> T {
         act(&mut lock(&self.0))
     }
 
-    pub(super) fn join(&self, by: &By, held: WatchGrant, now: Instant) -> Result<mpsc::Receiver<Bytes>, Refusal> {
-        let whose = by.actor();
-        self.with(|watchers| {
+    pub(super) fn subscribe(
+        &self,
+        by: &Requester,
+        grant: WatchGrant,
+        now: Instant,
+    ) -> Result<mpsc::Receiver<Bytes>, Refusal> {
+        let actor = by.actor();
+        self.with_watchers(|watchers| {
             watchers.retain(|watcher| !watcher.send.is_closed());
-            let own = watchers.iter().filter(|watcher| watcher.whose == whose).count();
+            let own = watchers.iter().filter(|watcher| watcher.actor == actor).count();
             if watchers.len() >= STREAMS_MAX || own >= STREAMS_PER_OWNER_MAX {
                 let message = format!(
                     "too many streams: the limit is {STREAMS_PER_OWNER_MAX} per person and {STREAMS_MAX} in total"
                 );
                 return Err(Refusal::new(Code::TooManyRequests, message));
             }
-            let (send, events) = mpsc::channel(WAITING_MAX);
-            watchers.push(Watcher { send, whose, held, until: now + PROVED_FOR, is_new: true });
+            let (send, events) = mpsc::channel(BUFFERED_MESSAGES_MAX);
+            watchers.push(Watcher { send, actor, grant, until: now + PROOF_STREAM_LIFETIME, is_new: true });
             Ok(events)
         })
     }
 
     /// Sends `all` to new watchers and `news` to the others. Drops watchers that have disconnected or read too slowly.
-    pub(super) fn tell(&self, all: &Bytes, news: Option<&Bytes>) {
-        self.with(|watchers| {
+    pub(super) fn broadcast(&self, all: &Bytes, news: Option<&Bytes>) {
+        self.with_watchers(|watchers| {
             watchers.retain_mut(|watcher| {
                 let message = if std::mem::take(&mut watcher.is_new) { Some(all) } else { news };
                 message.is_none_or(|message| watcher.send.try_send(message.clone()).is_ok())

@@ -9,9 +9,10 @@
 //! shape (`error`) and one line in the log.
 
 mod answer;
+mod auth;
 mod calls;
+mod checks;
 mod documents;
-mod edge;
 mod error;
 mod hub;
 mod live;
@@ -24,14 +25,13 @@ mod pages;
 mod refusals;
 mod route;
 mod serve;
-mod site;
 mod source;
+mod state;
 mod token;
-mod who;
 mod wire;
 
 pub use self::operator::{bind as bind_operator, serve_operator};
-pub use self::site::{Edge, stopped};
+pub use self::state::{AppState, stopped};
 pub use self::wire::accept::{bind_tls, serve_observers, serve_stream, serve_tls};
-pub use self::wire::memory::{beyond_unit, too_few_connections};
+pub use self::wire::memory::{connection_limit_warning, mib_needed_if_over_unit_limit};
 pub use self::wire::timeouts::Timeouts;

@@ -9,8 +9,8 @@ use nix::unistd::Uid;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
-use super::site::{Edge, Peer};
-use super::wire::accept::{connection, listen};
+use super::state::{AppState, Peer};
+use super::wire::accept::{accept_loop, serve_connection};
 use super::wire::memory::OPERATORS_MAX;
 use crate::failure::{Failure, failed};
 
@@ -41,17 +41,17 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
 }
 
 /// Serves the operator until the edge's stop signal, as [`super::serve_tls`] does.
-pub async fn serve_operator(listener: UnixListener, edge: Edge) {
+pub async fn serve_operator(listener: UnixListener, state: AppState) {
     let serve = |(stream, _): (UnixStream, _), connections: &mut JoinSet<()>| match stream.peer_cred() {
         Ok(peer) if may_operate(peer.uid(), Uid::effective().as_raw()) => {
-            connections.spawn(connection(stream, edge.clone(), Peer::Operator(peer.uid())));
+            connections.spawn(serve_connection(stream, state.clone(), Peer::Operator(peer.uid())));
         }
         Ok(peer) => {
             tracing::warn!(uid = peer.uid(), "refused: only root and the controller's own user may use this socket")
         }
         Err(error) => tracing::warn!("refused: cannot identify the caller: {error}"),
     };
-    listen(&edge, OPERATORS_MAX, move |cx| listener.poll_accept(cx), serve).await;
+    accept_loop(&state, OPERATORS_MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
 /// Root, and the user the controller runs as.
@@ -65,7 +65,7 @@ mod tests {
 
     // spec: HT-14
     #[test]
-    fn only_root_and_the_controller_s_user_operate() {
+    fn only_root_and_the_controller_user_may_connect() {
         for (uid, own, may) in [(0, 990, true), (990, 990, true), (1000, 990, false), (1, 0, false)] {
             assert_eq!(may_operate(uid, own), may, "{uid} {own}");
         }

@@ -7,14 +7,14 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use lucia_proto::base::code::Code;
 
-use super::answer::{HttpAnswer, respond};
+use super::answer::{HttpAnswer, into_response};
+use super::auth;
 use super::documents::DocumentCall;
 use super::pages::{BACKGROUND, Page};
 use super::route::RouteTarget;
-use super::site::{Edge, blocking};
-use super::who;
-use super::wire::body::Body;
-use crate::page::{Asset, CsvPart, Frame, Trouble, Who, gzip, render};
+use super::state::{AppState, blocking};
+use super::wire::body::ResponseBody;
+use crate::page::{Asset, CsvPart, CurrentUser, ErrorPage, Frame, gzip, render};
 use crate::refusal::Refusal;
 
 /// Security headers for every document and file: no external resources, no inline code, no framing.
@@ -37,7 +37,7 @@ const HEADERS: &[(&str, &str)] = &[
 
 const HTML: &str = "text/html; charset=utf-8";
 
-fn answer_of(status: StatusCode, kind: &'static str, body: Cow<'static, [u8]>) -> HttpAnswer {
+fn with_security_headers(status: StatusCode, kind: &'static str, body: Cow<'static, [u8]>) -> HttpAnswer {
     let mut answer = HttpAnswer { status, body, headers: Vec::new() };
     for (name, value) in HEADERS {
         answer = answer.header(HeaderName::from_static(name), HeaderValue::from_static(value));
@@ -46,7 +46,7 @@ fn answer_of(status: StatusCode, kind: &'static str, body: Cow<'static, [u8]>) -
 }
 
 fn html(status: StatusCode, body: String) -> HttpAnswer {
-    answer_of(status, HTML, body.into_bytes().into())
+    with_security_headers(status, HTML, body.into_bytes().into())
 }
 
 /// Whether the client lists gzip and does not give it the weight 0 (RFC 9110, 12.5.3).
@@ -59,14 +59,14 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
 }
 
 fn compressed(kind: &'static str, body: Cow<'static, [u8]>) -> HttpAnswer {
-    answer_of(StatusCode::OK, kind, body).header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))
+    with_security_headers(StatusCode::OK, kind, body).header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))
 }
 
 /// Serves a static file, which is the same for everyone and is cached only briefly.
-fn file(asset: Asset, headers: &HeaderMap) -> HttpAnswer {
+fn serve_asset(asset: Asset, headers: &HeaderMap) -> HttpAnswer {
     let answer = match accepts_gzip(headers).then(|| asset.gzipped()).flatten() {
-        Some(bytes) => compressed(asset.kind(), bytes.into()),
-        None => answer_of(StatusCode::OK, asset.kind(), asset.text().as_bytes().into()),
+        Some(bytes) => compressed(asset.content_type(), bytes.into()),
+        None => with_security_headers(StatusCode::OK, asset.content_type(), asset.text().as_bytes().into()),
     };
     answer
         .header(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"))
@@ -74,83 +74,84 @@ fn file(asset: Asset, headers: &HeaderMap) -> HttpAnswer {
 }
 
 fn csv(part: CsvPart) -> HttpAnswer {
-    let answer = answer_of(StatusCode::OK, "text/csv; charset=utf-8", part.text.into_bytes().into());
+    let answer = with_security_headers(StatusCode::OK, "text/csv; charset=utf-8", part.text.into_bytes().into());
     // The path is percent-encoded, so it is always a valid header value.
     let link = part.next.and_then(|next| HeaderValue::try_from(format!("<{next}>; rel=\"next\"")).ok());
     link.into_iter().fold(answer, |answer, link| answer.header(header::LINK, link))
 }
 
-fn elsewhere(path: &'static str) -> HttpAnswer {
+fn redirect(path: &'static str) -> HttpAnswer {
     html(StatusCode::SEE_OTHER, String::new()).header(header::LOCATION, HeaderValue::from_static(path))
 }
 
 /// Whether the Accept header shows a browser asking for a document. A program that accepts anything does not count.
-fn is_for_people(parts: &Parts) -> bool {
+fn wants_html(parts: &Parts) -> bool {
     let takes = parts.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut takes = takes.flat_map(|value| value.split(',')).filter_map(|one| one.split(';').next());
     // API paths always get API errors.
-    let is_api = ["/api", "/v1"].iter().any(|api| parts.uri.path().strip_prefix(api).is_some_and(is_end_of_part));
+    let is_api = ["/api", "/v1"].iter().any(|api| parts.uri.path().strip_prefix(api).is_some_and(is_segment_boundary));
     parts.method == Method::GET && !is_api && takes.any(|kind| kind.trim().eq_ignore_ascii_case("text/html"))
 }
 
-fn is_end_of_part(rest: &str) -> bool {
+fn is_segment_boundary(rest: &str) -> bool {
     rest.is_empty() || rest.starts_with('/')
 }
 
 /// Returns the "not found" page for browsers, or `None` for programs and when the page is disabled.
-pub(super) fn not_there(edge: &Edge, error: &Refusal, parts: &Parts) -> Option<Response<Body>> {
-    if error.code != Code::NotFound || edge.shared.origin.is_none() || !is_for_people(parts) {
+pub(super) fn not_found_page(state: &AppState, error: &Refusal, parts: &Parts) -> Option<Response<ResponseBody>> {
+    if error.code != Code::NotFound || state.shared.origin.is_none() || !wants_html(parts) {
         return None;
     }
-    let controller = &edge.shared.parts;
-    let session = who::token(&parts.headers).and_then(|token| controller.people.session(token, false).ok());
-    let who = session.map(|session| Who { name: session.name, role: session.role });
+    let controller = &state.shared.parts;
+    let session =
+        auth::session_token(&parts.headers).and_then(|token| controller.people.authenticate_session(token, false).ok());
+    let who = session.map(|session| CurrentUser { name: session.name, role: session.role });
     let frame = Frame::new("Not found", "", who, controller.clock.now());
     let message =
         "Nothing was found at this address. Check it for typos; it may also belong to another version of this page.";
-    let text = render(&Trouble::new(frame, message)).ok()?;
-    Some(respond(html(StatusCode::NOT_FOUND, text)))
+    let text = render(&ErrorPage::new(frame, message)).ok()?;
+    Some(into_response(html(StatusCode::NOT_FOUND, text)))
 }
 
 /// Answers a document or file.
 ///
 /// # Errors
 /// `not_found` if the page is disabled; a template that fails to render.
-pub(super) async fn answer(
-    edge: &Edge,
+pub(super) async fn serve_page(
+    state: &AppState,
     page: Page,
     target: &RouteTarget,
     headers: &HeaderMap,
 ) -> Result<HttpAnswer, Refusal> {
     if let Page::File(asset) = page {
-        return Ok(file(asset, headers));
+        return Ok(serve_asset(asset, headers));
     }
-    let origin = edge.origin()?.clone();
-    let token = who::token(headers).map(str::to_owned);
+    let origin = state.origin()?.clone();
+    let token = auth::session_token(headers).map(str::to_owned);
     let uses = !headers.contains_key(BACKGROUND);
-    let session = token.as_deref().and_then(|token| edge.shared.parts.people.session(token, uses).ok());
-    if session.is_none() && !page.is_for_anyone() {
-        return Ok(elsewhere("/sign-in"));
+    let session = token.as_deref().and_then(|token| state.shared.parts.people.authenticate_session(token, uses).ok());
+    if session.is_none() && !page.is_public() {
+        return Ok(redirect("/sign-in"));
     }
-    let login_address = edge.shared.login_address.clone();
-    let asked = DocumentCall { page, target: target.clone(), session, token, origin, login_address };
-    let who = asked.who();
+    let login_address = state.shared.login_address.clone();
+    let request = DocumentCall { page, target: target.clone(), session, token, origin, login_address };
+    let who = request.current_user();
     // No other document is compressed: its size could reveal a script or an output (THREATS.md).
     let compress = page == Page::Servers && accepts_gzip(headers);
     let respond = move |parts: &crate::parts::Parts| match page {
-        Page::AuditExport | Page::OrdersExport => asked.export(parts).map(csv),
-        _ => asked.document(parts).map(|text| match compress.then(|| gzip(&text)).flatten() {
+        Page::AuditExport | Page::OrdersExport => request.export(parts).map(csv),
+        _ => request.render_document(parts).map(|text| match compress.then(|| gzip(&text)).flatten() {
             Some(bytes) => compressed(HTML, bytes.into()),
             None => html(StatusCode::OK, text),
         }),
     };
-    match blocking(edge, respond).await {
+    match blocking(state, respond).await {
         Ok(answer) => Ok(answer),
         Err(error) => {
             let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             let title = if status == StatusCode::NOT_FOUND { "Not found" } else { "Cannot show this page" };
-            let frame = Frame::new(title, page.path(), who, edge.shared.parts.clock.now());
-            let text = render(&Trouble::new(frame, &error.message));
+            let frame = Frame::new(title, page.path(), who, state.shared.parts.clock.now());
+            let text = render(&ErrorPage::new(frame, &error.message));
             text.map(|text| html(status, text)).map_err(|_| error)
         }
     }

@@ -20,15 +20,15 @@ macro_rules! pages {
             }
 
             /// Whether it is served without signing in.
-            pub(super) const fn is_for_anyone(self) -> bool {
-                let who = match self { $(Self::$name => Reader::$who,)* Self::File(_) => Reader::Anyone };
-                matches!(who, Reader::Anyone)
+            pub(super) const fn is_public(self) -> bool {
+                let who = match self { $(Self::$name => PageAccess::$who,)* Self::File(_) => PageAccess::Anyone };
+                matches!(who, PageAccess::Anyone)
             }
         }
     };
 }
 
-enum Reader {
+enum PageAccess {
     Anyone,
     SignedIn,
 }
@@ -36,7 +36,7 @@ enum Reader {
 pages! {
     Servers "/" SignedIn;
     Server "/servers/{id}" SignedIn;
-    Device "/devices/{id}" SignedIn;
+    Machine "/devices/{id}" SignedIn;
     Orders "/orders" SignedIn;
     Order "/orders/{code}" SignedIn;
     Run "/run" SignedIn;

@@ -14,24 +14,24 @@ use crate::lock::lock;
 use crate::source::{Bucket, Rate};
 
 /// Refusals logged individually per second: still readable, and enough for any honest fleet.
-const LINES_A_SECOND: u32 = 50;
+const LINES_PER_SECOND: u32 = 50;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Decides which refusals get a line.
 #[derive(Debug)]
-pub(super) struct Refusals {
+pub(super) struct RefusalLog {
     begun: Instant,
     lines: Bucket,
     /// Refusals not logged individually since the last report.
-    more: Mutex<BTreeMap<Code, u64>>,
+    suppressed: Mutex<BTreeMap<Code, u64>>,
     /// Every refusal since the start, in the order of [`Code::ALL`].
     totals: Vec<AtomicU64>,
 }
 
-impl Refusals {
+impl RefusalLog {
     pub(super) fn new(now: Instant) -> Self {
         let totals = Code::ALL.iter().map(|_| AtomicU64::new(0)).collect();
-        Self { begun: now, lines: Bucket::default(), more: Mutex::default(), totals }
+        Self { begun: now, lines: Bucket::default(), suppressed: Mutex::default(), totals }
     }
 
     /// Returns the refusals since the start for every code, including unused ones.
@@ -40,20 +40,20 @@ impl Refusals {
     }
 
     /// Returns whether to log this refusal, and otherwise counts it.
-    pub(super) fn gets_line(&self, code: Code, now: Instant) -> bool {
+    pub(super) fn should_log(&self, code: Code, now: Instant) -> bool {
         if let Some((_, count)) = Code::ALL.iter().zip(&self.totals).find(|(known, _)| **known == code) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        if self.lines.take(Rate::new(LINES_A_SECOND, SECOND), now.duration_since(self.begun)) {
+        if self.lines.take(Rate::new(LINES_PER_SECOND, SECOND), now.duration_since(self.begun)) {
             return true;
         }
-        *lock(&self.more).entry(code).or_default() += 1;
+        *lock(&self.suppressed).entry(code).or_default() += 1;
         false
     }
 
     /// Returns and resets the counts of unlogged refusals, as `challenge_refused 4312, not_found 7`.
-    pub(super) fn take_counted(&self) -> Option<String> {
-        let more = std::mem::take(&mut *lock(&self.more));
+    pub(super) fn take_suppressed(&self) -> Option<String> {
+        let more = std::mem::take(&mut *lock(&self.suppressed));
         let counts: Vec<String> = more.iter().map(|(code, count)| format!("{} {count}", code.as_str())).collect();
         (!counts.is_empty()).then(|| counts.join(", "))
     }
@@ -65,14 +65,14 @@ mod tests {
 
     // spec: HT-28
     #[test]
-    fn a_flood_of_refusals_is_fifty_lines_a_second_and_a_count() {
+    fn refusals_beyond_fifty_per_second_are_only_counted() {
         let start = Instant::now();
-        let refusals = Refusals::new(start);
-        let lines = |code, now| (0..1000).filter(|_| refusals.gets_line(code, now)).count();
+        let refusals = RefusalLog::new(start);
+        let lines = |code, now| (0..1000).filter(|_| refusals.should_log(code, now)).count();
         assert_eq!(lines(Code::ChallengeRefused, start), 50);
         assert_eq!(lines(Code::NotFound, start), 0);
-        assert_eq!(refusals.take_counted().as_deref(), Some("challenge_refused 950, not_found 1000"));
-        assert_eq!(refusals.take_counted(), None);
+        assert_eq!(refusals.take_suppressed().as_deref(), Some("challenge_refused 950, not_found 1000"));
+        assert_eq!(refusals.take_suppressed(), None);
         assert!(refusals.totals().contains(&(Code::ChallengeRefused, 1000)));
         // The allowance refills evenly.
         assert_eq!(lines(Code::NotFound, start + SECOND / 2), 25);

@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use lucia_people::calls::{PeopleCall, Person, Who};
+use lucia_people::calls::{Access, MemberAccess, PeopleCall};
 use lucia_people::host_api::HOST_ANSWER_MAX;
 use lucia_people::scripts::ScriptName;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ANSWER_MAX;
-use lucia_proto::calls::{Caller, Delivery, Endpoint, Query};
+use lucia_proto::calls::{Caller, Delivery, Endpoint, QueryParam};
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -18,7 +18,7 @@ use super::pages::Page;
 
 /// The listener on which a call arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum ListenerKind {
     /// TLS: machines, nodes and owners.
     Network,
     /// The Unix socket: the operator.
@@ -79,7 +79,7 @@ impl Route {
     }
 
     /// Returns the query parameters that the call accepts.
-    pub(super) const fn query(self) -> &'static [Query] {
+    pub(super) const fn query(self) -> &'static [QueryParam] {
         match self {
             Self::Node(call) => call.row().query,
             Self::People(call) => call.row().query,
@@ -88,7 +88,7 @@ impl Route {
     }
 
     /// Whether a query may follow the path.
-    pub(super) const fn is_queried(self) -> bool {
+    pub(super) const fn accepts_query(self) -> bool {
         match self {
             Self::Page(page) => {
                 matches!(
@@ -107,11 +107,11 @@ impl Route {
     }
 
     /// Returns how the answer is delivered.
-    pub(super) const fn answer(self) -> Delivery {
+    pub(super) const fn delivery(self) -> Delivery {
         match self {
-            Self::Node(call) => call.row().answer,
-            Self::People(call) => call.row().answer,
-            Self::Page(_) => Delivery::Whole,
+            Self::Node(call) => call.row().delivery,
+            Self::People(call) => call.row().delivery,
+            Self::Page(_) => Delivery::Immediate,
         }
     }
 
@@ -124,9 +124,9 @@ impl Route {
     }
 
     /// Returns what the call requires of a member of the roster over the network, or `None` if it is for other callers.
-    pub(super) const fn person(self) -> Option<Person> {
+    pub(super) const fn person(self) -> Option<MemberAccess> {
         match self {
-            Self::People(call) => call.person(),
+            Self::People(call) => call.member_access(),
             Self::Node(_) | Self::Page(_) => None,
         }
     }
@@ -135,7 +135,7 @@ impl Route {
     pub(super) const fn is_signed(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
-                Caller::Device | Caller::Node => true,
+                Caller::Machine | Caller::Node => true,
                 Caller::WindowOpen => matches!(call, Endpoint::Discover),
                 Caller::Anyone => false,
             },
@@ -146,11 +146,11 @@ impl Route {
     /// Whether an accepted call earns its address a reserved connection during a flood. Discovery does not, since
     /// anyone can be discovered while the window is open, and neither does applying to become an owner. Documents need
     /// not: a client with a session also makes calls that do.
-    pub(super) const fn proves(self) -> bool {
+    pub(super) const fn authenticates_source(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
                 Caller::Node => true,
-                Caller::Device => matches!(call, Endpoint::Enroll),
+                Caller::Machine => matches!(call, Endpoint::Enroll),
                 Caller::Anyone | Caller::WindowOpen => false,
             },
             Self::People(_) | Self::Page(_) => self.person().is_some(),
@@ -191,13 +191,13 @@ pub(super) enum NoRoute {
     Method(Vec<&'static str>),
 }
 
-impl Side {
-    const fn has(self, row: Route) -> bool {
+impl ListenerKind {
+    const fn serves(self, row: Route) -> bool {
         let (network, operator) = match row {
             Route::Node(_) | Route::Page(_) => (true, false),
             Route::People(call) => match call.caller() {
-                Who::Anyone => (true, false),
-                Who::Everybody | Who::Person(_) => (true, true),
+                Access::RateLimited => (true, false),
+                Access::Public | Access::Member(_) => (true, true),
             },
         };
         match self {
@@ -208,10 +208,10 @@ impl Side {
 }
 
 /// Finds the route. `path` is the raw request path without the query.
-pub(super) fn find(side: Side, method: &str, path: &str) -> Result<RouteTarget, NoRoute> {
+pub(super) fn find(side: ListenerKind, method: &str, path: &str) -> Result<RouteTarget, NoRoute> {
     let mut methods = Vec::new();
-    for row in Route::all().filter(|row| side.has(*row)) {
-        let Some(target) = matches(row, path) else { continue };
+    for row in Route::all().filter(|row| side.serves(*row)) {
+        let Some(target) = match_path(row, path) else { continue };
         if row.method() == method {
             return Ok(target);
         }
@@ -220,7 +220,7 @@ pub(super) fn find(side: Side, method: &str, path: &str) -> Result<RouteTarget, 
     Err(if methods.is_empty() { NoRoute::Path } else { NoRoute::Method(methods) })
 }
 
-fn matches(row: Route, path: &str) -> Option<RouteTarget> {
+fn match_path(row: Route, path: &str) -> Option<RouteTarget> {
     let mut target = RouteTarget { row, id: None, code: None, name: None, query: None };
     let (mut pattern, mut path) = (row.path(), path);
     while let Some((before, rest)) = pattern.split_once('{') {
@@ -247,11 +247,11 @@ mod tests {
 
     // spec: HT-1
     #[test]
-    fn every_row_is_found_on_its_own_sides_and_on_no_other() {
+    fn each_route_is_found_only_on_its_listeners() {
         let (id, code): (NodeId, VerificationCode) = (ID.parse().unwrap(), "1a2b-3c4d-5e6f".parse().unwrap());
         for row in Route::all() {
             let sides = match row {
-                Route::People(call) => [true, call.caller() != Who::Anyone],
+                Route::People(call) => [true, call.caller() != Access::RateLimited],
                 Route::Node(_) | Route::Page(_) => [true, false],
             };
             let path = row.path().replace("{id}", ID).replace("{code}", code.as_str()).replace("{name}", "a.sh");
@@ -263,29 +263,29 @@ mod tests {
                 name: has("{name}").then(|| "a.sh".parse().unwrap()),
                 query: None,
             };
-            for (side, there) in [Side::Network, Side::Operator].into_iter().zip(sides) {
+            for (side, served) in [ListenerKind::Network, ListenerKind::Operator].into_iter().zip(sides) {
                 let found = find(side, row.method(), &path);
-                if there {
+                if served {
                     assert_eq!(found, Ok(want.clone()));
                     assert!(matches!(find(side, "PATCH", &path), Err(NoRoute::Method(_))), "{row:?}");
                 } else {
-                    let shared = Route::all().any(|other| other.path() == row.path() && side.has(other));
+                    let shared = Route::all().any(|other| other.path() == row.path() && side.serves(other));
                     assert_eq!(found == Err(NoRoute::Path), !shared, "{row:?}");
                     assert!(found.is_err(), "{row:?}");
                 }
             }
             // Over the network, only the introductory calls of /api/host are public.
-            let met = matches!(row, Route::People(call) if call.caller() == Who::Anyone);
+            let met = matches!(row, Route::People(call) if call.caller() == Access::RateLimited);
             assert_eq!(row.person().is_none(), met || !row.path().starts_with("/api/host/"), "{row:?}");
         }
         for path in ["/api/host/orders/1A2B-3C4D-5E6F", "/api/host/orders/1a2b3c4d5e6f", "/api/host/orders/"] {
-            assert_eq!(find(Side::Network, "GET", path), Err(NoRoute::Path), "{path}");
+            assert_eq!(find(ListenerKind::Network, "GET", path), Err(NoRoute::Path), "{path}");
         }
     }
 
     // spec: HT-10
     #[test]
-    fn h_8_another_spelling_of_a_path_is_not_there() {
+    fn h_8_alternative_path_spellings_are_not_found() {
         for path in [
             "/api/nodes/0123456789ABCDEF0123456789abcdef/challenge".to_owned(),
             format!("/api/nodes/{ID}%00/challenge"),
@@ -308,9 +308,12 @@ mod tests {
             String::new(),
             "*".to_owned(),
         ] {
-            assert_eq!(find(Side::Network, "GET", &path), Err(NoRoute::Path), "{path:?}");
+            assert_eq!(find(ListenerKind::Network, "GET", &path), Err(NoRoute::Path), "{path:?}");
         }
-        assert!(find(Side::Network, "GET", &format!("/api/nodes/{ID}/challenge")).is_ok());
-        assert!(matches!(find(Side::Network, "get", &format!("/api/nodes/{ID}/challenge")), Err(NoRoute::Method(_))));
+        assert!(find(ListenerKind::Network, "GET", &format!("/api/nodes/{ID}/challenge")).is_ok());
+        assert!(matches!(
+            find(ListenerKind::Network, "get", &format!("/api/nodes/{ID}/challenge")),
+            Err(NoRoute::Method(_))
+        ));
     }
 }

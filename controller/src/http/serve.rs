@@ -11,46 +11,46 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::calls::{Delivery, Endpoint};
 use lucia_proto::node::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::orders::owner::OwnerId;
 use tokio::time::{Instant, timeout};
 
-use super::calls::{self, Answered, Asking, CheckedCall, Later};
+use super::calls::{self, Caller, CheckedCall, Later, Reply};
 use super::error;
-use super::route::{Route, RouteTarget, Side};
-use super::site::{Edge, Peer, holder};
-use super::wire::body::Body;
+use super::route::{ListenerKind, Route, RouteTarget};
+use super::state::{AppState, Peer, budget_account};
+use super::wire::body::ResponseBody;
 use super::wire::pace::Pace;
-use super::{edge, observe, page, source, token, who};
-use crate::parts::By;
+use super::{auth, checks, observe, page, source, token};
+use crate::parts::Requester;
 use crate::refusal::Refusal;
 
 /// The handler timeout. The agent and `luciactl` give up earlier; this frees the connection of a caller that does not.
-const WORK_MAX: Duration = Duration::from_secs(60);
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Edge {
+impl AppState {
     /// Counts and logs a refusal of input that was not a valid request.
-    pub(super) fn refused_unread(&self, code: Code, peer: &Peer) {
+    pub(super) fn log_unparsed_request(&self, code: Code, peer: &Peer) {
         let error = Refusal::new(code, "cannot parse the request head");
-        if self.shared.refusals.gets_line(code, Instant::now()) {
+        if self.shared.refusals.should_log(code, Instant::now()) {
             log_refusal(&error, peer, None, None);
         }
     }
 
     /// Answers one request.
-    pub(super) async fn answer(mut self, peer: Peer, pace: Arc<Pace>, request: Request<Incoming>) -> Served {
-        let arrived = pace.arrived();
+    pub(super) async fn handle_request(mut self, peer: Peer, pace: Arc<Pace>, request: Request<Incoming>) -> Served {
+        let arrived = pace.mark_served();
         let (parts, body) = request.into_parts();
         let side = match peer {
-            Peer::Network(..) => Side::Network,
-            Peer::Operator(_) => Side::Operator,
-            Peer::Observer => return Served::Now(observe::answer(&self, &pace, arrived, &parts).await),
+            Peer::Network(..) => ListenerKind::Network,
+            Peer::Operator(_) => ListenerKind::Operator,
+            Peer::Observer => return Served::Now(observe::handle_request(&self, &pace, arrived, &parts).await),
         };
         let mut from = None;
         let mut target = None;
-        let result: Result<Answered, Refusal> = async {
+        let result: Result<Reply, Refusal> = async {
             let source = self.source(&peer, &parts.headers)?;
             from = source;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
@@ -58,57 +58,57 @@ impl Edge {
             {
                 return Err(Refusal::new(Code::TooManyRequests, "too many calls from one source").closing());
             }
-            let found = target.insert(edge::route(side, arrived.verdict, &parts)?);
+            let found = target.insert(checks::check_and_route(side, arrived.verdict, &parts)?);
             if let Some(source) = source {
-                self.admit(found.row, &parts.headers, source)?;
+                self.check_before_body(found.row, &parts.headers, source)?;
             }
-            let max = edge::announced(found.row, &body);
-            self.held = self.shared.budget.take(|| holder(&peer, source), max)?.map(Arc::new);
-            let body = edge::body(body, max, arrived.until).await?;
+            let max = checks::announced_length(found.row, &body);
+            self.reservation = self.shared.budget.reserve(|| budget_account(&peer, source), max)?.map(Arc::new);
+            let body = checks::read_body(body, max, arrived.until).await?;
             let by = match (&peer, source) {
                 (Peer::Network(..), Some(source)) => match found.row.person() {
                     // Calls with a token have no identity and change nothing.
                     Some(person) if token::is_presented(&parts.headers) => {
-                        token::of(&self, person, &parts.headers, source)?
+                        token::authorize(&self, person, &parts.headers, source)?
                     }
-                    Some(asks) => match who::of(&self, found, asks, &parts, &body, source)? {
-                        (by, None) => Asking::Person(by),
-                        (by, Some(scope)) => Asking::ReadOnly(by, scope),
+                    Some(required) => match auth::authenticate(&self, found, required, &parts, &body, source)? {
+                        (by, None) => Caller::Person(by),
+                        (by, Some(scope)) => Caller::ReadOnly(by, scope),
                     },
-                    None => Asking::Stranger(source),
+                    None => Caller::Stranger(source),
                 },
-                (Peer::Operator(uid), _) => Asking::Person(By::Operator(*uid)),
+                (Peer::Operator(uid), _) => Caller::Person(Requester::Operator(*uid)),
                 (Peer::Network(..) | Peer::Observer, _) => {
                     return Err(Refusal::new(Code::InvalidRequest, "no address"));
                 }
             };
-            let asked = CheckedCall { target: found, headers: &parts.headers, body: &body, by: &by };
+            let checked = CheckedCall { target: found, headers: &parts.headers, body: &body, caller: &by };
             let late = "the controller timed out; a change may still take effect, so check before you retry";
-            let answer = timeout(WORK_MAX, calls::answer(&self, asked)).await;
+            let answer = timeout(HANDLER_TIMEOUT, calls::dispatch(&self, checked)).await;
             let answer = answer.map_err(|_| Refusal::new(Code::Busy, late).closing())??;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
-                && found.row.proves()
+                && found.row.authenticates_source()
             {
                 let name = match &by {
-                    Asking::Person(by) => by.owner().map(OwnerId::to_string),
+                    Caller::Person(by) => by.owner().map(OwnerId::to_string),
                     // A stolen session must not use up its owner's calls, connections or known addresses.
-                    Asking::ReadOnly(by, _) => by.owner().map(|owner| format!("read-only {owner}")),
-                    Asking::Stranger(_) => found.id.as_ref().map(NodeId::to_string),
-                    Asking::Token => None,
+                    Caller::ReadOnly(by, _) => by.owner().map(|owner| format!("read-only {owner}")),
+                    Caller::Stranger(_) => found.id.as_ref().map(NodeId::to_string),
+                    Caller::Token => None,
                 };
-                permit.proved(source, name.as_deref(), Instant::now());
+                permit.mark_authenticated(source, name.as_deref(), Instant::now());
             }
             Ok(answer)
         }
         .await;
-        self.held = None;
-        let turn = Turn { edge: self, peer, pace, from, target };
+        self.reservation = None;
+        let exchange = Exchange { state: self, peer, pace, from, target };
         match result {
-            Ok(Answered::Now(answer)) => Served::Now(turn.finish(Ok(answer), Some(&parts))),
-            Err(error) => Served::Now(turn.finish(Err(error), Some(&parts))),
-            Ok(Answered::Later(later)) => {
+            Ok(Reply::Now(answer)) => Served::Now(exchange.finish(Ok(answer), Some(&parts))),
+            Err(error) => Served::Now(exchange.finish(Err(error), Some(&parts))),
+            Ok(Reply::Later(later)) => {
                 // The head stays behind: even its path is a slice of hyper's read buffer, and would keep all of it.
-                Served::Later(turn.limit(), Box::pin(async move { turn.finish(later.await, None) }))
+                Served::Later(exchange.long_poll_limit(), Box::pin(async move { exchange.finish(later.await, None) }))
             }
         }
     }
@@ -116,21 +116,21 @@ impl Edge {
     /// Makes the checks that need only the head and the address, before the body is read.
     ///
     /// # Errors
-    /// `actor_required` if the call needs a member of the roster and has no credentials; as `Enrollment::may_discover`.
-    fn admit(&self, row: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
+    /// `actor_required` if the call needs a member of the roster and has no credentials; as `Enrollment::check_discovery_allowed`.
+    fn check_before_body(&self, row: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
         if row == Route::Node(Endpoint::Discover) {
-            return self.shared.parts.enrollment.may_discover(source);
+            return self.shared.parts.enrollment.check_discovery_allowed(source);
         }
-        if row.person().is_none() || token::is_presented(headers) || who::is_named(self, headers) {
+        if row.person().is_none() || token::is_presented(headers) || auth::has_credentials(self, headers) {
             return Ok(());
         }
-        Err(Refusal::actor("no owner proof and no session"))
+        Err(Refusal::actor_required("no owner proof and no session"))
     }
 
     /// Returns the caller's address, or `None` for the operator.
     fn source(&self, peer: &Peer, headers: &http::HeaderMap) -> Result<Option<IpAddr>, Refusal> {
         let Peer::Network(_, peer) = peer else { return Ok(None) };
-        let Some(source) = source::of(*peer, headers, &self.shared.proxies) else {
+        let Some(source) = source::client_address(*peer, headers, &self.shared.proxies) else {
             let message = "the trusted proxy sent no usable X-Forwarded-For";
             return Err(Refusal::new(Code::InvalidRequest, message).closing());
         };
@@ -144,8 +144,8 @@ impl Edge {
 }
 
 /// A request that is being answered.
-struct Turn {
-    edge: Edge,
+struct Exchange {
+    state: AppState,
     peer: Peer,
     pace: Arc<Pace>,
     from: Option<IpAddr>,
@@ -155,35 +155,35 @@ struct Turn {
 /// The outcome of serving a request.
 pub(super) enum Served {
     /// The response is ready.
-    Now(Response<Body>),
+    Now(Response<ResponseBody>),
     /// The response comes once there is something to report, within this time.
-    Later(Duration, Later<Response<Body>>),
+    Later(Duration, Later<Response<ResponseBody>>),
 }
 
-impl Turn {
-    fn ends(&self) -> Delivery {
-        self.target.as_ref().map_or(Delivery::Whole, |target| target.row.answer())
+impl Exchange {
+    fn delivery(&self) -> Delivery {
+        self.target.as_ref().map_or(Delivery::Immediate, |target| target.row.delivery())
     }
 
-    fn limit(&self) -> Duration {
-        match self.ends() {
-            Delivery::Held(limit) => limit,
-            Delivery::Whole | Delivery::Events | Delivery::Stream(_) => Duration::ZERO,
+    fn long_poll_limit(&self) -> Duration {
+        match self.delivery() {
+            Delivery::LongPoll(limit) => limit,
+            Delivery::Immediate | Delivery::Events | Delivery::Stream(_) => Duration::ZERO,
         }
     }
 
     /// Builds the final response.
-    fn finish(&self, result: Result<Response<Body>, Refusal>, head: Option<&Parts>) -> Response<Body> {
-        let result = result.and_then(|response| self.charge(response));
-        let stops = *self.edge.shared.stop.borrow();
-        let close = match (&result, self.ends()) {
-            (Ok(_), Delivery::Events) => self.pace.streaming(None),
-            (Ok(_), Delivery::Stream(limit)) => self.pace.streaming(Some(limit)),
-            (Ok(_), Delivery::Whole | Delivery::Held(_)) => self.pace.answering(stops),
-            (Err(error), _) => self.pace.answering(error.close || stops),
+    fn finish(&self, result: Result<Response<ResponseBody>, Refusal>, head: Option<&Parts>) -> Response<ResponseBody> {
+        let result = result.and_then(|response| self.charge_to_budget(response));
+        let stops = *self.state.shared.stop.borrow();
+        let close = match (&result, self.delivery()) {
+            (Ok(_), Delivery::Events) => self.pace.begin_stream(None),
+            (Ok(_), Delivery::Stream(limit)) => self.pace.begin_stream(Some(limit)),
+            (Ok(_), Delivery::Immediate | Delivery::LongPoll(_)) => self.pace.begin_response(stops),
+            (Err(error), _) => self.pace.begin_response(error.close || stops),
         };
         let refused_challenge = result.as_ref().is_err_and(|error| error.code == Code::ChallengeRefused);
-        let mut response = result.unwrap_or_else(|error| self.refused(&error, head));
+        let mut response = result.unwrap_or_else(|error| self.refusal_response(&error, head));
         if close {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -191,7 +191,7 @@ impl Turn {
             && (target.row.is_signed() || refused_challenge)
             && !response.headers().contains_key(NEXT_CHALLENGE_HEADER)
         {
-            let next = self.edge.shared.parts.challenges.issue(&target.scope(), from);
+            let next = self.state.shared.parts.challenges.issue(&target.scope(), from);
             if let Ok(value) = HeaderValue::try_from(next.to_header()) {
                 response.headers_mut().insert(NEXT_CHALLENGE_HEADER, value);
             }
@@ -199,31 +199,31 @@ impl Turn {
         response
     }
 
-    fn refused(&self, error: &Refusal, head: Option<&Parts>) -> Response<Body> {
-        if self.edge.shared.refusals.gets_line(error.code, Instant::now()) {
+    fn refusal_response(&self, error: &Refusal, head: Option<&Parts>) -> Response<ResponseBody> {
+        if self.state.shared.refusals.should_log(error.code, Instant::now()) {
             log_refusal(error, &self.peer, self.from, self.target.as_ref());
         }
         let path = head.map(|head| head.uri.path()).or_else(|| Some(self.target.as_ref()?.row.path()));
         let head = head.filter(|_| matches!(self.peer, Peer::Network(..)));
-        let document = head.and_then(|head| page::not_there(&self.edge, error, head));
+        let document = head.and_then(|head| page::not_found_page(&self.state, error, head));
         document.unwrap_or_else(|| error::response(error, path.unwrap_or_default()))
     }
 
     /// Charges the response to the budget until its last byte is written.
     ///
     /// # Errors
-    /// `busy` if it exceeds its call's limit, and as [`super::wire::budget::Budget::take`].
-    fn charge(&self, mut response: Response<Body>) -> Result<Response<Body>, Refusal> {
-        if let Body::Whole(body) = response.body_mut()
+    /// `busy` if it exceeds its call's limit, and as [`super::wire::budget::Budget::reserve`].
+    fn charge_to_budget(&self, mut response: Response<ResponseBody>) -> Result<Response<ResponseBody>, Refusal> {
+        if let ResponseBody::Buffered(body) = response.body_mut()
             && let Some(bytes) = std::mem::take(body).into_inner()
         {
             if self.target.as_ref().is_some_and(|target| bytes.len() > target.row.answer_max()) {
                 let log = format!("a response of {} bytes exceeds the limit of its call", bytes.len());
                 return Err(Refusal::logged(Code::Busy, "the response is too large to send", log));
             }
-            let holder = || holder(&self.peer, self.from);
-            *body = Full::new(match self.edge.shared.budget.take(holder, bytes.len())? {
-                Some(hold) => hold.around(bytes),
+            let account = || budget_account(&self.peer, self.from);
+            *body = Full::new(match self.state.shared.budget.reserve(account, bytes.len())? {
+                Some(hold) => hold.attach_to(bytes),
                 None => bytes,
             });
         }
@@ -241,7 +241,7 @@ fn log_refusal(error: &Refusal, peer: &Peer, from: Option<IpAddr>, target: Optio
     };
     let id = target.and_then(|target| target.id.as_ref()).map_or("-", |id| id.as_str());
     let call = target.map_or_else(|| "-".to_owned(), |target| format!("{:?}", target.row));
-    tracing::warn!(code = error.code.as_str(), from, id, call, "refused: {}", shown(&error.log));
+    tracing::warn!(code = error.code.as_str(), from, id, call, "refused: {}", escape(&error.log));
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 ///
 /// Returns `None` if a trusted proxy sends a malformed address where one is needed. Guessing would bind a challenge to
 /// an address that its caller does not have.
-pub(super) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
+pub(super) fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
     let listed = |address: IpAddr| proxies.iter().any(|network| network.contains(address));
     let mut source = peer.to_canonical();
     if !listed(source) {
@@ -22,7 +22,7 @@ pub(super) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Opti
     }
     for line in headers.get_all(FORWARDED_FOR).iter().rev() {
         for entry in line.to_str().ok()?.rsplit(',') {
-            source = address(entry.trim())?;
+            source = parse_forwarded_address(entry.trim())?;
             if !listed(source) {
                 return Some(source);
             }
@@ -33,7 +33,7 @@ pub(super) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Opti
 }
 
 /// `192.0.2.1`, `192.0.2.1:4711`, `2001:db8::1` or `[2001:db8::1]:4711`, without a zone.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_forwarded_address(text: &str) -> Option<IpAddr> {
     let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip())).ok()?;
     Some(address.to_canonical())
 }
@@ -49,13 +49,13 @@ mod tests {
         for line in forwarded {
             headers.append(FORWARDED_FOR, line.parse().unwrap());
         }
-        let got = of(peer.parse().unwrap(), &headers, &proxies);
+        let got = client_address(peer.parse().unwrap(), &headers, &proxies);
         assert_eq!(got, want.map(|text| text.parse().unwrap()), "{peer} {forwarded:?}");
     }
 
     // spec: HT-9
     #[test]
-    fn h_9_a_forwarded_address_counts_from_listed_proxies_only_and_from_the_right() {
+    fn h_9_only_trusted_proxies_may_forward_addresses() {
         check("192.0.2.9", &["192.0.2.1"], Some("192.0.2.9"));
         check("10.0.0.1", &[], Some("10.0.0.1"));
         check("10.0.0.1", &["192.0.2.1"], Some("192.0.2.1"));

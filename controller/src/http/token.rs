@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, header};
-use lucia_people::calls::Person;
+use lucia_people::calls::MemberAccess;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::owner_proof::OWNER_PROOF_HEADER;
 
-use super::calls::Asking;
-use super::site::Edge;
+use super::calls::Caller;
+use super::state::AppState;
 use crate::refusal::Refusal;
 
 /// Whether the call uses a token. A proof takes precedence over a token, and a token over a cookie.
@@ -20,7 +20,7 @@ pub(super) fn is_presented(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the token if there is exactly one `Authorization` header with the expected scheme.
-fn presented(headers: &HeaderMap) -> Option<&str> {
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut lines = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(one), None) = (lines.next(), lines.next()) else { return None };
     let (scheme, token) = one.to_str().ok()?.split_once(' ')?;
@@ -31,14 +31,19 @@ fn presented(headers: &HeaderMap) -> Option<&str> {
 ///
 /// # Errors
 /// As `People::token`; `role_required` if the call is not open to tokens or to this token's scopes.
-pub(super) fn of(edge: &Edge, asks: Person, headers: &HeaderMap, from: IpAddr) -> Result<Asking, Refusal> {
-    let looking = edge.shared.parts.people.token(presented(headers), from)?;
+pub(super) fn authorize(
+    state: &AppState,
+    required: MemberAccess,
+    headers: &HeaderMap,
+    from: IpAddr,
+) -> Result<Caller, Refusal> {
+    let grant = state.shared.parts.people.authenticate_token(bearer_token(headers), from)?;
     let refused = |message: &str| {
-        Refusal::new(Code::RoleRequired, message).log(format!("token {} was denied: {message}", looking.name))
+        Refusal::new(Code::RoleRequired, message).log(format!("token {} was denied: {message}", grant.name))
     };
-    let scope = asks.scope.ok_or_else(|| refused("API tokens cannot make this call; it requires an owner"))?;
-    if looking.scopes.have(scope) {
-        Ok(Asking::Token)
+    let scope = required.scope.ok_or_else(|| refused("API tokens cannot make this call; it requires an owner"))?;
+    if grant.scopes.contains(scope) {
+        Ok(Caller::Token)
     } else {
         Err(refused(&format!("this token lacks the scope {scope}")))
     }
@@ -53,8 +58,8 @@ mod tests {
     // spec: AP-22
     // spec: CO-401
     #[test]
-    fn a_token_looks_at_what_changes_nothing_and_is_nobodys_own() {
-        let scope_of = |row: &PeopleCall| row.person().and_then(|person| person.scope);
+    fn tokens_reach_only_impersonal_read_only_calls() {
+        let scope_of = |row: &PeopleCall| row.member_access().and_then(|person| person.scope);
         for row in PeopleCall::ALL.iter().filter(|row| scope_of(row).is_some()) {
             assert_eq!(row.method(), "GET", "{row:?}");
             let own = ["sessions", "passkeys", "tokens", "stream"];
@@ -69,13 +74,13 @@ mod tests {
 
     // spec: AP-23
     #[test]
-    fn a_token_stands_in_one_header_of_one_scheme() {
+    fn token_needs_exactly_one_bearer_header() {
         let of = |lines: &[&str]| {
             let mut headers = HeaderMap::new();
             for line in lines {
                 headers.append(header::AUTHORIZATION, line.parse().unwrap());
             }
-            presented(&headers).map(str::to_owned)
+            bearer_token(&headers).map(str::to_owned)
         };
         assert_eq!(of(&["Bearer t1.x"]).as_deref(), Some("t1.x"));
         assert_eq!(of(&["bearer t1.x"]).as_deref(), Some("t1.x"));

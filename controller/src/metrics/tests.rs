@@ -6,7 +6,7 @@ use super::*;
 
 /// Parses the text format strictly: HELP, TYPE, then only that family's samples, each series once. Returns each series
 /// with its value.
-fn check(page: &str) -> BTreeMap<String, f64> {
+fn parse_strictly(page: &str) -> BTreeMap<String, f64> {
     assert!(page.ends_with('\n') && !page.contains("\n\n"), "{page}");
     let plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
     let (mut families, mut series) = (BTreeSet::new(), BTreeMap::new());
@@ -58,7 +58,7 @@ fn refusals(count: u64) -> Vec<(Code, u64)> {
 #[test]
 fn the_page_is_in_prometheus_text_format() {
     let mut readings = Readings {
-        phases: lucia_proto::node::phase::DevicePhase::ALL.map(|phase| (phase, 3)).to_vec(),
+        phases: lucia_proto::node::phase::MachinePhase::ALL.map(|phase| (phase, 3)).to_vec(),
         ..Readings::default()
     };
     readings.nodes.online = 2;
@@ -66,16 +66,16 @@ fn the_page_is_in_prometheus_text_format() {
     readings.counters.heartbeats = 77;
     readings.worker_checked_at = Some(at(900));
     let refusals = refusals(5);
-    let places = Places { all: 9, unknown: 4, max: 100, refused: 1 };
+    let places = ConnectionCounts { all: 9, unknown: 4, max: 100, refused: 1 };
     let mut seen = MetricsInput {
         readings: &readings,
         refusals: &refusals,
-        places,
+        connections: places,
         started_at: at(500),
         certificate_until: Some(at(2000)),
         now: at(1000),
     };
-    let series = check(&page(&seen));
+    let series = parse_strictly(&render(&seen));
     for (name, value) in [
         ("heartbeats_total", 77.0),
         ("nodes{state=\"online\"}", 2.0),
@@ -93,20 +93,20 @@ fn the_page_is_in_prometheus_text_format() {
     let less = Readings { worker_checked_at: None, ..readings.clone() };
     seen.readings = &less;
     seen.certificate_until = None;
-    assert_eq!(check(&page(&seen)).len(), series.len() - 2);
+    assert_eq!(parse_strictly(&render(&seen)).len(), series.len() - 2);
 }
 
 // spec: OB-4
 #[test]
-fn ready_is_a_journal_a_worker_and_a_certificate_with_time_left() {
+fn readiness_needs_journal_worker_and_valid_certificate() {
     let refusals = refusals(0);
     for bits in 0..8_u8 {
         let [journal, worker, certificate] = [1, 2, 4].map(|bit| bits & bit != 0);
-        let readings = Readings { journal_writes: journal, worker_ready: worker, ..Readings::default() };
+        let readings = Readings { journal_writable: journal, worker_ready: worker, ..Readings::default() };
         let mut seen = MetricsInput {
             readings: &readings,
             refusals: &refusals,
-            places: Places::default(),
+            connections: ConnectionCounts::default(),
             started_at: at(0),
             certificate_until: certificate.then(|| at(1001)),
             now: at(1000),

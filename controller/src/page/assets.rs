@@ -65,7 +65,7 @@ assets! {
 }
 
 impl Asset {
-    pub(crate) const fn kind(self) -> &'static str {
+    pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::Style | Self::CareStyle | Self::ServersStyle | Self::ListStyle => "text/css; charset=utf-8",
             _ => "text/javascript; charset=utf-8",

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
-use lucia_people::words::{call_refused, order_refused};
-use lucia_proto::base::acts::Act;
-use lucia_proto::base::text::{counted, shown};
+use lucia_people::display::{describe_call_refusal, describe_order_refusal};
+use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
-use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, first_of, node_name};
+use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name};
 use super::words::clock;
 use super::{Frame, Tone};
 
@@ -49,17 +49,17 @@ impl<'a> AuditPart<'a> {
     }
 
     /// Keeps the entry if it matches. Returns false if it matches and there is no room for it.
-    pub(crate) fn take(&mut self, entry: AuditEntry) -> bool {
+    pub(crate) fn try_add(&mut self, entry: AuditEntry) -> bool {
         let wanted = self.wanted;
         let matches = wanted.allows_time(entry.at)
             && wanted.allows_nodes(entry.node.as_slice(), self.names)
             && wanted.allows_actor(|| self.actor(&entry))
-            && wanted.allows_state(if EntryResult::of(&entry).tone == Tone::Bad { "failed" } else { "done" })
+            && wanted.allows_state(if EntryResult::from_entry(&entry).tone == Tone::Bad { "failed" } else { "done" })
             && wanted.allows_text(|| self.cells(&entry));
         if !matches {
             return true;
         }
-        let order = entry.intent.filter(|_| self.folds);
+        let order = entry.order_id.filter(|_| self.folds);
         let is_new_line = order.is_none_or(|order| !self.orders.contains(&order));
         if self.entries.len() >= ENTRIES_MAX || (is_new_line && self.lines_left == 0) {
             return false;
@@ -88,23 +88,23 @@ impl<'a> AuditPart<'a> {
     }
 
     fn kind(&self, entry: &AuditEntry) -> Option<&'static str> {
-        Some(self.kinds.get(&entry.intent?)?.title())
+        Some(self.kinds.get(&entry.order_id?)?.title())
     }
 
     /// What is exported and searched, in the order of [`CSV_HEADER`].
     fn cells(&self, entry: &AuditEntry) -> Vec<String> {
-        let (result, node) = (EntryResult::of(entry), entry.node.as_ref());
+        let (result, node) = (EntryResult::from_entry(entry), entry.node.as_ref());
         let details: Vec<_> = self.kind(entry).map(str::to_owned).into_iter().chain(details(entry)).collect();
         vec![
             entry.sequence.to_string(),
             entry.at.to_string(),
-            entry.action.word().to_owned(),
-            entry.action.words().to_owned(),
+            entry.action.audit_name().to_owned(),
+            entry.action.describe().to_owned(),
             self.actor(entry),
             source(entry),
             node.and_then(|id| self.names.get(id)).map(ToString::to_string).unwrap_or_default(),
             node.map(ToString::to_string).unwrap_or_default(),
-            entry.intent.map(|order| order.code().to_string()).unwrap_or_default(),
+            entry.order_id.map(|order| order.code().to_string()).unwrap_or_default(),
             details.join(", "),
             result.words,
             result.code.to_owned(),
@@ -114,12 +114,14 @@ impl<'a> AuditPart<'a> {
     /// The line for a single entry, or for the entries of one order, oldest first.
     fn line<'b>(&self, entries: &[&'b AuditEntry]) -> Option<AuditLine<'b>> {
         let is_decision = |entry: &&&AuditEntry| {
-            entry.refused.is_none() && [Act::OrderGiven, Act::DraftDropped, Act::RolloutStopped].contains(&entry.action)
+            entry.refused.is_none()
+                && [AuditAction::OrderGiven, AuditAction::DraftDropped, AuditAction::RolloutStopped]
+                    .contains(&entry.action)
         };
         let entry = *entries.iter().rfind(is_decision).or_else(|| entries.first())?;
         let is_folded = entries.len() > 1;
-        let failures = entries.iter().filter(|entry| EntryResult::of(entry).tone == Tone::Bad).count();
-        let mut result = EntryResult::of(entry);
+        let failures = entries.iter().filter(|entry| EntryResult::from_entry(entry).tone == Tone::Bad).count();
+        let mut result = EntryResult::from_entry(entry);
         if is_folded && failures > 0 {
             result = EntryResult { words: format!("{failures} refused or failed"), code: "", tone: Tone::Bad };
         }
@@ -144,7 +146,7 @@ impl<'a> AuditPart<'a> {
     fn steps(&self, entries: &[&AuditEntry]) -> Vec<String> {
         let mut steps: Vec<(&AuditEntry, String, Vec<String>)> = Vec::new();
         for entry in entries {
-            let (result, actor) = (EntryResult::of(entry).words, self.actor(entry));
+            let (result, actor) = (EntryResult::from_entry(entry).words, self.actor(entry));
             match steps.iter_mut().find(|(first, other, _)| first.action == entry.action && *other == result) {
                 Some((.., actors)) if actors.contains(&actor) => {}
                 Some((.., actors)) => actors.push(actor),
@@ -153,7 +155,7 @@ impl<'a> AuditPart<'a> {
         }
         let words = |(first, result, actors): (&AuditEntry, String, Vec<String>)| {
             let result = if result == DONE { String::new() } else { format!(" ({result})") };
-            format!("{} {}: {}{result}", clock(first.at), first.action.words(), first_of(&actors, 3))
+            format!("{} {}: {}{result}", clock(first.at), first.action.describe(), abbreviated_list(&actors, 3))
         };
         steps.into_iter().map(words).collect()
     }
@@ -166,7 +168,11 @@ fn source(entry: &AuditEntry) -> String {
 }
 
 fn details(entry: &AuditEntry) -> Option<String> {
-    entry.token.as_ref().map(|token| format!("token {token}")).or_else(|| entry.job_words().map(|words| shown(&words)))
+    entry
+        .token
+        .as_ref()
+        .map(|token| format!("token {token}"))
+        .or_else(|| entry.describe_subject().map(|words| escape(&words)))
 }
 
 struct EntryResult {
@@ -177,18 +183,22 @@ struct EntryResult {
 }
 
 impl EntryResult {
-    fn of(entry: &AuditEntry) -> Self {
+    fn from_entry(entry: &AuditEntry) -> Self {
         let failed_job = entry.job.filter(|job| job.end != JobEnd::Done || job.exit_code.is_some_and(|code| code != 0));
-        let (words, code, tone) = match (entry.refused, entry.intent_refused, failed_job) {
+        let (words, code, tone) = match (entry.refused, entry.order_refused, failed_job) {
             (Some(code), ..) => {
-                let more = entry.more.map(|more| format!(" ({} that minute)", counted(more, "more call")));
-                (format!("refused: {}{}", call_refused(code), more.unwrap_or_default()), code.as_str(), Tone::Bad)
+                let more = entry.more.map(|more| format!(" ({} that minute)", pluralize(more, "more call")));
+                (
+                    format!("refused: {}{}", describe_call_refusal(code), more.unwrap_or_default()),
+                    code.as_str(),
+                    Tone::Bad,
+                )
             }
             // A repeated or replaced order is not a failure.
-            (None, Some(code), _) if code.is_repeat() || code.is_overtaken() => {
-                (order_refused(code).to_owned(), code.as_str(), Tone::Calm)
+            (None, Some(code), _) if code.is_repeat() || code.is_superseded() => {
+                (describe_order_refusal(code).to_owned(), code.as_str(), Tone::Calm)
             }
-            (None, Some(code), _) => (format!("refused: {}", order_refused(code)), code.as_str(), Tone::Bad),
+            (None, Some(code), _) => (format!("refused: {}", describe_order_refusal(code)), code.as_str(), Tone::Bad),
             (None, None, Some(job)) if job.end == JobEnd::Done => ("failed".to_owned(), "", Tone::Bad),
             (None, None, Some(job)) => (job.end.to_string(), "", Tone::Bad),
             (None, None, None) => (DONE.to_owned(), "", Tone::Calm),
@@ -213,7 +223,7 @@ struct AuditLine<'a> {
 
 #[derive(Template)]
 #[template(path = "audit.html")]
-pub(crate) struct Audit<'a> {
+pub(crate) struct AuditPage<'a> {
     frame: Frame,
     wanted: &'a ListFilter,
     lines: Vec<AuditLine<'a>>,
@@ -224,12 +234,12 @@ pub(crate) struct Audit<'a> {
     last: u64,
 }
 
-impl<'a> Audit<'a> {
+impl<'a> AuditPage<'a> {
     /// `older` is the number below which the search continues, and `last` that of the newest entry.
     pub(crate) fn new(frame: Frame, part: &'a AuditPart<'a>, older: Option<u64>, last: u64) -> Self {
         let mut groups: BTreeMap<(Option<OrderId>, u64), Vec<&AuditEntry>> = BTreeMap::new();
         for entry in part.entries.iter().rev() {
-            let order = entry.intent.filter(|_| part.folds);
+            let order = entry.order_id.filter(|_| part.folds);
             groups.entry((order, order.map_or(entry.sequence, |_| 0))).or_default().push(entry);
         }
         let mut lines: Vec<_> = groups.values().filter_map(|entries| part.line(entries)).collect();

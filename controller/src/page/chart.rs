@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_people::history::{HistoryPoint, HistoryView};
 use lucia_people::host_api::Sample;
-use lucia_people::usage_words::{HistorySeries, SERIES};
+use lucia_people::usage_text::{HistorySeries, SERIES};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 
@@ -50,7 +50,7 @@ impl Chart {
 }
 
 /// [`Chart::values`] and [`Chart::range`] of at least one value.
-fn numbers(
+fn values_and_range(
     values: &[(UnixTime, f64)],
     now: UnixTime,
     words: impl Fn(f64) -> String,
@@ -68,12 +68,12 @@ const GAP: Duration = Duration::from_secs(90);
 
 /// Returns the path of a load sparkline. It uses relative integer coordinates, since a list holds hundreds. The top is
 /// the highest load, and at least 1.
-pub(super) fn spark(loads: &[Option<f64>]) -> String {
+pub(super) fn sparkline_path(loads: &[Option<f64>]) -> String {
     let top = loads.iter().flatten().fold(1.0_f64, |top, load| top.max(*load));
     let mut path = String::new();
     let (mut x, mut last) = (0, None);
     for load in loads {
-        let y = load.map(|load| SPARK_LOW - whole((load / top).clamp(0.0, 1.0) * SPARK_SPAN));
+        let y = load.map(|load| SPARK_LOW - round_to_i32((load / top).clamp(0.0, 1.0) * SPARK_SPAN));
         match (last, y) {
             (_, None) => {}
             // An isolated point is drawn as a dot.
@@ -86,7 +86,7 @@ pub(super) fn spark(loads: &[Option<f64>]) -> String {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "rounded on purpose, to a small number")]
-fn whole(value: f64) -> i32 {
+fn round_to_i32(value: f64) -> i32 {
     value.round() as i32
 }
 
@@ -96,31 +96,36 @@ struct Measure {
     unit: &'static str,
     /// The top of the chart, or `None` to use the highest value.
     top: Option<f64>,
-    of: fn(&Sample) -> Option<f64>,
+    value_of: fn(&Sample) -> Option<f64>,
 }
 
 const MEASURES: &[Measure] = &[
-    Measure { name: "CPU", unit: " %", top: Some(100.0), of: |sample| sample.cpu_percent },
-    Measure { name: "Load", unit: "", top: None, of: |sample| sample.load_average },
+    Measure { name: "CPU", unit: " %", top: Some(100.0), value_of: |sample| sample.cpu_percent },
+    Measure { name: "Load", unit: "", top: None, value_of: |sample| sample.load_average },
     Measure {
         name: "Memory",
         unit: " %",
         top: Some(100.0),
-        of: |sample| share(Some(sample.memory_total_bytes), Some(sample.memory_available_bytes)),
+        value_of: |sample| used_percent(Some(sample.memory_total_bytes), Some(sample.memory_available_bytes)),
     },
     Measure {
         name: "Root disk",
         unit: " %",
         top: Some(100.0),
-        of: |sample| share(sample.storage_total_bytes, sample.storage_available_bytes),
+        value_of: |sample| used_percent(sample.storage_total_bytes, sample.storage_available_bytes),
     },
-    Measure { name: "Temperature", unit: " °C", top: Some(100.0), of: |sample| sample.cpu_temperature_celsius },
-    Measure { name: "GPU", unit: " %", top: Some(100.0), of: |sample| sample.gpu_percent },
-    Measure { name: "GPU temperature", unit: " °C", top: Some(100.0), of: |sample| sample.gpu_temperature_celsius },
+    Measure { name: "Temperature", unit: " °C", top: Some(100.0), value_of: |sample| sample.cpu_temperature_celsius },
+    Measure { name: "GPU", unit: " %", top: Some(100.0), value_of: |sample| sample.gpu_percent },
+    Measure {
+        name: "GPU temperature",
+        unit: " °C",
+        top: Some(100.0),
+        value_of: |sample| sample.gpu_temperature_celsius,
+    },
 ];
 
 #[expect(clippy::cast_precision_loss, reason = "a share of a hundred is drawn")]
-fn share(total: Option<u64>, available: Option<u64>) -> Option<f64> {
+fn used_percent(total: Option<u64>, available: Option<u64>) -> Option<f64> {
     let (total, available) = (total?, available?);
     (total > 0).then(|| total.saturating_sub(available) as f64 * 100.0 / total as f64)
 }
@@ -131,9 +136,9 @@ pub(crate) fn charts(samples: &[Sample], now: UnixTime) -> Vec<Chart> {
 }
 
 fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> {
-    let values = || samples.iter().filter_map(measure.of);
+    let values = || samples.iter().filter_map(measure.value_of);
     let last = values().next_back()?;
-    let measured = samples.iter().rfind(|sample| (measure.of)(sample).is_some())?.at;
+    let measured = samples.iter().rfind(|sample| (measure.value_of)(sample).is_some())?.at;
     let old = (now.since(measured) >= HEARTBEAT_FRESH).then(|| (measured, ago(now, measured)));
     let (low, high) = values().fold((last, last), |(low, high), value| (low.min(value), high.max(value)));
     let top = measure.top.unwrap_or(high).max(1.0);
@@ -144,8 +149,8 @@ fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> 
         if before.replace(sample.at).is_some_and(|before| sample.at.since(before) > GAP) && !line.is_empty() {
             lines.push(std::mem::take(&mut line));
         }
-        match (measure.of)(sample) {
-            Some(value) => line.push_str(&point(sample.at, now, value / top)),
+        match (measure.value_of)(sample) {
+            Some(value) => line.push_str(&svg_point(sample.at, now, value / top)),
             None if line.is_empty() => {}
             None => lines.push(std::mem::take(&mut line)),
         }
@@ -161,9 +166,9 @@ fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> 
     let when = old.as_ref().map_or("now", |(_, ago)| ago.as_str());
     let words =
         format!("{}: {when} {last:.1}{unit}, between {low:.1} and {high:.1}{unit} in the last hour", measure.name);
-    let timed: Vec<_> = samples.iter().filter_map(|sample| Some((sample.at, (measure.of)(sample)?))).collect();
+    let timed: Vec<_> = samples.iter().filter_map(|sample| Some((sample.at, (measure.value_of)(sample)?))).collect();
     let in_words = |value: f64| if unit.is_empty() { format!("{value:.1}") } else { format!("{value:.0}{unit}") };
-    let (values, range) = numbers(&timed, now, in_words);
+    let (values, range) = values_and_range(&timed, now, in_words);
     let (now, top, seconds) = (in_words(last), in_words(top), SAMPLES_AGE_MAX.as_secs());
     Some(Chart { name: measure.name, now, old, top, words, lines, seconds, values, range })
 }
@@ -174,7 +179,7 @@ pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
         let values: Vec<_> =
             view.points.iter().filter_map(|point: &HistoryPoint| Some((point.at, of(point)?))).collect();
         let peak = values.iter().map(|(_, value)| *value).reduce(f64::max)?;
-        let (top, last) = (unit.top(peak), unit.words(values.last()?.1));
+        let (top, last) = (unit.chart_max(peak), unit.format_value(values.last()?.1));
         let point = |&(at, value): &(UnixTime, f64)| {
             let age = view.server_time.since(at).as_secs_f64() / (f64::from(days) * 86_400.0);
             format!("{:.0},{:.0} ", WIDTH * (1.0 - age.min(1.0)), HEIGHT * (1.0 - (value / top).max(0.0)))
@@ -182,18 +187,18 @@ pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
         let stretches = values.chunk_by(|before, next| next.0.since(before.0).as_secs() <= view.step_seconds);
         // The last point is repeated, so that a single one is visible.
         let lines = stretches.map(|stretch| stretch.iter().chain(stretch.last()).map(point).collect()).collect();
-        let words = format!("{name}: peak {}, last {last}", unit.words(peak));
+        let words = format!("{name}: peak {}, last {last}", unit.format_value(peak));
         // The newest point is a mean that may be days old, so the headline is the average.
-        let (values, range) = numbers(&values, view.server_time, |value| unit.words(value));
+        let (values, range) = values_and_range(&values, view.server_time, |value| unit.format_value(value));
         let (mean, range): (Vec<_>, _) = range.into_iter().partition(|(name, _)| *name == "avg");
         let (now, seconds) = (format!("avg {}", mean.first()?.1), u64::from(days) * 86_400);
-        Some(Chart { name, now, old: None, top: unit.words(top), words, lines, seconds, values, range })
+        Some(Chart { name, now, old: None, top: unit.format_value(top), words, lines, seconds, values, range })
     };
     SERIES.iter().filter_map(chart).collect()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "seconds of an hour are drawn")]
-fn point(at: UnixTime, now: UnixTime, share: f64) -> String {
+fn svg_point(at: UnixTime, now: UnixTime, share: f64) -> String {
     let age = now.since(at).as_secs() as f64 / SAMPLES_AGE_MAX.as_secs() as f64;
     format!("{:.1},{:.1} ", WIDTH * (1.0 - age.clamp(0.0, 1.0)), HEIGHT * (1.0 - share.clamp(0.0, 1.0)))
 }
@@ -219,16 +224,16 @@ mod tests {
 
     // spec: PG-31
     #[test]
-    fn a_load_is_drawn_small_with_its_gaps() {
-        assert_eq!(spark(&[None, None]), "");
-        assert_eq!(spark(&[Some(0.0), Some(0.5), Some(1.0)]), "M0 15h0l5-7l5-7");
+    fn sparkline_shows_gaps() {
+        assert_eq!(sparkline_path(&[None, None]), "");
+        assert_eq!(sparkline_path(&[Some(0.0), Some(0.5), Some(1.0)]), "M0 15h0l5-7l5-7");
         // Above 1 the maximum sets the scale, and a gap starts a new line.
-        assert_eq!(spark(&[Some(4.0), None, Some(2.0), Some(2.0)]), "M0 1h0M10 8h0l5 0");
+        assert_eq!(sparkline_path(&[Some(4.0), None, Some(2.0), Some(2.0)]), "M0 1h0M10 8h0l5 0");
     }
 
     // spec: PG-12
     #[test]
-    fn an_hour_is_drawn_with_its_gaps_and_told_in_words() {
+    fn hour_chart_has_gaps_and_a_text_alternative() {
         let now = UnixTime::from_secs(10_000);
         assert_eq!(charts(&[], now), []);
         let samples = [sample(6400, Some(2.0)), sample(8200, None), sample(9100, Some(4.0)), sample(10_000, Some(1.0))];
@@ -248,7 +253,7 @@ mod tests {
 
     // spec: PG-344
     #[test]
-    fn a_number_of_a_node_that_is_not_heard_has_its_time() {
+    fn stale_value_shows_its_age() {
         let at = UnixTime::from_secs(10_000);
         let old = |secs: u64| charts(&[sample(10_000, Some(2.0))], UnixTime::from_secs(10_000 + secs))[0].old.clone();
         assert_eq!(old(119), None);

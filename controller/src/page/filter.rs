@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 
 /// The names of nodes, including removed ones.
@@ -156,7 +156,7 @@ fn csv_cell(text: &str) -> String {
     let guarded = |part: &str| {
         let is_formula =
             part.trim_start_matches(|c: char| c == '"' || c.is_whitespace()).starts_with(['=', '+', '-', '@']);
-        format!("{}{}", if is_formula { "'" } else { "" }, shown(part).replace('"', "\"\""))
+        format!("{}{}", if is_formula { "'" } else { "" }, escape(part).replace('"', "\"\""))
     };
     format!("\"{}\"", text.split(';').map(guarded).collect::<Vec<_>>().join(";"))
 }
@@ -167,7 +167,7 @@ pub(super) fn node_name(id: &NodeId, names: &NodeNames) -> String {
 }
 
 /// `a, b and 7 more`.
-pub(super) fn first_of(names: &[String], most: usize) -> String {
+pub(super) fn abbreviated_list(names: &[String], most: usize) -> String {
     match names.split_at_checked(most) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         Some(_) | None => names.join(", "),

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use lucia_people::agents::AgentLine;
+use lucia_people::display::actor_name;
 use lucia_people::host_api::NodeLine;
-use lucia_people::job_words::JobVerdict;
+use lucia_people::job_text::JobVerdict;
 use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, WaitReason};
 use lucia_people::labels::Labels;
 use lucia_people::scripts::ScriptLine;
-use lucia_people::update_words::{UpdateFacts, result_facts};
+use lucia_people::update_text::{UpdateFacts, result_facts};
 use lucia_people::waves::{RolloutView, WaveState, WaveView};
-use lucia_people::words::actor;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_SECONDS_MAX};
-use lucia_proto::base::text::bytes;
+use lucia_proto::base::text::format_bytes;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::JobOutput;
-use lucia_proto::node::state::SnapshotState;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderKind;
 
@@ -38,9 +38,9 @@ impl JobCandidate {
     /// Why it would not start a job of this kind now, with the cure.
     fn warning(&self, kind: &OrderKind) -> Option<String> {
         let obstacle = self.agent.as_ref().and_then(|agent| agent.obstacle(*kind));
-        let offline = (self.line.state != SnapshotState::Online).then_some(WaitReason::Offline);
+        let offline = (self.line.state != Liveness::Online).then_some(WaitReason::Offline);
         let waits = self.line.frozen.then_some(WaitReason::Frozen).or(offline);
-        obstacle.map(|obstacle| obstacle.words(*kind)).or_else(|| waits.map(|reason| reason.words().to_owned()))
+        obstacle.map(|obstacle| obstacle.describe(*kind)).or_else(|| waits.map(|reason| reason.describe().to_owned()))
     }
 }
 
@@ -116,7 +116,7 @@ impl JobFacts {
                 && let Some((printed, updates)) = output(&node.node_id)
             {
                 let is_routine = updates.is_some() && only.is_none() && node.status().1 == JobVerdict::Succeeded;
-                let text = if is_routine { String::new() } else { printed.shown() };
+                let text = if is_routine { String::new() } else { printed.escaped() };
                 if let Some(facts) = updates.as_deref().map(result_facts) {
                     size += facts.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>();
                     changes.insert(node.node_id.clone(), facts);
@@ -128,7 +128,7 @@ impl JobFacts {
         let kind = progress.kind;
         let unsigned = progress.nodes.iter().filter(|node| node.waiting == Some(WaitReason::Unsigned));
         let warning =
-            |node: &NodeProgress| Some((node.node_id.clone(), agent(&node.node_id)?.obstacle(kind)?.words(kind)));
+            |node: &NodeProgress| Some((node.node_id.clone(), agent(&node.node_id)?.obstacle(kind)?.describe(kind)));
         Self {
             warnings: unsigned.filter_map(warning).collect(),
             progress,
@@ -154,7 +154,7 @@ impl JobFacts {
 
     /// The ids of the nodes on which it has not ended, with spaces between.
     pub(super) fn open_nodes(&self) -> String {
-        let open = self.progress.nodes.iter().filter(|node| !node.stage.is_over());
+        let open = self.progress.nodes.iter().filter(|node| !node.stage.is_finished());
         open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
     }
 

@@ -8,7 +8,7 @@ use lucia_people::labels::LabelsView;
 use lucia_people::owner_api::DraftState;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::AccountName;
-use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::SshKeys;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
 use lucia_proto::pki::key::VerificationCode;
@@ -18,7 +18,7 @@ use super::{Frame, Tone};
 
 #[derive(Template)]
 #[template(path = "keys.html")]
-pub(crate) struct Keys<'a> {
+pub(crate) struct KeysPage<'a> {
     frame: Frame,
     accounts: &'a [OrderedKeys],
     nodes: &'a [NodeLine],
@@ -58,14 +58,14 @@ pub(crate) struct GivenKeys {
 }
 
 fn nodes_words(&GivenKeys { nodes, gone, .. }: &GivenKeys) -> String {
-    let count = |count: usize| counted(u64::try_from(count).unwrap_or(u64::MAX), "node");
+    let count = |count: usize| pluralize(u64::try_from(count).unwrap_or(u64::MAX), "node");
     match (nodes.saturating_sub(gone), gone) {
         (_, 0) => count(nodes),
         (left, gone) => format!("{} ({gone} removed)", count(left)),
     }
 }
 
-impl<'a> Keys<'a> {
+impl<'a> KeysPage<'a> {
     /// `nodes` are those that an order may name.
     pub(crate) fn new(frame: Frame, accounts: &'a [OrderedKeys], nodes: &'a [NodeLine]) -> Self {
         Self {
@@ -77,7 +77,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    pub(crate) fn labelled(self, view: LabelsView) -> Self {
+    pub(crate) fn with_labels(self, view: LabelsView) -> Self {
         Self { labels: view.nodes.into_iter().map(|node| (node.node_id, spaced(&node.labels))).collect(), ..self }
     }
 }

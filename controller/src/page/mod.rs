@@ -1,23 +1,23 @@
 //! The web page: each document is rendered from a snapshot of the fleet. No I/O; time is an argument.
 //!
 //! Templates are in `controller/templates`, styles and scripts in `controller/page`. Templates escape every value, so
-//! text from a node is never markup, and untrusted text also passes through [`lucia_proto::base::text::shown`]. The
+//! text from a node is never markup, and untrusted text also passes through [`lucia_proto::base::text::escape`]. The
 //! headers forbid inline scripts and styles.
 
 mod assets;
 mod audit;
-mod care;
 mod chart;
-mod device;
 mod filter;
 mod jobs;
 mod keys;
-mod lists;
+mod machine;
 mod order_list;
 mod orders;
 mod people;
 mod server;
 mod servers;
+mod small_pages;
+mod updates;
 mod words;
 
 use askama::Template;
@@ -31,22 +31,22 @@ use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
 use crate::refusal::Refusal;
 
 pub(crate) use assets::{Asset, gzip};
-pub(crate) use audit::{AUDIT_LIST, Audit, AuditPart};
-pub(crate) use care::{LogsPage, ServerHistory, UpdatesPage};
-pub(crate) use device::Device;
+pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditPart};
 pub(crate) use filter::{CsvPart, ListFilter};
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
-pub(crate) use keys::{GivenKeys, Keys, OrderedKeys};
-pub(crate) use lists::{SignIn, Trouble, Window};
-pub(crate) use order_list::{ORDER_LIST, OrderSearch, Orders};
-pub(crate) use orders::{Order, OrderFacts};
-pub(crate) use people::{Account, Owners};
-pub(crate) use server::{Gone, Server, ServerFacts, ServerRecord};
-pub(crate) use servers::{Cells, Servers, cells};
+pub(crate) use keys::{GivenKeys, KeysPage, OrderedKeys};
+pub(crate) use machine::MachinePage;
+pub(crate) use order_list::{ORDER_LIST, OrderSearch, OrdersPage};
+pub(crate) use orders::{OrderFacts, OrderPage};
+pub(crate) use people::{AccountPage, OwnersPage};
+pub(crate) use server::{RemovedPage, ServerFacts, ServerPage, ServerRecord};
+pub(crate) use servers::{Cells, ServersPage, cells};
+pub(crate) use small_pages::{ErrorPage, SignInPage, WindowPage};
+pub(crate) use updates::{LogsPage, ServerHistory, UpdatesPage};
 
 /// The signed-in person.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Who {
+pub(crate) struct CurrentUser {
     pub(crate) name: OwnerName,
     pub(crate) role: Role,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Frame {
     /// Its route, which selects the navigation entry.
     pub(crate) at: &'static str,
     /// Absent before signing in.
-    pub(crate) who: Option<Who>,
+    pub(crate) who: Option<CurrentUser>,
     /// The controller's clock.
     pub(crate) now: UnixTime,
     /// Absent for viewers, and in a fleet without a roster.
@@ -78,7 +78,7 @@ pub(crate) struct Frame {
 }
 
 /// The navigation entries.
-const LIST: &[(&str, &str)] = &[
+const NAVIGATION: &[(&str, &str)] = &[
     ("/", "Servers"),
     ("/updates", "Updates"),
     ("/logs", "Logs"),
@@ -92,15 +92,15 @@ const LIST: &[(&str, &str)] = &[
 ];
 
 impl Frame {
-    pub(crate) fn new(title: &str, at: &'static str, who: Option<Who>, now: UnixTime) -> Self {
+    pub(crate) fn new(title: &str, at: &'static str, who: Option<CurrentUser>, now: UnixTime) -> Self {
         Self { title: title.to_owned(), at, who, now, drafting: None, sequence: 0 }
     }
 
-    pub(crate) fn drafting(self, drafting: Option<Drafting>) -> Self {
+    pub(crate) fn with_drafting(self, drafting: Option<Drafting>) -> Self {
         Self { drafting, ..self }
     }
 
-    pub(crate) fn after(self, sequence: u64) -> Self {
+    pub(crate) fn with_sequence(self, sequence: u64) -> Self {
         Self { sequence, ..self }
     }
 
@@ -112,7 +112,7 @@ impl Frame {
             "/passkeys" => "/account",
             at => at,
         };
-        let allowed = LIST.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.orders());
+        let allowed = NAVIGATION.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.orders());
         allowed.map(move |(path, name)| (*path, *name, *path == at))
     }
 

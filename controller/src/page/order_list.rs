@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use lucia_people::name_order::name_key;
+use lucia_people::display::actor_name;
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::{DraftLine, DraftState};
-use lucia_people::words::actor;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, first_of, node_name};
+use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name};
 use super::{Frame, Tone};
 
 pub(crate) static ORDER_LIST: ListKind = ListKind {
     path: "/orders",
     cursor: "after",
-    states: || STATES.iter().map(|(value, state)| (*value, state.words())).collect(),
+    states: || STATES.iter().map(|(value, state)| (*value, state.label())).collect(),
 };
 
 const STATES: [(&str, DraftState); 10] = [
@@ -46,7 +46,7 @@ pub(super) fn rollout(line: &DraftLine) -> &VerificationCode {
 /// The wave with the lowest rank represents its rollout: the first open one, else a failed one, else the last.
 pub(super) fn wave_rank(line: &DraftLine) -> (u8, u32) {
     let number = line.wave.as_ref().map_or(1, |wave| wave.number);
-    if line.state.is_over() {
+    if line.state.is_finished() {
         (1 + u8::from(Tone::of(&line.state) != Tone::Bad), u32::MAX - number)
     } else {
         (0, number)
@@ -90,7 +90,7 @@ impl<'a> OrderSearch<'a> {
         wanted.allows_time(line.at)
             && STATES.iter().any(|(value, state)| *state == line.state && wanted.allows_state(value))
             && wanted.allows_nodes(nodes, self.names)
-            && (wanted.allows_actor(|| actor(line.drafted_by.as_str()))
+            && (wanted.allows_actor(|| actor_name(line.drafted_by.as_str()))
                 || line.signers.iter().any(|id| wanted.allows_actor(|| self.signer(id))))
             && wanted.allows_text(|| self.cells(order))
     }
@@ -111,8 +111,8 @@ impl<'a> OrderSearch<'a> {
             line.kind.as_str().to_owned(),
             line.kind.title().to_owned(),
             line.about.as_ref().map(|about| about.as_str().to_owned()).unwrap_or_default(),
-            line.state.words().to_owned(),
-            actor(line.drafted_by.as_str()),
+            line.state.label().to_owned(),
+            actor_name(line.drafted_by.as_str()),
             self.signers(line),
             self.node_names(&[order]).join(" "),
             line.wave.as_ref().map(|wave| format!("{} of {}", wave.number, wave.of)).unwrap_or_default(),
@@ -130,17 +130,17 @@ impl<'a> OrderSearch<'a> {
     }
 
     fn result(&self, line: &DraftLine) -> Option<String> {
-        line.told_words(|id| node_name(id, self.names))
+        line.describe_outcomes(|id| node_name(id, self.names))
     }
 
     fn node_names(&self, orders: &[&ListedOrder]) -> Vec<String> {
         let ids = orders.iter().flat_map(|(_, nodes)| nodes);
         let mut names: Vec<_> = ids.map(|id| node_name(id, self.names)).collect();
-        names.sort_by_cached_key(|name| name_key(name));
+        names.sort_by_cached_key(|name| natural_sort_key(name));
         names
     }
 
-    fn row(&self, orders: &[&'a ListedOrder]) -> Option<OrderRow<'a>> {
+    fn row(&self, orders: &[&'a ListedOrder]) -> Option<OrderListRow<'a>> {
         let (line, _) = orders.iter().copied().min_by_key(|(line, _)| wave_rank(line))?;
         let is_rollout = orders.len() > 1;
         let signers = Some(self.signers(line)).filter(|names| !names.is_empty());
@@ -148,19 +148,23 @@ impl<'a> OrderSearch<'a> {
         if is_rollout {
             let wave = |order: &&ListedOrder| {
                 let number = order.0.wave.as_ref().map_or(1, |wave| wave.number);
-                format!("Wave {number}: {} ({})", order.0.state.words(), first_of(&self.node_names(&[*order]), 3))
+                format!(
+                    "Wave {number}: {} ({})",
+                    order.0.state.label(),
+                    abbreviated_list(&self.node_names(&[*order]), 3)
+                )
             };
             steps.extend(orders.iter().map(wave));
         } else {
             steps.extend(self.result(line).map(|result| format!("Reported: {result}")));
         }
-        steps.extend(line.gone_words());
+        steps.extend(line.describe_removed_nodes());
         let wave = line.wave.as_ref().filter(|_| is_rollout).map(|wave| format!("wave {} of {}", wave.number, wave.of));
-        Some(OrderRow { line, wave, nodes: first_of(&self.node_names(orders), 1), steps })
+        Some(OrderListRow { line, wave, nodes: abbreviated_list(&self.node_names(orders), 1), steps })
     }
 }
 
-struct OrderRow<'a> {
+struct OrderListRow<'a> {
     line: &'a DraftLine,
     wave: Option<String>,
     nodes: String,
@@ -169,15 +173,15 @@ struct OrderRow<'a> {
 
 #[derive(Template)]
 #[template(path = "orders.html")]
-pub(crate) struct Orders<'a> {
+pub(crate) struct OrdersPage<'a> {
     frame: Frame,
     wanted: &'a ListFilter,
-    rows: Vec<OrderRow<'a>>,
+    rows: Vec<OrderListRow<'a>>,
     /// The link to the next page.
     older: Option<String>,
 }
 
-impl<'a> Orders<'a> {
+impl<'a> OrdersPage<'a> {
     /// Returns `None` if the cursor names no order.
     pub(crate) fn new(frame: Frame, search: &OrderSearch<'a>) -> Option<Self> {
         let ((page, older), wanted) = (search.page()?, search.wanted);

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::jobs::is_for_owners;
-use lucia_people::name_order::name_key;
-use lucia_people::owner_api::{DraftLine, DraftState, GoneNode};
+use lucia_people::display::{actor_name, describe_order_refusal};
+use lucia_people::jobs::is_body_owner_only;
+use lucia_people::name_order::natural_sort_key;
+use lucia_people::owner_api::{DraftLine, DraftState, RemovedNode};
 use lucia_people::waves::{RolloutRetry, WaveState};
-use lucia_people::words::{actor, order_refused};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::owner::{KeyUse, OwnerId, OwnerKey, Role};
 use lucia_proto::orders::roster::Roster;
-use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ReadDraft, Rule, Terms};
+use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ParsedDraft, Rule, Terms};
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::jobs::JobFacts;
@@ -24,17 +24,17 @@ use super::{Frame, Tone};
 
 /// An order's state in sentences, including what happens next.
 pub(super) fn sentence(line: &DraftLine) -> String {
-    line.awaited().map_or_else(|| line.words(), |next| format!("{} {next}", line.words()))
+    line.describe_next_step().map_or_else(|| line.describe(), |next| format!("{} {next}", line.describe()))
 }
 
 #[derive(Template)]
 #[template(path = "order.html")]
-pub(crate) struct Order<'a> {
+pub(crate) struct OrderPage<'a> {
     frame: Frame,
     order: &'a DraftLine,
     /// What it installs, as parameters of a link to the install form.
     installs: Option<String>,
-    gone: Vec<GoneRow>,
+    gone: Vec<RemovedNodeRow>,
     /// All of its nodes were removed.
     nobody_left: bool,
     waits: bool,
@@ -48,21 +48,21 @@ pub(crate) struct Order<'a> {
     /// The origin at which a passkey may sign this kind, if the roster allows that.
     page: Option<String>,
     /// How the current user may sign it on this page.
-    here: Option<SignHere>,
+    here: Option<PasskeySigning>,
     two: bool,
     job: Option<JobFacts>,
     /// How the current user may sign a stop on this page.
-    stop_here: Option<SignHere>,
+    stop_here: Option<PasskeySigning>,
 }
 
 /// What the button that signs on this page needs.
-struct SignHere {
+struct PasskeySigning {
     rp_id: String,
     /// `credential:key` for each passkey that may sign, separated by spaces.
     passkeys: String,
 }
 
-impl SignHere {
+impl PasskeySigning {
     /// Returns `None` unless the roster allows the kind here and the user has a passkey for orders.
     fn new(frame: &Frame, kind: OrderKind, roster: &Roster) -> Option<Self> {
         let drafting = frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind))?;
@@ -86,35 +86,35 @@ struct OutcomeRow {
     node: NodeId,
     name: Option<String>,
     at: UnixTime,
-    refused: Option<RefusedBy>,
+    refused: Option<RefusalDetails>,
 }
 
-struct RefusedBy {
+struct RefusalDetails {
     tone: Tone,
     word: &'static str,
     code: &'static str,
     why: &'static str,
-    cure: &'static str,
+    hint: &'static str,
 }
 
-impl RefusedBy {
+impl RefusalDetails {
     /// Being replaced by a later order is not a failure.
     fn new(code: OrderCode) -> Self {
-        let (tone, word) = if code.is_overtaken() { (Tone::Calm, "replaced") } else { (Tone::Bad, "refused") };
-        Self { tone, word, code: code.as_str(), why: order_refused(code), cure: code.cure() }
+        let (tone, word) = if code.is_superseded() { (Tone::Calm, "replaced") } else { (Tone::Bad, "refused") };
+        Self { tone, word, code: code.as_str(), why: describe_order_refusal(code), hint: code.hint() }
     }
 }
 
 /// A node that was removed before it carried out the order.
-struct GoneRow {
+struct RemovedNodeRow {
     node: String,
     name: Option<String>,
     at: String,
     ago: String,
 }
 
-impl GoneRow {
-    fn new(gone: &GoneNode, now: UnixTime) -> Self {
+impl RemovedNodeRow {
+    fn new(gone: &RemovedNode, now: UnixTime) -> Self {
         Self {
             node: gone.node_id.to_string(),
             name: gone.hostname.as_ref().map(ToString::to_string),
@@ -129,12 +129,12 @@ impl GoneRow {
 pub(crate) struct OrderFacts<'a> {
     pub(crate) line: &'a DraftLine,
     /// Parsed from the signed text.
-    pub(crate) read: &'a ReadDraft<'a>,
+    pub(crate) read: &'a ParsedDraft<'a>,
     pub(crate) roster: Option<&'a Roster>,
     pub(crate) names: &'a BTreeMap<NodeId, Hostname>,
 }
 
-impl<'a> Order<'a> {
+impl<'a> OrderPage<'a> {
     pub(crate) fn new(frame: Frame, facts: &OrderFacts<'a>) -> Self {
         let (now, OrderFacts { line, read, roster, names }) = (frame.now, facts);
         let hostname = |id: &NodeId| names.get(id).map(ToString::to_string);
@@ -142,28 +142,28 @@ impl<'a> Order<'a> {
             let owner = roster.and_then(|roster| roster.owners.iter().find(|owner| owner.id == *id));
             owner.map_or_else(|| format!("{id} (not in the roster)"), |owner| owner.name.to_string())
         };
-        let outcome = |(teller, outcome): (Actor, &Outcome)| OutcomeRow {
-            by: match teller {
+        let outcome = |(reporter, outcome): (Actor, &Outcome)| OutcomeRow {
+            by: match reporter {
                 Actor::Node => None,
-                Actor::Worker | Actor::Controller => Some(teller.as_str()),
+                Actor::Worker | Actor::Controller => Some(reporter.as_str()),
             },
             node: outcome.node_id.clone(),
             name: hostname(&outcome.node_id),
             at: outcome.at,
-            refused: outcome.refused.filter(|code| !code.is_repeat()).map(RefusedBy::new),
+            refused: outcome.refused.filter(|code| !code.is_repeat()).map(RefusalDetails::new),
         };
-        let left = match read.intent().terms {
+        let left = match read.head().terms {
             Terms::Once { not_after, .. } => Some(left(now, not_after)),
             Terms::State { .. } => None,
         };
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
         let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
-        let sign_here = |kind| roster.and_then(|roster| SignHere::new(&frame, kind, roster));
-        let mut names: Vec<String> = read.intent().nodes.iter().filter_map(hostname).collect();
-        names.sort_by_cached_key(|name| name_key(name));
-        let mut outcomes: Vec<OutcomeRow> = line.told().map(outcome).collect();
-        outcomes.sort_by_cached_key(|row| row.name.as_deref().map(name_key));
-        let words = if frame.orders() || !is_for_owners(line.kind) { read.words() } else { Vec::new() };
+        let sign_here = |kind| roster.and_then(|roster| PasskeySigning::new(&frame, kind, roster));
+        let mut names: Vec<String> = read.head().nodes.iter().filter_map(hostname).collect();
+        names.sort_by_cached_key(|name| natural_sort_key(name));
+        let mut outcomes: Vec<OutcomeRow> = line.outcomes_by_actor().map(outcome).collect();
+        outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
+        let words = if frame.orders() || !is_body_owner_only(line.kind) { read.describe() } else { Vec::new() };
         let installs = if let Body::InstallUpdates(install) = read.body() {
             Some(format!("scope={}&held-too={}", install.scope, install.held_too))
         } else {
@@ -172,13 +172,13 @@ impl<'a> Order<'a> {
         Self {
             order: line,
             installs,
-            gone: line.gone.iter().map(|gone| GoneRow::new(gone, now)).collect(),
+            gone: line.gone.iter().map(|gone| RemovedNodeRow::new(gone, now)).collect(),
             nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,
             lines: words.into_iter().map(|line| (line.starts_with("  "), line)).collect(),
             names,
             signers: line.signers.iter().map(name).collect(),
-            left: left.filter(|_| !line.state.is_over()),
+            left: left.filter(|_| !line.state.is_finished()),
             outcomes,
             here: sign_here(line.kind).filter(|_| line.state == DraftState::Drafted && !has_signed),
             stop_here: sign_here(OrderKind::ExecStop),
@@ -202,7 +202,7 @@ impl<'a> Order<'a> {
         let (pause, stop_after) = (rollout.rules.pause_seconds.div_ceil(60), rollout.rules.stop_after);
         let link =
             format!("/updates#nodes={ids}&{installs}&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
-        Some((link, counted(nodes.len() as u64, "node")))
+        Some((link, pluralize(nodes.len() as u64, "node")))
     }
 
     pub(crate) fn with_job(self, job: Option<JobFacts>) -> Self {

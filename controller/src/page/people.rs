@@ -4,18 +4,18 @@ use askama::Template;
 use lucia_people::read_only::{ReadOnlyView, ReadScope};
 use lucia_people::sign_in::{PasskeyView, SessionView};
 use lucia_people::token::TokenView;
-use lucia_proto::base::text::shown;
-use lucia_proto::orders::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, code};
+use lucia_proto::base::text::escape;
+use lucia_proto::orders::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, verification_code};
 use lucia_proto::orders::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::Frame;
 use super::words::print_rows;
-use crate::parts::{Applicant, AskedPasskey, WaitingPasskey};
+use crate::parts::{Applicant, PasskeyStatus, WaitingPasskey};
 
 #[derive(Template)]
 #[template(path = "owners.html")]
-pub(crate) struct Owners<'a> {
+pub(crate) struct OwnersPage<'a> {
     frame: Frame,
     version: Option<u64>,
     owners: Vec<OwnerRow>,
@@ -32,7 +32,7 @@ struct OwnerRow {
     you: bool,
 }
 
-impl<'a> Owners<'a> {
+impl<'a> OwnersPage<'a> {
     pub(crate) fn new(
         frame: Frame,
         roster: Option<&Roster>,
@@ -40,7 +40,7 @@ impl<'a> Owners<'a> {
         address: Option<&'a PageOrigin>,
     ) -> Self {
         let key = |key: &OwnerKey| {
-            let code = NodePublicKey::from_pem(&key.public_key_pem).map(|key| code(&key).to_string());
+            let code = NodePublicKey::from_pem(&key.public_key_pem).map(|key| verification_code(&key).to_string());
             let words = match key.key_use {
                 KeyUse::OwnerKey => "owner key",
                 KeyUse::OrderPasskey => "passkey for orders",
@@ -66,7 +66,7 @@ impl<'a> Owners<'a> {
 /// Before signing in, it shows only the form that adds a passkey.
 #[derive(Template)]
 #[template(path = "account.html")]
-pub(crate) struct Account<'a> {
+pub(crate) struct AccountPage<'a> {
     frame: Frame,
     rp_id: &'a str,
     passkeys: &'a [PasskeyView],
@@ -76,40 +76,40 @@ pub(crate) struct Account<'a> {
     read_only: &'a [ReadOnlyView],
     tokens: &'a [TokenView],
     /// The state of the passkey in the query. Its code is never shown, because anyone can send a link.
-    asked: Option<(&'static str, &'static str)>,
+    passkey_request: Option<(&'static str, &'static str)>,
 }
 
 fn scopes(token: &TokenView) -> String {
-    token.scopes.all().iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ")
+    token.scopes.as_slice().iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 fn last_used(token: &TokenView, frame: &Frame) -> String {
     token.used_at.map_or_else(|| "not since the controller started".to_owned(), |at| frame.ago(&at))
 }
 
-impl<'a> Account<'a> {
+impl<'a> AccountPage<'a> {
     pub(crate) fn new(
         frame: Frame,
         rp_id: &'a str,
         (passkeys, sessions): (&'a [PasskeyView], &'a [SessionView]),
-        asked: Option<AskedPasskey>,
+        passkey_request: Option<PasskeyStatus>,
     ) -> Self {
-        let asked = asked.map(|asked| match asked {
-            AskedPasskey::Waits => ("waits", "Waiting for confirmation."),
-            AskedPasskey::Confirmed => ("confirmed", "Confirmed."),
-            AskedPasskey::Gone => {
+        let passkey_request = passkey_request.map(|passkey_request| match passkey_request {
+            PasskeyStatus::Pending => ("waits", "Waiting for confirmation."),
+            PasskeyStatus::Confirmed => ("confirmed", "Confirmed."),
+            PasskeyStatus::Gone => {
                 ("gone", "The request expired, was dismissed, or was lost in a restart. Create another passkey.")
             }
         });
-        Self { frame, rp_id, passkeys, waiting: Vec::new(), sessions, read_only: &[], tokens: &[], asked }
+        Self { frame, rp_id, passkeys, waiting: Vec::new(), sessions, read_only: &[], tokens: &[], passkey_request }
     }
 
-    pub(crate) fn waiting(self, waiting: Vec<WaitingPasskey>) -> Self {
+    pub(crate) fn with_waiting(self, waiting: Vec<WaitingPasskey>) -> Self {
         Self { waiting, ..self }
     }
 
     /// Adds the read-only sessions of `luciactl`, and the tokens.
-    pub(crate) fn access(self, read_only: &'a [ReadOnlyView], tokens: &'a [TokenView]) -> Self {
+    pub(crate) fn with_access(self, read_only: &'a [ReadOnlyView], tokens: &'a [TokenView]) -> Self {
         Self { read_only, tokens, ..self }
     }
 }

@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::agents::{AgentLine, Obstacle};
+use lucia_people::diagnosis::{Diagnosis, RemovalSummary, likely_clone_cause, percent_used};
+use lucia_people::display::{actor_name, describe_event, describe_order_refusal};
 use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
 use lucia_people::owner_api::DraftLine;
-use lucia_people::update_words::{check_facts, headline, unlisted};
-use lucia_people::usage_words::{disks, interfaces};
-use lucia_people::why::{Removed, Why, restored, taken};
-use lucia_people::words::{actor, event_named, order_refused};
+use lucia_people::update_text::{check_facts, describe_remainder, headline};
+use lucia_people::usage_text::{describe_disks, describe_interfaces};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::RENEW_UNDER;
-use lucia_proto::base::text::{bytes, shown};
+use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::Holder;
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::files::journal::Instance;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind, ReleaseLapse, RemoveIdentity, RenameNode};
 
-use super::care::ServerHistory;
 use super::chart::{Chart, charts};
-use super::servers::{machine, state};
-use super::words::{ago, clock, left, or_nothing, print_rows, spaced, span};
+use super::servers::{describe_hardware, state_label};
+use super::updates::ServerHistory;
+use super::words::{ago, clock, format_duration, left, or_nothing, print_rows, spaced};
 use super::{Frame, Tone};
 use crate::parts::{CertificateFacts, MachineFacts};
 use crate::store::means::Outage;
@@ -36,13 +36,13 @@ const ADDRESSES_SHOWN: usize = 6;
 
 #[derive(Template)]
 #[template(path = "server.html")]
-pub(crate) struct Server<'a> {
+pub(crate) struct ServerPage<'a> {
     frame: Frame,
     node: &'a NodeLine,
     view: &'a NodeView,
     history: Option<ServerHistory>,
     labels: Labels,
-    why: &'a Why,
+    why: &'a Diagnosis,
     print: Vec<[String; 2]>,
     state: &'static str,
     tone: Tone,
@@ -54,14 +54,14 @@ pub(crate) struct Server<'a> {
     certificate: Vec<(&'static str, String)>,
     charts: Vec<Chart>,
     /// Its instances, each with the order that keeps it and freezes the others.
-    holders: Vec<(&'a Holder, Option<OrderButton>)>,
-    refused: Option<&'a Holder>,
+    instances: Vec<(&'a Instance, Option<OrderButton>)>,
+    refused: Option<&'a Instance>,
     frozen: Option<String>,
     /// The most likely explanation for its instances.
     likely: Option<String>,
     events: Vec<EventRow>,
     /// The hostname that its machine reports, and its former name during a rename.
-    rename: Option<Rename>,
+    rename: Option<RenamePrompt>,
     /// Offered in place of `rename`, which leaves a step to do on the worker's host.
     rename_order: Option<OrderButton>,
     release: Option<OrderButton>,
@@ -75,7 +75,7 @@ pub(crate) struct ServerFacts<'a> {
     /// The node as the API reports it.
     pub(crate) view: &'a NodeView,
     /// What is wrong with it.
-    pub(crate) why: &'a Why,
+    pub(crate) why: &'a Diagnosis,
     /// Its latest events, newest first.
     pub(crate) events: &'a [EventLine],
     pub(crate) certificate: Option<&'a CertificateFacts>,
@@ -104,9 +104,14 @@ struct EventRow {
 }
 
 impl EventRow {
-    fn of(event: &EventLine) -> Self {
+    fn from_event(event: &EventLine) -> Self {
         let kind = event.kind.as_str();
-        Self { at: event.at, what: event_named(kind), by: actor(event.actor.as_str()), code: Some(shown(kind)) }
+        Self {
+            at: event.at,
+            what: describe_event(kind),
+            by: actor_name(event.actor.as_str()),
+            code: Some(escape(kind)),
+        }
     }
 
     const fn observed(at: UnixTime, what: String) -> Self {
@@ -134,34 +139,34 @@ impl OrderButton {
     }
 }
 
-struct Rename {
+struct RenamePrompt {
     to: String,
     words: String,
     label: String,
 }
 
-impl<'a> Server<'a> {
+impl<'a> ServerPage<'a> {
     pub(crate) fn new(frame: Frame, facts: &ServerFacts<'a>) -> Self {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
         let line = &view.node;
-        let (state, tone) = state(line, now);
+        let (state, tone) = state_label(line, now);
         let drafts = frame.drafting.is_some();
-        let holder = |holder: &'a Holder| {
+        let instance_row = |instance_row: &'a Instance| {
             let keep = || {
-                let start = holder.start_id.clone()?;
+                let start = instance_row.start_id.clone()?;
                 let hostname = line.certified_name().clone();
-                let at = holder.address;
+                let at = instance_row.address;
                 let words =
                     format!("Keeps the instance at {at} (start id {start}). All others stay frozen permanently.");
                 let body = CloneDecision { hostname, decision: Decision::Keep, start_id: Some(start) };
                 OrderButton::new("Keep this instance…", &line.node_id, &Body::CloneDecision(body), words)
             };
-            (holder, if drafts && why.frozen { keep() } else { None })
+            (instance_row, if drafts && why.frozen { keep() } else { None })
         };
-        let held = view.frozen.as_ref();
-        let holders = match held {
-            Some(frozen) => frozen.holders.iter().map(holder).collect(),
-            None => view.holder.iter().map(holder).collect(),
+        let freeze = view.frozen.as_ref();
+        let instances = match freeze {
+            Some(frozen) => frozen.instances.iter().map(instance_row).collect(),
+            None => view.instance.iter().map(instance_row).collect(),
         };
         Self {
             node: line,
@@ -173,21 +178,21 @@ impl<'a> Server<'a> {
             state,
             tone,
             agent,
-            obstacles: agent.map(AgentLine::obstacles).unwrap_or_default(),
+            obstacles: agent.map(AgentLine::describe_obstacles).unwrap_or_default(),
             machine: None,
             orders: Vec::new(),
-            certificate: renewals(view, certificate, now),
+            certificate: certificate_rows(view, certificate, now),
             charts: charts(&view.samples, now),
-            holders,
+            instances,
             refused: view.last_refused.as_ref(),
-            likely: held.and_then(|frozen| restored(&frozen.holders)),
-            frozen: held.map(|frozen| ago(now, frozen.at)),
-            events: events.iter().map(EventRow::of).collect(),
-            rename: rename(view),
-            rename_order: rename_order(line, agent).filter(|_| drafts),
-            release: release(view, now).filter(|_| drafts),
-            remove: remove(line).filter(|_| drafts),
-            split: split(view).filter(|_| drafts && why.frozen),
+            likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
+            frozen: freeze.map(|frozen| ago(now, frozen.at)),
+            events: events.iter().map(EventRow::from_event).collect(),
+            rename: rename_prompt(view),
+            rename_order: rename_button(line, agent).filter(|_| drafts),
+            release: release_button(view, now).filter(|_| drafts),
+            remove: remove_button(line).filter(|_| drafts),
+            split: split_button(view).filter(|_| drafts && why.frozen),
             frame,
         }
     }
@@ -201,12 +206,12 @@ impl<'a> Server<'a> {
     pub(crate) fn with_record(mut self, record: ServerRecord) -> Self {
         let ServerRecord { mut orders, outages, machine } = record;
         orders.truncate(RECENT);
-        let is_offline = NodeStatus::of(self.node, self.frame.now) == NodeStatus::Offline;
+        let is_offline = NodeStatus::from_node(self.node, self.frame.now) == NodeStatus::Offline;
         if let Some(at) = self.node.last_seen_at.filter(|_| is_offline) {
             self.events.push(EventRow::observed(at, format!("Offline since {} UTC", clock(at))));
         }
         for &Outage { from, until } in outages.iter().rev().take(RECENT) {
-            self.events.push(EventRow::observed(until, format!("Back after {}", span(until.since(from)))));
+            self.events.push(EventRow::observed(until, format!("Back after {}", format_duration(until.since(from)))));
             self.events.push(EventRow::observed(from, "Went offline".to_owned()));
         }
         self.events.sort_by_key(|event| Reverse(event.at));
@@ -214,14 +219,14 @@ impl<'a> Server<'a> {
     }
 
     fn is_silent(&self) -> bool {
-        self.node.state != SnapshotState::Online
+        self.node.state != Liveness::Online
     }
 
     /// Each mount, its numbers in words, and the percentage used.
     fn disks(&self) -> Vec<(String, String, u64)> {
         let Some(usage) = &self.view.usage else { return Vec::new() };
-        let used = usage.disks.iter().map(|disk| taken(disk.total_bytes, disk.available_bytes).unwrap_or(0));
-        disks(usage).zip(used).map(|((name, words), used)| (name, words, used)).collect()
+        let used = usage.disks.iter().map(|disk| percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0));
+        describe_disks(usage).zip(used).map(|((name, words), used)| (name, words, used)).collect()
     }
 
     /// What is known of its system. Everything else is left out.
@@ -232,39 +237,46 @@ impl<'a> Server<'a> {
         let others = others.map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let reboot = |needed: bool| if needed { "Needed" } else { "Not needed" }.to_owned();
         let directory = view.directory.as_ref().map(|report| {
-            let said = report.message.as_ref().map(|text| format!(": {}", shown(text.as_str()))).unwrap_or_default();
-            format!("{:?}{said}", report.state)
+            let message =
+                report.message.as_ref().map(|text| format!(": {}", escape(text.as_str()))).unwrap_or_default();
+            format!("{:?}{message}", report.state)
         });
         let facts = [
-            ("OS", view.os_version.as_ref().map(|text| shown(text.as_str()))),
-            ("Kernel", self.machine.as_ref().and_then(|machine| machine.kernel.as_deref()).map(shown)),
-            ("Uptime", view.uptime_seconds.map(|secs| span(Duration::from_secs(secs)))),
+            ("OS", view.os_version.as_ref().map(|text| escape(text.as_str()))),
+            ("Kernel", self.machine.as_ref().and_then(|machine| machine.kernel.as_deref()).map(escape)),
+            ("Uptime", view.uptime_seconds.map(|secs| format_duration(Duration::from_secs(secs)))),
             ("Reboot", view.updates.as_ref().map(|updates| reboot(updates.restart_required))),
             ("Address", self.node.address.map(|address| address.to_string())),
             ("Other IPs", (!others.is_empty()).then(|| format!("{others} (at enrollment)"))),
-            ("Hardware", inventory.map(machine)),
-            ("Agent", self.agent.map(|agent| shown(&agent.version_words()))),
+            ("Hardware", inventory.map(describe_hardware)),
+            ("Agent", self.agent.map(|agent| escape(&agent.describe_version()))),
             ("Directory", directory.or_else(|| self.node.last_seen_at.map(|_| "Not used".to_owned()))),
             ("Orders", Some(self.why.orders.to_string())),
         ];
-        let gpus =
-            view.gpus.iter().map(|gpu| ("GPU", format!("{}, {}", shown(gpu.model.as_str()), bytes(gpu.memory_bytes))));
+        let gpus = view
+            .gpus
+            .iter()
+            .map(|gpu| ("GPU", format!("{}, {}", escape(gpu.model.as_str()), format_bytes(gpu.memory_bytes))));
         facts.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(gpus).collect()
     }
 
     /// Whether to ask for its services without a click. Agents that report no usage cannot answer.
     fn answers_asks(&self) -> bool {
-        self.node.state == SnapshotState::Online && !self.node.frozen && self.view.usage.is_some()
+        self.node.state == Liveness::Online && !self.node.frozen && self.view.usage.is_some()
     }
 
     /// Adds the node's labels.
-    pub(crate) fn labelled(self, labels: Labels) -> Self {
+    pub(crate) fn with_labels(self, labels: Labels) -> Self {
         Self { labels, ..self }
     }
 }
 
 /// Describes its certificate and when it renews.
-fn renewals(view: &NodeView, certificate: Option<&CertificateFacts>, now: UnixTime) -> Vec<(&'static str, String)> {
+fn certificate_rows(
+    view: &NodeView,
+    certificate: Option<&CertificateFacts>,
+    now: UnixTime,
+) -> Vec<(&'static str, String)> {
     let Some(until) = view.node.certificate_expires_at else { return Vec::new() };
     let mut facts = vec![(
         "Expires",
@@ -286,7 +298,7 @@ fn renewals(view: &NodeView, certificate: Option<&CertificateFacts>, now: UnixTi
 }
 
 /// The order that accepts the hostname which a node reports, if its agent carries out such orders.
-fn rename_order(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButton> {
+fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButton> {
     agent.filter(|agent| matches!(agent.obstacle(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))?;
     let new_hostname = line.new_hostname.clone().filter(|_| line.former_hostname.is_none())?;
     let words = format!("Renames {} to {new_hostname}. Nothing happens until you sign the order.", line.hostname);
@@ -294,16 +306,16 @@ fn rename_order(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButto
     OrderButton::new("Accept the new name…", &line.node_id, &body, words)
 }
 
-fn rename(view: &NodeView) -> Option<Rename> {
+fn rename_prompt(view: &NodeView) -> Option<RenamePrompt> {
     let line = &view.node;
     if let Some(former) = &line.former_hostname {
-        return Some(Rename {
+        return Some(RenamePrompt {
             to: former.to_string(),
             words: format!("The rename from {former} to {} is pending.", line.hostname),
             label: format!("Keep the name {former}"),
         });
     }
-    line.new_hostname.as_ref().map(|new| Rename {
+    line.new_hostname.as_ref().map(|new| RenamePrompt {
         to: new.to_string(),
         words: format!("The machine's hostname is now {new}. If that is intended, rename the node to match."),
         label: format!("Rename to {new}"),
@@ -313,21 +325,21 @@ fn rename(view: &NodeView) -> Option<Rename> {
 /// A removed node.
 #[derive(Template)]
 #[template(path = "removed.html")]
-pub(crate) struct Gone<'a> {
+pub(crate) struct RemovedPage<'a> {
     frame: Frame,
-    removed: &'a Removed,
+    removed: &'a RemovalSummary,
     events: Vec<EventRow>,
 }
 
-impl<'a> Gone<'a> {
+impl<'a> RemovedPage<'a> {
     /// `events` are the node's latest, newest first.
-    pub(crate) fn new(frame: Frame, removed: &'a Removed, events: &[EventLine]) -> Self {
-        Self { frame, removed, events: events.iter().map(EventRow::of).collect() }
+    pub(crate) fn new(frame: Frame, removed: &'a RemovalSummary, events: &[EventLine]) -> Self {
+        Self { frame, removed, events: events.iter().map(EventRow::from_event).collect() }
     }
 }
 
 /// The order that lets an expired certificate be renewed.
-fn release(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
+fn release_button(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
     let line = &view.node;
     let lapsed = line.certificate_expires_at.filter(|until| *until <= now);
     lapsed.and_then(|ended_at| {
@@ -346,7 +358,7 @@ fn release(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
     })
 }
 
-fn remove(line: &NodeLine) -> Option<OrderButton> {
+fn remove_button(line: &NodeLine) -> Option<OrderButton> {
     let body = Body::RemoveIdentity(RemoveIdentity { hostname: line.certified_name().clone() });
     let words = "Deletes the node's Lucia state and bars its key. Its system and data are not touched. Nothing happens \
                  until you sign the order.";
@@ -354,7 +366,7 @@ fn remove(line: &NodeLine) -> Option<OrderButton> {
 }
 
 /// The order that keeps no instance.
-fn split(view: &NodeView) -> Option<OrderButton> {
+fn split_button(view: &NodeView) -> Option<OrderButton> {
     let hostname = view.node.certified_name().clone();
     let body = Body::CloneDecision(CloneDecision { hostname, decision: Decision::Split, start_id: None });
     let words = "Bars the key permanently. To rejoin, each machine needs lucia-node-agent rekey and a new approval.";

@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use askama::Template;
-use lucia_people::host_api::{DeviceView, NodeLine, OnboardingView, Sample};
+use lucia_people::diagnosis::{NextStep, percent_used};
+use lucia_people::host_api::{MachineView, NodeLine, OnboardingView, Sample};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
 use lucia_people::updates::UpdatesLine;
-use lucia_people::why::{Next, taken};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::text::{bytes, counted, shown};
+use lucia_proto::base::text::{escape, format_bytes, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::inventory::{BootMode, HardwareInventory};
-use lucia_proto::node::phase::DevicePhase;
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::phase::MachinePhase;
 use serde::Serialize;
 
-use super::chart::spark;
-use super::words::{NOTHING, ago, left, one, or_nothing, print_rows, spaced, span};
+use super::chart::sparkline_path;
+use super::words::{NOTHING, ago, format_duration, left, one_decimal, or_nothing, print_rows, spaced};
 use super::{Frame, Tone};
 use crate::parts::ServerRow;
 
@@ -44,41 +44,42 @@ const COUNTS: [&str; 9] =
 
 #[derive(Template)]
 #[template(path = "servers.html")]
-pub(crate) struct Servers<'a> {
+pub(crate) struct ServersPage<'a> {
     frame: Frame,
     /// When the discovery window closes, or `None` while it is closed.
     window: Option<String>,
     /// What is wrong with the worker.
     worker: Option<String>,
-    pending: Vec<Pending<'a>>,
-    nodes: Vec<NodeRow>,
+    pending: Vec<PendingMachine<'a>>,
+    nodes: Vec<NodeListRow>,
 }
 
 /// A machine that is not a node yet, as the list and its own document show it.
-pub(super) struct Pending<'a> {
-    pub(super) view: &'a DeviceView,
+pub(super) struct PendingMachine<'a> {
+    pub(super) view: &'a MachineView,
     pub(super) machine: String,
     pub(super) address: String,
     pub(super) announced: String,
     pub(super) phase: &'static str,
     pub(super) tone: Tone,
     pub(super) message: Option<String>,
-    pub(super) next: Next,
-    pub(super) acts: Acts,
+    pub(super) next: NextStep,
+    pub(super) acts: MachineActions,
 }
 
-impl<'a> Pending<'a> {
-    pub(super) fn new(view: &'a DeviceView, now: UnixTime) -> Self {
-        let (phase, tone) = phase(view.phase);
-        let (machine, address, announced) = (machine(&view.inventory), or_nothing(view.address), announced(view, now));
-        let message = view.message.as_ref().map(|message| shown(message.as_str()));
-        let (next, acts) = (Next::of(view, now), Acts::of(view, now));
+impl<'a> PendingMachine<'a> {
+    pub(super) fn new(view: &'a MachineView, now: UnixTime) -> Self {
+        let (phase, tone) = phase_label(view.phase);
+        let (machine, address, announced) =
+            (describe_hardware(&view.inventory), or_nothing(view.address), describe_announcement(view, now));
+        let message = view.message.as_ref().map(|message| escape(message.as_str()));
+        let (next, acts) = (NextStep::for_machine(view, now), MachineActions::for_machine(view, now));
         Self { view, machine, address, announced, phase, tone, message, next, acts }
     }
 }
 
 /// A node in the list.
-struct NodeRow {
+struct NodeListRow {
     id: NodeId,
     labels: String,
     cells: Cells,
@@ -131,9 +132,9 @@ pub(crate) fn cells(row: &ServerRow, now: UnixTime) -> Cells {
     let ServerRow { line, sample, loads, .. } = row;
     let sample = sample.as_ref();
     let percent = |share: Option<u64>| share.map_or_else(|| NOTHING.to_owned(), |share| format!("{share} %"));
-    let storage = |sample: &Sample| taken(sample.storage_total_bytes?, sample.storage_available_bytes?);
-    let (state, tone) = state(line, now);
-    let (status, look) = (NodeStatus::of(line, now), row.attention(now));
+    let storage = |sample: &Sample| percent_used(sample.storage_total_bytes?, sample.storage_available_bytes?);
+    let (state, tone) = state_label(line, now);
+    let (status, look) = (NodeStatus::from_node(line, now), row.attention(now));
     let software = row.software.as_ref();
     let updates = software.map(|software| &software.updates);
     let checked = updates.filter(|updates| updates.has_counts());
@@ -146,21 +147,23 @@ pub(crate) fn cells(row: &ServerRow, now: UnixTime) -> Cells {
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
     ];
     Cells {
-        name: line.names(),
+        name: line.display_name(),
         state: state.to_owned(),
         tone,
         rank: rank(status, !look.is_empty()),
         flags: flags.iter().filter_map(|(flag, is)| is.then_some(*flag)).collect::<Vec<_>>().join(" "),
         cpu: or_nothing(sample.and_then(|sample| sample.cpu_percent).map(|cpu| format!("{cpu:.0} %"))),
-        updates: or_nothing(updates.and_then(pending_updates)),
-        system: or_nothing(software.map(|software| shown(&software.os).replace(" GNU/Linux", ""))),
+        updates: or_nothing(updates.and_then(describe_updates)),
+        system: or_nothing(software.map(|software| escape(&software.os).replace(" GNU/Linux", ""))),
         address: or_nothing(line.address),
-        agent: or_nothing(software.and_then(|software| Some(shown(software.agent.as_ref()?.as_str())))),
-        uptime: or_nothing(software.map(|software| span(Duration::from_secs(software.uptime_seconds)))),
-        silent: line.state != SnapshotState::Online,
-        load: one(sample.and_then(|sample| sample.load_average), ""),
-        spark: spark(loads),
-        memory: percent(sample.and_then(|sample| taken(sample.memory_total_bytes, sample.memory_available_bytes))),
+        agent: or_nothing(software.and_then(|software| Some(escape(software.agent.as_ref()?.as_str())))),
+        uptime: or_nothing(software.map(|software| format_duration(Duration::from_secs(software.uptime_seconds)))),
+        silent: line.state != Liveness::Online,
+        load: one_decimal(sample.and_then(|sample| sample.load_average), ""),
+        spark: sparkline_path(loads),
+        memory: percent(
+            sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes)),
+        ),
         storage: percent(sample.and_then(storage)),
         temperature: or_nothing(sample.and_then(|sample| sample.cpu_temperature_celsius).map(|c| format!("{c:.0} °C"))),
         certificate: or_nothing(line.certificate_expires_at.map(|until| left(now, until))),
@@ -169,15 +172,15 @@ pub(crate) fn cells(row: &ServerRow, now: UnixTime) -> Cells {
 }
 
 /// A node's state in a word.
-pub(super) fn state(line: &NodeLine, now: UnixTime) -> (&'static str, Tone) {
-    let status = NodeStatus::of(line, now);
+pub(super) fn state_label(line: &NodeLine, now: UnixTime) -> (&'static str, Tone) {
+    let status = NodeStatus::from_node(line, now);
     let tone = match status {
-        NodeStatus::Frozen | NodeStatus::Barred | NodeStatus::Offline => Tone::Bad,
+        NodeStatus::Frozen | NodeStatus::Revoked | NodeStatus::Offline => Tone::Bad,
         NodeStatus::Stale | NodeStatus::New => Tone::Wait,
         NodeStatus::Left => Tone::Calm,
         NodeStatus::Online => Tone::Ok,
     };
-    (status.word(), tone)
+    (status.label(), tone)
 }
 
 /// Within a state, nodes that need attention come first.
@@ -186,7 +189,7 @@ fn rank(status: NodeStatus, needs_attention: bool) -> u8 {
 }
 
 /// `12 (3 security), reboot needed`. Nothing if the node has not checked and needs no reboot.
-fn pending_updates(updates: &UpdatesLine) -> Option<String> {
+fn describe_updates(updates: &UpdatesLine) -> Option<String> {
     let count = match updates.security_count {
         0 => updates.count.to_string(),
         security => format!("{} ({security} security)", updates.count),
@@ -199,31 +202,31 @@ fn pending_updates(updates: &UpdatesLine) -> Option<String> {
 }
 
 /// A machine's hardware in one line.
-pub(super) fn machine(inventory: &HardwareInventory) -> String {
+pub(super) fn describe_hardware(inventory: &HardwareInventory) -> String {
     let texts = [&inventory.manufacturer, &inventory.model];
-    let mut words: Vec<String> = texts.into_iter().flatten().map(|text| shown(text.as_str())).collect();
-    let cpu = inventory.cpu_model.as_ref().map(|text| format!(" ({})", shown(text.as_str()))).unwrap_or_default();
-    words.push(format!("{}{cpu}", counted(u64::from(inventory.logical_cpu_count), "CPU")));
-    words.push(format!("{} memory", bytes(inventory.memory_bytes)));
-    words.push(counted(u64::try_from(inventory.disks.len()).unwrap_or(u64::MAX), "disk"));
+    let mut words: Vec<String> = texts.into_iter().flatten().map(|text| escape(text.as_str())).collect();
+    let cpu = inventory.cpu_model.as_ref().map(|text| format!(" ({})", escape(text.as_str()))).unwrap_or_default();
+    words.push(format!("{}{cpu}", pluralize(u64::from(inventory.logical_cpu_count), "CPU")));
+    words.push(format!("{} memory", format_bytes(inventory.memory_bytes)));
+    words.push(pluralize(u64::try_from(inventory.disks.len()).unwrap_or(u64::MAX), "disk"));
     words.join(", ")
 }
 
-const fn phase(phase: DevicePhase) -> (&'static str, Tone) {
+const fn phase_label(phase: MachinePhase) -> (&'static str, Tone) {
     match phase {
-        DevicePhase::Discovered => ("Waiting for approval", Tone::Wait),
-        DevicePhase::Approved => ("Approved", Tone::Wait),
-        DevicePhase::Installing => ("Installing", Tone::Wait),
-        DevicePhase::AwaitingEnrollment => ("Enrolling", Tone::Wait),
-        DevicePhase::Managed => ("Managed", Tone::Ok),
-        DevicePhase::Failed => ("Failed", Tone::Bad),
-        DevicePhase::Rejected => ("Rejected", Tone::Calm),
+        MachinePhase::Discovered => ("Waiting for approval", Tone::Wait),
+        MachinePhase::Approved => ("Approved", Tone::Wait),
+        MachinePhase::Installing => ("Installing", Tone::Wait),
+        MachinePhase::AwaitingEnrollment => ("Enrolling", Tone::Wait),
+        MachinePhase::Managed => ("Managed", Tone::Ok),
+        MachinePhase::Failed => ("Failed", Tone::Bad),
+        MachinePhase::Rejected => ("Rejected", Tone::Calm),
     }
 }
 
 /// The actions available for a machine that is not a node yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Acts {
+pub(super) struct MachineActions {
     /// Approve or reject it.
     pub(super) decide: bool,
     /// Put it back on the list.
@@ -232,22 +235,22 @@ pub(super) struct Acts {
     pub(super) dismiss: bool,
 }
 
-impl Acts {
-    fn of(device: &DeviceView, now: UnixTime) -> Self {
-        let over = device.expires_at <= now;
-        let discovered = device.phase == DevicePhase::Discovered;
-        let rejected = device.phase == DevicePhase::Rejected;
+impl MachineActions {
+    fn for_machine(machine: &MachineView, now: UnixTime) -> Self {
+        let over = machine.expires_at <= now;
+        let discovered = machine.phase == MachinePhase::Discovered;
+        let rejected = machine.phase == MachinePhase::Rejected;
         Self {
-            decide: discovered && !over && !device.barred,
+            decide: discovered && !over && !machine.barred,
             restore: rejected,
-            dismiss: discovered || rejected || device.phase == DevicePhase::Failed,
+            dismiss: discovered || rejected || machine.phase == MachinePhase::Failed,
         }
     }
 }
 
 /// Describes how a machine announced itself.
-fn announced(device: &DeviceView, now: UnixTime) -> String {
-    let inventory = &device.inventory;
+fn describe_announcement(machine: &MachineView, now: UnixTime) -> String {
+    let inventory = &machine.inventory;
     let boot = match inventory.boot_mode {
         BootMode::Uefi => "UEFI",
         BootMode::Bios => "BIOS",
@@ -257,26 +260,26 @@ fn announced(device: &DeviceView, now: UnixTime) -> String {
         Some(false) => ", secure boot off",
         None => "",
     };
-    let since = ago(now, device.discovered_at);
-    let changed = match device.inventory_revision {
+    let since = ago(now, machine.discovered_at);
+    let changed = match machine.inventory_revision {
         0 | 1 => String::new(),
         revision => format!("; hardware changed since then (revision {revision})"),
     };
-    format!("{since}, {boot} boot{secure}, {}{changed}", shown(inventory.architecture.as_str()))
+    format!("{since}, {boot} boot{secure}, {}{changed}", escape(inventory.architecture.as_str()))
 }
 
-impl<'a> Servers<'a> {
+impl<'a> ServersPage<'a> {
     pub(crate) fn new(frame: Frame, onboarding: &'a OnboardingView, nodes: &[ServerRow]) -> Self {
         let now = frame.now;
-        let mut rows: Vec<NodeRow> = nodes
+        let mut rows: Vec<NodeListRow> = nodes
             .iter()
-            .map(|row| NodeRow { id: row.line.node_id.clone(), labels: String::new(), cells: cells(row, now) })
+            .map(|row| NodeListRow { id: row.line.node_id.clone(), labels: String::new(), cells: cells(row, now) })
             .collect();
         rows.sort_by_key(|row| row.cells.rank);
         Self {
             window: onboarding.window_expires_at.map(|until| left(now, until)),
-            worker: worker(onboarding),
-            pending: onboarding.devices.iter().map(|device| Pending::new(device, now)).collect(),
+            worker: worker_problem(onboarding),
+            pending: onboarding.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect(),
             nodes: rows,
             frame,
         }
@@ -291,7 +294,7 @@ impl<'a> Servers<'a> {
     }
 
     fn waiting(&self) -> String {
-        counted(self.pending.len() as u64, "waiting machine")
+        pluralize(self.pending.len() as u64, "waiting machine")
     }
 
     fn undecided(&self) -> usize {
@@ -304,14 +307,14 @@ impl<'a> Servers<'a> {
     }
 
     /// Adds each node's labels.
-    pub(crate) fn labelled(mut self, labels: impl Fn(&NodeId) -> Labels) -> Self {
+    pub(crate) fn with_labels(mut self, labels: impl Fn(&NodeId) -> Labels) -> Self {
         self.nodes.iter_mut().for_each(|row| row.labels = spaced(&labels(&row.id)));
         self
     }
 }
 
 /// What is wrong with the enrollment worker.
-fn worker(view: &OnboardingView) -> Option<String> {
-    let said = view.worker.message.as_ref().map(|message| shown(message.as_str()));
-    (!view.worker.ready).then(|| said.unwrap_or_else(|| "it has not reported for 45 s".to_owned()))
+fn worker_problem(view: &OnboardingView) -> Option<String> {
+    let reason = view.worker.message.as_ref().map(|message| escape(message.as_str()));
+    (!view.worker.ready).then(|| reason.unwrap_or_else(|| "it has not reported for 45 s".to_owned()))
 }

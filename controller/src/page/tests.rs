@@ -1,14 +1,14 @@
 //! Rendered documents: no text from a node becomes markup, nothing is inline, and everything is small.
 
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
-use lucia_people::host_api::{DeviceView, EventLine, NodeLine, NodeView, OnboardingView, WorkerView};
+use lucia_people::diagnosis::{Diagnosis, Finding};
+use lucia_people::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, WorkerView};
 use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_people::sign_in::{PasskeyView, SessionView};
-use lucia_people::why::{Finding, Why};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
 use lucia_proto::files::audit_chain::AuditChain;
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::roster::Roster;
 use lucia_proto::orders::{Body, LabelledKey, OrderCode, OrderKind};
 use lucia_proto::test_support::OrderWorld;
@@ -16,15 +16,15 @@ use lucia_proto::test_support::OrderWorld;
 use super::*;
 
 mod about;
-mod care;
 mod jobs;
 mod lists;
 mod modules;
 mod passkey;
-mod read;
 mod servers;
 mod snapshot;
-mod truth;
+mod status;
+mod updates;
+mod wording;
 
 use crate::parts::{Applicant, CertificateFacts, ServerRow};
 
@@ -33,10 +33,10 @@ const HOSTILE: &str = "<script>alert(1)</script>\"'><img src=x onerror=y>&amp;{{
 const NOW: u64 = 1_795_982_400;
 
 fn frame(at: &'static str) -> Frame {
-    let who = Who { name: "alice".parse().unwrap(), role: Role::Owner };
+    let who = CurrentUser { name: "alice".parse().unwrap(), role: Role::Owner };
     let world = OrderWorld::new(time(NOW));
     let drafting = Drafting { fleet: world.fleet, owner: world.alice.id, page_kinds: Vec::new() };
-    Frame::new("A title", at, Some(who), UnixTime::from_secs(NOW)).drafting(Some(drafting))
+    Frame::new("A title", at, Some(who), UnixTime::from_secs(NOW)).with_drafting(Some(drafting))
 }
 
 /// All modules of the script, concatenated.
@@ -45,7 +45,7 @@ fn script() -> String {
 }
 
 /// A file's size on the wire.
-fn sent(asset: Asset) -> usize {
+fn gzipped_size(asset: Asset) -> usize {
     asset.gzipped().unwrap().len()
 }
 
@@ -53,11 +53,11 @@ fn time(secs: u64) -> UnixTime {
     UnixTime::from_secs(secs)
 }
 
-fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
+fn from_json<T: serde::de::DeserializeOwned>(text: &str) -> T {
     json::from_str(text, 1 << 16, 24).unwrap()
 }
 
-fn device() -> DeviceView {
+fn waiting_machine() -> MachineView {
     let text = serde_json::to_string(HOSTILE).unwrap();
     let fingerprint = "0123456789abcdef".repeat(4);
     json::from_str(
@@ -78,33 +78,33 @@ fn device() -> DeviceView {
     .unwrap()
 }
 
-fn onboarding(devices: Vec<DeviceView>) -> OnboardingView {
+fn onboarding(machines: Vec<MachineView>) -> OnboardingView {
     OnboardingView {
         server_time: time(NOW),
         window_expires_at: Some(time(NOW + 300)),
         worker: WorkerView {
             ready: false,
             checked_at: None,
-            message: lucia_people::host_api::Message::fitted(HOSTILE),
+            message: lucia_people::host_api::Message::truncated(HOSTILE),
         },
-        devices,
+        machines,
     }
 }
 
 /// Approved, so that the order which admits it can be drafted.
-fn approved() -> DeviceView {
-    let mut device = device();
-    device.phase = lucia_proto::node::phase::DevicePhase::Approved;
-    device.task = Some(read(&format!(
+fn approved_machine() -> MachineView {
+    let mut machine = waiting_machine();
+    machine.phase = lucia_proto::node::phase::MachinePhase::Approved;
+    machine.task = Some(from_json(&format!(
         r#"{{"taskId":"00000000-0000-4000-8000-000000000000","phase":"Approved","hostname":"web-1","diskId":"d1",
         "replaces":"{}","authorityExpiresAt":"{}"}}"#,
         "ab".repeat(16),
         time(NOW + 60)
     )));
-    device
+    machine
 }
 
-fn line() -> NodeLine {
+fn node_line() -> NodeLine {
     NodeLine {
         node_id: "0123456789abcdef0123456789abcdef".parse().unwrap(),
         hostname: "n1".parse().unwrap(),
@@ -113,7 +113,7 @@ fn line() -> NodeLine {
         rename_step: None,
         refused: None,
         verification_code: "0123-4567-89ab".parse().unwrap(),
-        state: SnapshotState::Online,
+        state: Liveness::Online,
         address: None,
         last_seen_at: Some(time(NOW - 10)),
         certificate_expires_at: Some(time(NOW + 5 * 24 * 3600)),
@@ -126,34 +126,36 @@ fn line() -> NodeLine {
     }
 }
 
-fn row() -> ServerRow {
-    let sample =
-        read(&format!(r#"{{"at":"{}","memoryTotalBytes":4,"memoryAvailableBytes":2,"loadAverage":0.25}}"#, time(NOW)));
+fn server_row() -> ServerRow {
+    let sample = from_json(&format!(
+        r#"{{"at":"{}","memoryTotalBytes":4,"memoryAvailableBytes":2,"loadAverage":0.25}}"#,
+        time(NOW)
+    ));
     let orders = r#"{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":false}"#;
     ServerRow {
-        line: line(),
+        line: node_line(),
         sample: Some(sample),
         loads: [Some(0.25); 12],
         failed_check: None,
         software: None,
         directory: None,
-        orders: Some(read(orders)),
+        orders: Some(from_json(orders)),
         refused: Vec::new(),
     }
 }
 
 /// A frozen, lapsed node with every field set. All of its texts come from the node.
-fn node() -> NodeView {
-    let mut line = line();
+fn node_view() -> NodeView {
+    let mut line = node_line();
     (line.frozen, line.certificate_expires_at) = (true, Some(time(NOW - 3600)));
     line.new_hostname = Some("n2".parse().unwrap());
     let line = json::to_string(&line).unwrap();
     let text = serde_json::to_string(HOSTILE).unwrap();
-    let holder = |digit: &str| {
+    let instance = |digit: &str| {
         let id = digit.repeat(32);
         format!(r#"{{"startId":"{id}","address":"192.0.2.7","firstSeenAt":"{0}","lastSeenAt":"{0}"}}"#, time(NOW - 60))
     };
-    read(&format!(
+    from_json(&format!(
         r#"{{"serverTime":"{at}","node":{line},"fingerprint":"{print}","taskId":"00000000-0000-4000-8000-000000000000",
         "osVersion":{text},"directory":{{"state":"Failed","message":{text}}},"samples":[{{"at":"{at}","memoryTotalBytes":4,
         "memoryAvailableBytes":2,"cpuPercent":4.5}}],"gpus":[{{"vendor":"nvidia","model":{text},"memoryBytes":1000,
@@ -162,29 +164,29 @@ fn node() -> NodeView {
         "renames":[{{"at":"{at}","actor":{text},"names":{{"from":"n0","to":"n1"}}}}]}}"#,
         at = time(NOW),
         print = "0123456789abcdef".repeat(4),
-        one = holder("a"),
-        two = holder("b"),
+        one = instance("a"),
+        two = instance("b"),
     ))
 }
 
 fn event() -> EventLine {
     let text = serde_json::to_string(HOSTILE).unwrap();
-    read(&format!(r#"{{"sequence":1,"at":"{}","kind":{text},"actor":{text}}}"#, time(NOW)))
+    from_json(&format!(r#"{{"sequence":1,"at":"{}","kind":{text},"actor":{text}}}"#, time(NOW)))
 }
 
 /// A refused order about keys, whose drafter has markup in their name.
 fn draft_line(state: DraftState) -> DraftLine {
     let world = OrderWorld::new(time(NOW));
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let read_draft = draft.read().unwrap();
+    let read_draft = draft.parse().unwrap();
     let text = serde_json::to_string(HOSTILE).unwrap();
-    let mut line: DraftLine = read(&format!(
+    let mut line: DraftLine = from_json(&format!(
         r#"{{"code":"{}","intent":"{}","kind":"ssh-key","owner":"{owner}","signers":["{owner}"],"state":"drafted",
         "at":"{at}","draftedBy":{text},"outcomes":[{{"nodeId":"{node}","at":"{at}","refused":"kind_forbidden"}}]}}"#,
         read_draft.code(),
-        lucia_proto::orders::OrderId::of(&draft.intent_json),
+        lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
         owner = world.alice.id,
-        node = line().node_id,
+        node = node_line().node_id,
         at = time(NOW),
     ));
     line.state = state;
@@ -192,19 +194,19 @@ fn draft_line(state: DraftState) -> DraftLine {
 }
 
 /// The document of an order whose key has markup in its label, in a fleet with this roster.
-fn order(state: DraftState, roster: &Roster) -> String {
+fn render_order(state: DraftState, roster: &Roster) -> String {
     let world = OrderWorld::new(time(NOW));
     let Body::SshKey(mut keys) = world.body(OrderKind::SshKey) else { panic!("another body") };
     keys.keys = keys.keys.into_iter().map(|key| LabelledKey { label: label(), ..key }).collect();
-    let draft = lucia_proto::orders::Draft::new(world.intent(OrderKind::SshKey), &Body::SshKey(keys)).unwrap();
+    let draft = lucia_proto::orders::Draft::new(world.head(OrderKind::SshKey), &Body::SshKey(keys)).unwrap();
     let facts =
-        OrderFacts { line: &draft_line(state), read: &draft.read().unwrap(), roster: Some(roster), names: &names() };
-    render(&Order::new(frame("/orders/{code}"), &facts)).unwrap()
+        OrderFacts { line: &draft_line(state), read: &draft.parse().unwrap(), roster: Some(roster), names: &names() };
+    render(&OrderPage::new(frame("/orders/{code}"), &facts)).unwrap()
 }
 
 /// The name of the only node.
 fn names() -> std::collections::BTreeMap<lucia_proto::base::ids::NodeId, lucia_proto::base::names::Hostname> {
-    [(line().node_id, line().hostname)].into()
+    [(node_line().node_id, node_line().hostname)].into()
 }
 
 fn label() -> lucia_proto::base::bounded::KeyLabel {
@@ -215,7 +217,7 @@ fn roster() -> Roster {
     OrderWorld::new(time(NOW)).roster.roster().clone()
 }
 
-fn ordered() -> OrderedKeys {
+fn ordered_keys() -> OrderedKeys {
     let line = draft_line(DraftState::Done);
     let Body::SshKey(mut keys) = OrderWorld::new(time(NOW)).body(OrderKind::SshKey) else { panic!("another body") };
     let account = keys.account.clone();
@@ -235,7 +237,7 @@ fn applicant() -> Applicant {
 }
 
 fn session() -> SessionView {
-    read(&format!(
+    from_json(&format!(
         r#"{{"code":"0123-4567-89ab","owner":"alice","role":"owner","passkey":"0123-4567-89ab","address":"192.0.2.7",
         "since":"{0}","usedAt":"{0}","expiresAt":"{1}","current":true}}"#,
         time(NOW),
@@ -244,7 +246,7 @@ fn session() -> SessionView {
 }
 
 fn read_only() -> lucia_people::read_only::ReadOnlyView {
-    read(&format!(
+    from_json(&format!(
         r#"{{"code":"1a2b-3c4d-5e6f","owner":"alice","scope":"with-logs","address":"192.0.2.8","since":"{0}",
         "usedAt":"{0}","expiresAt":"{1}"}}"#,
         time(NOW),
@@ -254,20 +256,20 @@ fn read_only() -> lucia_people::read_only::ReadOnlyView {
 
 fn passkey() -> PasskeyView {
     let text = serde_json::to_string(&label()).unwrap();
-    read(&format!(r#"{{"code":"0123-4567-89ab","label":{text},"addedAt":"{}"}}"#, time(NOW)))
+    from_json(&format!(r#"{{"code":"0123-4567-89ab","label":{text},"addedAt":"{}"}}"#, time(NOW)))
 }
 
-fn entry() -> AuditEntry {
+fn audit_entry() -> AuditEntry {
     let node = Some(OrderWorld::new(time(NOW)).node.node_id);
-    let note = AuditEntry { node, ..AuditEntry::new(time(NOW), AuditActor::Operator(0), Act::WindowOpened) };
-    let line = lucia_people::audit::add(&mut AuditChain::default(), note).unwrap();
-    lucia_people::audit::follow(&mut AuditChain::default(), line.as_bytes()).unwrap()
+    let note = AuditEntry { node, ..AuditEntry::new(time(NOW), AuditActor::Operator(0), AuditAction::WindowOpened) };
+    let line = lucia_people::audit::append_entry(&mut AuditChain::default(), note).unwrap();
+    lucia_people::audit::verify_next_line(&mut AuditChain::default(), line.as_bytes()).unwrap()
 }
 
 /// A refusal to an operator with a session of the page, and two more in the same minute.
 fn refused_in_a_session() -> AuditEntry {
     let (via, refused) = (Some(AuditVia::Session), Some(Code::ActorRequired));
-    AuditEntry { via, refused, more: Some(2), ..entry() }
+    AuditEntry { via, refused, more: Some(2), ..audit_entry() }
 }
 
 fn escaped(text: &str) -> String {
@@ -277,39 +279,40 @@ fn escaped(text: &str) -> String {
 /// Every document, fully populated.
 fn documents() -> Vec<(&'static str, String)> {
     let text = |document: Result<String, Refusal>| document.unwrap();
-    let (view, event) = (node(), event());
-    let why = Why::of(&view, &[draft_line(DraftState::Refused)]);
+    let (view, event) = (node_view(), event());
+    let why = Diagnosis::from_view(&view, &[draft_line(DraftState::Refused)]);
     let certificate = CertificateFacts { from: time(NOW - 60), serial: "01".to_owned(), sha256: Digest::ZERO };
     let facts = ServerFacts { view: &view, why: &why, events: &[event], certificate: Some(&certificate), agent: None };
     let lines = [draft_line(DraftState::Drafted)];
     vec![
-        ("servers", text(render(&Servers::new(frame("/"), &onboarding(vec![device()]), &[row()])))),
-        ("server", text(render(&Server::new(frame("/servers/{id}"), &facts)))),
-        ("device", text(render(&Device::new(frame("/devices/{id}"), &device(), None)))),
-        ("approved", text(render(&Device::new(frame("/devices/{id}"), &approved(), None)))),
+        ("servers", text(render(&ServersPage::new(frame("/"), &onboarding(vec![waiting_machine()]), &[server_row()])))),
+        ("server", text(render(&ServerPage::new(frame("/servers/{id}"), &facts)))),
+        ("device", text(render(&MachinePage::new(frame("/devices/{id}"), &waiting_machine(), None)))),
+        ("approved", text(render(&MachinePage::new(frame("/devices/{id}"), &approved_machine(), None)))),
         ("orders", lists::orders(&lines)),
-        ("order", order(DraftState::Drafted, &roster())),
-        ("keys", text(render(&Keys::new(frame("/keys"), &[ordered()], &[line()])))),
-        ("owners", text(render(&Owners::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
-        ("audit", lists::audit(&[entry()])),
-        ("window", text(render(&Window::new(frame("/window"), &onboarding(vec![]))))),
-        ("sign-in", text(render(&SignIn::new(Frame::new("Sign in", "", None, time(NOW)), "c.test")))),
+        ("order", render_order(DraftState::Drafted, &roster())),
+        ("keys", text(render(&KeysPage::new(frame("/keys"), &[ordered_keys()], &[node_line()])))),
+        ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
+        ("audit", lists::audit(&[audit_entry()])),
+        ("window", text(render(&WindowPage::new(frame("/window"), &onboarding(vec![]))))),
+        ("sign-in", text(render(&SignInPage::new(Frame::new("Sign in", "", None, time(NOW)), "c.test")))),
         (
             "account",
             text(render(
-                &Account::new(frame("/account"), "c.test", (&[passkey()], &[session()]), None)
-                    .access(&[read_only()], &[read::token()]),
+                &AccountPage::new(frame("/account"), "c.test", (&[passkey()], &[session()]), None)
+                    .with_access(&[read_only()], &[wording::token()]),
             )),
         ),
-        ("removed", read::gone()),
-        ("trouble", text(render(&Trouble::new(frame(""), HOSTILE)))),
+        ("removed", wording::render_removed()),
+        ("trouble", text(render(&ErrorPage::new(frame(""), HOSTILE)))),
     ]
 }
 
 // spec: PG-11
 #[test]
 fn text_from_a_node_is_never_markup() {
-    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(care::documents(&frame(""))) {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(updates::documents(&frame("")))
+    {
         for markup in ["<script>alert", "<img", "onerror=y>", "<b>"] {
             assert!(!text.contains(markup), "{name} holds {markup}");
         }
@@ -323,8 +326,9 @@ fn text_from_a_node_is_never_markup() {
 
 // spec: PG-13
 #[test]
-fn no_document_has_a_script_or_style_of_its_own_and_all_have_landmarks() {
-    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(care::documents(&frame(""))) {
+fn documents_have_landmarks_and_no_inline_code() {
+    for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(updates::documents(&frame("")))
+    {
         let lower = text.to_ascii_lowercase();
         for inline in ["style=", "<style", "onclick", "javascript:", "http://", "https://", "<iframe"] {
             assert!(!lower.contains(inline), "{name} holds {inline}");
@@ -371,67 +375,67 @@ fn the_page_of_300_nodes_stays_under_150_kib() {
         Asset::ListStyle,
         Asset::Passkeys,
     ];
-    let files: usize = Asset::ALL.iter().filter(|asset| !lazy.contains(asset)).map(|asset| sent(*asset)).sum();
-    let list = render(&Servers::new(
+    let files: usize = Asset::ALL.iter().filter(|asset| !lazy.contains(asset)).map(|asset| gzipped_size(*asset)).sum();
+    let list = render(&ServersPage::new(
         frame("/"),
-        &onboarding(vec![device()]),
-        &(0..300).map(servers::varied).collect::<Vec<_>>(),
+        &onboarding(vec![waiting_machine()]),
+        &(0..300).map(servers::varied_row).collect::<Vec<_>>(),
     ))
     .unwrap();
     let list = gzip(&list).unwrap();
     assert!(files + list.len() < 150 * 1024, "{files} + {}", list.len());
     for (name, text) in documents() {
-        let files = if text.contains(Asset::Keys.path()) { files } else { files - sent(Asset::Keys) };
-        let files = files + loaded_by(&text);
+        let files = if text.contains(Asset::Keys.path()) { files } else { files - gzipped_size(Asset::Keys) };
+        let files = files + lazy_asset_bytes(&text);
         assert!(files + text.len() < 60 * 1024, "{name}: {files} + {}", text.len());
     }
-    for (name, text) in care::documents(&frame("")) {
-        let more: usize = [Asset::Care, Asset::CareStyle, Asset::Logs].iter().map(|asset| sent(*asset)).sum();
-        assert!(files - sent(Asset::Keys) + more + text.len() < 72 * 1024, "{name}: {}", text.len());
+    for (name, text) in updates::documents(&frame("")) {
+        let more: usize = [Asset::Care, Asset::CareStyle, Asset::Logs].iter().map(|asset| gzipped_size(*asset)).sum();
+        assert!(files - gzipped_size(Asset::Keys) + more + text.len() < 72 * 1024, "{name}: {}", text.len());
     }
     for (name, text) in jobs::documents(&frame("")) {
-        assert!(files + sent(Asset::Jobs) + text.len() < 72 * 1024, "{name}: {files} + {}", text.len());
+        assert!(files + gzipped_size(Asset::Jobs) + text.len() < 72 * 1024, "{name}: {files} + {}", text.len());
     }
 }
 
 /// Bytes of the files that only Orders, Audit and Account load.
-fn loaded_by(document: &str) -> usize {
+fn lazy_asset_bytes(document: &str) -> usize {
     let marks =
         [(Asset::Export, "module=\"export"), (Asset::ListStyle, "lists.css"), (Asset::Passkeys, "module=\"passkeys")];
-    marks.iter().filter(|(_, mark)| document.contains(mark)).map(|(asset, _)| sent(*asset)).sum()
+    marks.iter().filter(|(_, mark)| document.contains(mark)).map(|(asset, _)| gzipped_size(*asset)).sum()
 }
 
 // spec: PG-12
 #[test]
-fn every_list_says_what_to_do_when_it_is_empty() {
+fn empty_lists_show_guidance() {
     let closed = OnboardingView { window_expires_at: None, ..onboarding(vec![]) };
-    let mut view = node();
+    let mut view = node_view();
     view.samples.clear();
-    let why = Why::of(&view, &[]);
+    let why = Diagnosis::from_view(&view, &[]);
     let bare = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: None };
     let empty = [
-        render(&Servers::new(frame("/"), &closed, &[])),
-        render(&Keys::new(frame("/keys"), &[], &[])),
+        render(&ServersPage::new(frame("/"), &closed, &[])),
+        render(&KeysPage::new(frame("/keys"), &[], &[])),
         Ok(lists::orders(&[])),
-        render(&Owners::new(frame("/owners"), None, &[], None)),
+        render(&OwnersPage::new(frame("/owners"), None, &[], None)),
         Ok(lists::audit(&[])),
-        render(&Window::new(frame("/window"), &closed)),
-        render(&Account::new(frame("/passkeys"), "c.test", (&[], &[]), None)),
-        render(&Server::new(frame("/servers/{id}"), &bare)),
+        render(&WindowPage::new(frame("/window"), &closed)),
+        render(&AccountPage::new(frame("/passkeys"), "c.test", (&[], &[]), None)),
+        render(&ServerPage::new(frame("/servers/{id}"), &bare)),
     ];
     for text in empty {
         assert!(text.unwrap().contains("class=\"empty\""));
     }
     // Only what needs attention is flagged.
-    let calm = cells(&row(), time(NOW));
+    let calm = cells(&server_row(), time(NOW));
     assert_eq!((calm.state.as_str(), calm.tone, calm.look.as_str()), ("Online", Tone::Ok, ""));
     assert_eq!(
         (calm.certificate.as_str(), calm.memory.as_str(), calm.load.as_str()),
-        (words::span(std::time::Duration::from_secs(5 * 86_400)).as_str(), "50 %", "0.2")
+        (words::format_duration(std::time::Duration::from_secs(5 * 86_400)).as_str(), "50 %", "0.2")
     );
-    let mut worse = ServerRow { sample: None, ..row() };
+    let mut worse = ServerRow { sample: None, ..server_row() };
     let line = &mut worse.line;
-    (line.frozen, line.state, line.certificate_expires_at) = (true, SnapshotState::Stale, Some(time(NOW - 1)));
+    (line.frozen, line.state, line.certificate_expires_at) = (true, Liveness::Stale, Some(time(NOW - 1)));
     line.new_hostname = Some("n2".parse().unwrap());
     let worse = cells(&worse, time(NOW));
     let looks: Vec<&str> = worse.look.split("; ").collect();
@@ -439,7 +443,7 @@ fn every_list_says_what_to_do_when_it_is_empty() {
 }
 
 /// The body of each order that a document drafts.
-fn drafted(text: &str) -> Vec<(OrderKind, Body)> {
+fn draftable_orders(text: &str) -> Vec<(OrderKind, Body)> {
     let attribute = |rest: &str, name: &str| -> String {
         let (_, value) = rest.split_once(&format!("{name}=\"")).unwrap();
         value.split('"').next().unwrap().replace("&#34;", "\"")
@@ -447,7 +451,7 @@ fn drafted(text: &str) -> Vec<(OrderKind, Body)> {
     let buttons = text.split("data-act=\"draft\"").skip(1);
     buttons
         .map(|rest| {
-            let kind = OrderKind::of_word(&attribute(rest, "data-kind")).unwrap();
+            let kind = OrderKind::from_name(&attribute(rest, "data-kind")).unwrap();
             (kind, Body::parse(kind, &attribute(rest, "data-body")).unwrap())
         })
         .collect()
@@ -455,95 +459,100 @@ fn drafted(text: &str) -> Vec<(OrderKind, Body)> {
 
 // spec: PG-560
 #[test]
-fn a_new_hostname_is_accepted_with_an_order_if_the_agent_carries_it_out() {
-    let view = node();
-    let why = Why::of(&view, &[]);
-    for carried in [true, false] {
+fn rename_uses_an_order_if_the_agent_supports_it() {
+    let view = node_view();
+    let why = Diagnosis::from_view(&view, &[]);
+    for supported in [true, false] {
         let agent = format!(
-            r#"{{"nodeId":"{}","hostname":"n1","kinds":[{{"kind":"rename","carried":{carried}}}]}}"#,
+            r#"{{"nodeId":"{}","hostname":"n1","kinds":[{{"kind":"rename","carried":{supported}}}]}}"#,
             view.node.node_id
         );
         let agent = serde_json::from_str(&agent).unwrap();
         let facts = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: Some(&agent) };
-        let text = render(&Server::new(frame("/servers/{id}"), &facts)).unwrap();
-        let names = drafted(&text).into_iter().find_map(|(_, body)| {
+        let text = render(&ServerPage::new(frame("/servers/{id}"), &facts)).unwrap();
+        let names = draftable_orders(&text).into_iter().find_map(|(_, body)| {
             let Body::Rename(rename) = body else { return None };
             Some(format!("{} {}", rename.hostname, rename.new_hostname))
         });
-        assert_eq!(names.as_deref(), carried.then_some("n1 n2"));
-        assert_eq!(text.contains("data-act=\"rename\""), !carried);
+        assert_eq!(names.as_deref(), supported.then_some("n1 n2"));
+        assert_eq!(text.contains("data-act=\"rename\""), !supported);
     }
 }
 
 // spec: PG-32
 #[test]
-fn a_server_says_why_and_drafts_only_what_can_be_ordered_of_it() {
+fn server_page_explains_problems_and_offers_valid_orders() {
     let documents = documents();
     let text = |name: &str| &documents.iter().find(|(other, _)| *other == name).unwrap().1;
     let server = text("server");
-    let why = Why::of(&node(), &[draft_line(DraftState::Refused)]);
+    let why = Diagnosis::from_view(&node_view(), &[draft_line(DraftState::Refused)]);
     assert!(why.frozen && matches!(why.findings[..], [Finding::Lapsed(..), _, Finding::OtherName(..)]), "{why:?}");
-    for cure in why.findings.iter().map(ToString::to_string).chain([OrderCode::KindForbidden.cure().to_owned()]) {
-        assert!(server.contains(&escaped(&cure)), "{cure}");
+    for hint in why.findings.iter().map(ToString::to_string).chain([OrderCode::KindForbidden.hint().to_owned()]) {
+        assert!(server.contains(&escaped(&hint)), "{hint}");
     }
     for mark in ["data-act=\"rename\"", "data-to=\"n2\"", "(kind_forbidden)", "n0", "data-refused"] {
         assert!(server.contains(mark), "{mark}");
     }
-    let kinds: Vec<OrderKind> = drafted(server).into_iter().map(|(kind, _)| kind).collect();
+    let kinds: Vec<OrderKind> = draftable_orders(server).into_iter().map(|(kind, _)| kind).collect();
     use OrderKind::{Admit, CloneDecision, ReleaseLapse, RemoveIdentity};
     assert_eq!(kinds, [CloneDecision, CloneDecision, CloneDecision, ReleaseLapse, RemoveIdentity]);
-    let mut view = node();
+    let mut view = node_view();
     (view.node.frozen, view.frozen) = (false, None);
     view.node.certificate_expires_at = Some(time(NOW + 6 * 24 * 3600));
-    let why = Why::of(&view, &[]);
+    let why = Diagnosis::from_view(&view, &[]);
     let facts = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: None };
-    let well = render(&Server::new(frame("/servers/{id}"), &facts)).unwrap();
-    assert_eq!(drafted(&well).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>(), [RemoveIdentity]);
+    let well = render(&ServerPage::new(frame("/servers/{id}"), &facts)).unwrap();
+    assert_eq!(draftable_orders(&well).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>(), [RemoveIdentity]);
     // Only an owner can draft, and only with a roster.
-    let viewer = Who { name: "victor".parse().unwrap(), role: Role::Viewer };
+    let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), frame("").who] {
         let plain = Frame::new("n1", "/servers/{id}", who, time(NOW));
-        let facts =
-            ServerFacts { view: &node(), why: &Why::of(&node(), &[]), events: &[], certificate: None, agent: None };
-        assert_eq!(drafted(&render(&Server::new(plain, &facts)).unwrap()), []);
+        let facts = ServerFacts {
+            view: &node_view(),
+            why: &Diagnosis::from_view(&node_view(), &[]),
+            events: &[],
+            certificate: None,
+            agent: None,
+        };
+        assert_eq!(draftable_orders(&render(&ServerPage::new(plain, &facts)).unwrap()), []);
     }
     // A waiting machine is approved first. The order that admits it then names the node it replaces.
-    assert_eq!(drafted(text("device")), []);
-    let admitted = drafted(text("approved"));
+    assert_eq!(draftable_orders(text("device")), []);
+    let admitted = draftable_orders(text("approved"));
     let [(Admit, Body::Admit(admit))] = admitted.as_slice() else { panic!("{admitted:?}") };
     // Once it is drafted it is not drafted again.
     let waiting = draft_line(DraftState::Drafted);
-    let again = render(&Device::new(frame("/devices/{id}"), &approved(), Some(&waiting))).unwrap();
-    assert!(drafted(&again).is_empty() && again.contains(&format!("/orders/{}", waiting.code)));
+    let again = render(&MachinePage::new(frame("/devices/{id}"), &approved_machine(), Some(&waiting))).unwrap();
+    assert!(draftable_orders(&again).is_empty() && again.contains(&format!("/orders/{}", waiting.code)));
     assert_eq!((admit.hostname.as_str(), admit.replaces.as_ref().map(|old| old.as_str().len())), ("web-1", Some(32)));
 }
 
 // spec: PG-33
 #[test]
-fn an_orders_document_says_where_it_is_signed_and_what_signing_here_would_mean() {
+fn order_page_explains_where_to_sign() {
     let mut world = OrderWorld::new(time(NOW));
-    let closed = order(DraftState::Drafted, world.roster.roster());
+    let closed = render_order(DraftState::Drafted, world.roster.roster());
     let origin = OrderWorld::origin();
     assert!(closed.contains("luciactl sign ") && closed.contains("page-kinds") && !closed.contains(origin.as_str()));
     world.change_roster(|roster| roster.page_kinds = vec![OrderKind::SshKey].into());
-    let open = order(DraftState::Drafted, world.roster.roster());
+    let open = render_order(DraftState::Drafted, world.roster.roster());
     assert!(open.contains("luciactl sign ") && open.contains(origin.as_str()) && !open.contains("page-kinds"));
     world.change_roster(|roster| roster.page_kinds = vec![OrderKind::Admit].into());
-    assert_eq!(order(DraftState::Drafted, world.roster.roster()), closed, "another kind allows nothing here");
+    assert_eq!(render_order(DraftState::Drafted, world.roster.roster()), closed, "another kind allows nothing here");
     // It shows what its bytes say. Once signed, it no longer explains how to sign.
     for words in ["Allows 1 SSH key to log in as alice", "Revision 4 of alice", "kind_forbidden", "alice"] {
         assert!(closed.contains(words), "{words}");
     }
     for (state, over) in [(DraftState::Signed, "false"), (DraftState::Done, "true"), (DraftState::Refused, "true")] {
-        let text = order(state, world.roster.roster());
+        let text = render_order(state, world.roster.roster());
         assert!(!text.contains("luciactl sign ") && text.contains(&format!("data-over=\"{over}\"")), "{state:?}");
     }
 }
 
 // spec: PG-34
 #[test]
-fn owners_see_who_asks_and_what_is_typed_on_the_workers_host() {
-    let text = render(&Owners::new(frame("/owners"), None, &[applicant()], None)).unwrap();
+fn owners_page_shows_applicants_and_the_approve_command() {
+    let text = render(&OwnersPage::new(frame("/owners"), None, &[applicant()], None)).unwrap();
     assert!(text.contains("lucia-enrollment-worker owner approve 0123-4567-89ab --fingerprint HEX"));
     assert!(text.contains("carol"));
 }

@@ -1,7 +1,7 @@
 //! Numbers and times in words.
 
 use lucia_people::labels::Labels;
-pub(super) use lucia_proto::base::text::span;
+pub(super) use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;
 
@@ -16,7 +16,7 @@ pub(super) fn print_rows(fingerprint: &Fingerprint) -> Vec<[String; 2]> {
         let (first, second) = groups.split_at(groups.len() / 2);
         [first.join(" "), second.join(" ")]
     };
-    fingerprint.rows().iter().map(halves).collect()
+    fingerprint.display_rows().iter().map(halves).collect()
 }
 
 /// Labels with spaces between, so that lines can break there.
@@ -40,7 +40,7 @@ pub(super) fn code_spans(message: impl ToString) -> Vec<(String, String)> {
 
 /// How long ago something was.
 pub(super) fn ago(now: UnixTime, then: UnixTime) -> String {
-    if then >= now { "just now".to_owned() } else { format!("{} ago", span(now.since(then))) }
+    if then >= now { "just now".to_owned() } else { format!("{} ago", format_duration(now.since(then))) }
 }
 
 /// Formats a date and time in UTC: `2026-11-30 20:51:20`.
@@ -50,11 +50,11 @@ pub(super) fn clock(at: UnixTime) -> String {
 
 /// Formats the time left until `until`.
 pub(super) fn left(now: UnixTime, until: UnixTime) -> String {
-    if until <= now { "expired".to_owned() } else { span(until.since(now)) }
+    if until <= now { "expired".to_owned() } else { format_duration(until.since(now)) }
 }
 
 /// A number with one digit after the point, or nothing.
-pub(super) fn one(value: Option<f64>, unit: &str) -> String {
+pub(super) fn one_decimal(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| format!("{value:.1}{unit}"))
 }
 

@@ -46,14 +46,14 @@ pub struct Challenges {
     /// Wall time minus time since boot at the start, in milliseconds.
     origin: i128,
     counter: AtomicU64,
-    used: Mutex<Used>,
+    used: Mutex<UsedChallenges>,
 }
 
 /// Whose proof consumes a challenge.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Whose<'a> {
+pub(crate) enum ChallengeUser<'a> {
     /// A machine or node in the journal.
-    Device(&'a NodeId),
+    Machine(&'a NodeId),
     /// A member of the roster.
     Owner(&'a OwnerId),
     /// Their read-only session. Counted separately, so that a stolen one cannot keep its owner from ending it.
@@ -62,23 +62,23 @@ pub(crate) enum Whose<'a> {
     Stranger(Source),
 }
 
-struct Used {
-    /// Each id packed by [`in_order`], so that the oldest sort first and each takes 16 bytes.
+struct UsedChallenges {
+    /// Each id packed by [`pack_id`], so that the oldest sort first and each takes 16 bytes.
     ids: BTreeSet<u128>,
     /// Only known identities enter these three, so they are bounded by the limits on machines and owners.
-    devices: Buckets<NodeId>,
+    machines: Buckets<NodeId>,
     owners: Buckets<OwnerId>,
     read_only: Buckets<OwnerId>,
     strangers: Buckets<Source>,
     all_strangers: Bucket,
 }
 
-impl Default for Used {
+impl Default for UsedChallenges {
     fn default() -> Self {
         let proofs = Rate::new(PROOFS_PER_SECOND, SECOND);
         Self {
             ids: BTreeSet::new(),
-            devices: Buckets::new(proofs, usize::MAX),
+            machines: Buckets::new(proofs, usize::MAX),
             owners: Buckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
             read_only: Buckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
             strangers: Buckets::new(Rate::new(DISCOVERIES_PER_SOURCE, SECOND), SOURCES_MAX),
@@ -87,14 +87,14 @@ impl Default for Used {
     }
 }
 
-impl Used {
+impl UsedChallenges {
     /// Counts a call against the caller's rate.
-    fn count(&mut self, whose: Whose<'_>, now: Duration) -> Result<(), Refusal> {
-        let (most, allowed) = match whose {
-            Whose::Device(id) => (PROOFS_PER_SECOND, self.devices.take(id, now)),
-            Whose::Owner(id) => (OWNER_PROOFS_PER_SECOND, self.owners.take(id, now)),
-            Whose::ReadOnly(id) => (OWNER_PROOFS_PER_SECOND, self.read_only.take(id, now)),
-            Whose::Stranger(source) => {
+    fn check_rate(&mut self, user: ChallengeUser<'_>, now: Duration) -> Result<(), Refusal> {
+        let (most, allowed) = match user {
+            ChallengeUser::Machine(id) => (PROOFS_PER_SECOND, self.machines.take(id, now)),
+            ChallengeUser::Owner(id) => (OWNER_PROOFS_PER_SECOND, self.owners.take(id, now)),
+            ChallengeUser::ReadOnly(id) => (OWNER_PROOFS_PER_SECOND, self.read_only.take(id, now)),
+            ChallengeUser::Stranger(source) => {
                 let all = Rate::new(DISCOVERIES_PER_SECOND, SECOND);
                 let allowed = self.strangers.take(&source, now) && self.all_strangers.take(all, now);
                 (DISCOVERIES_PER_SOURCE, allowed)
@@ -125,7 +125,7 @@ impl Challenges {
     pub fn issue(&self, scope: &Scope, from: IpAddr) -> NextChallenge {
         let at = self.server_millis();
         let counter = self.counter.fetch_add(1, Ordering::Relaxed) & COUNTER_MASK;
-        let address = self.address(from);
+        let address = self.bound_address(from);
         let rest = (u128::from(counter) << TAG_BITS) | u128::from(self.tag(at, counter, scope, &address));
         let challenge_id = ChallengeId::from_parts(at, rest);
         let nonce = self.nonce(&challenge_id, scope, &address);
@@ -135,62 +135,62 @@ impl Challenges {
     }
 
     /// Returns the nonce of an unused challenge that we issued for this scope and caller less than two minutes ago.
-    pub(crate) fn open(&self, id: &ChallengeId, scope: &Scope, from: IpAddr) -> Result<Nonce, Refusal> {
+    pub(crate) fn verify(&self, id: &ChallengeId, scope: &Scope, from: IpAddr) -> Result<Nonce, Refusal> {
         let (at, rest) = id.parts();
-        let address = self.address(from);
+        let address = self.bound_address(from);
         let counter = u64::try_from(rest >> TAG_BITS).unwrap_or(u64::MAX);
         let tag = u64::try_from(rest & ((1 << TAG_BITS) - 1)).unwrap_or(u64::MAX);
         // A single integer comparison takes the same time whichever bit differs.
         if self.tag(at, counter, scope, &address) ^ tag != 0 {
-            return Err(Refusal::challenge(
+            return Err(Refusal::bad_challenge(
                 "the challenge is unknown, was issued for another scope or address, or predates the last restart",
             ));
         }
-        if self.is_over(at) {
-            return Err(Refusal::challenge("the challenge is older than 2 min"));
+        if self.is_expired(at) {
+            return Err(Refusal::bad_challenge("the challenge is older than 2 min"));
         }
-        if lock(&self.used).ids.contains(&in_order(at, rest)) {
-            return Err(Refusal::challenge("the challenge was already used"));
+        if lock(&self.used).ids.contains(&pack_id(at, rest)) {
+            return Err(Refusal::bad_challenge("the challenge was already used"));
         }
         Ok(self.nonce(id, scope, &address))
     }
 
     /// Counts a call of this owner that comes without a challenge, at the same rate.
-    pub(crate) fn count_owner(&self, owner: &OwnerId) -> Result<(), Refusal> {
-        lock(&self.used).count(Whose::Owner(owner), self.clock.since_boot())
+    pub(crate) fn check_owner_rate(&self, owner: &OwnerId) -> Result<(), Refusal> {
+        lock(&self.used).check_rate(ChallengeUser::Owner(owner), self.clock.since_boot())
     }
 
     /// Consumes a challenge whose proof is valid. Only one of two concurrent calls succeeds.
-    pub(crate) fn accept(&self, id: &ChallengeId, whose: Whose<'_>) -> Result<(), Refusal> {
+    pub(crate) fn consume(&self, id: &ChallengeId, user: ChallengeUser<'_>) -> Result<(), Refusal> {
         let (at, rest) = id.parts();
         let mut used = lock(&self.used);
         // Check again under the lock, so that an id that was pruned for its age is not taken for unused.
-        if self.is_over(at) {
-            return Err(Refusal::challenge("the challenge is older than 2 min"));
+        if self.is_expired(at) {
+            return Err(Refusal::bad_challenge("the challenge is older than 2 min"));
         }
-        if used.ids.contains(&in_order(at, rest)) {
-            return Err(Refusal::challenge("the challenge was already used"));
+        if used.ids.contains(&pack_id(at, rest)) {
+            return Err(Refusal::bad_challenge("the challenge was already used"));
         }
-        used.count(whose, self.clock.since_boot())?;
-        used.ids.insert(in_order(at, rest));
+        used.check_rate(user, self.clock.since_boot())?;
+        used.ids.insert(pack_id(at, rest));
         Ok(())
     }
 
     /// Forgets used ids that have expired anyway.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn prune_expired(&self) {
         let now = self.server_millis();
         let oldest = now.saturating_sub(lifetime_millis());
         let mut used = lock(&self.used);
-        used.ids = used.ids.split_off(&in_order(oldest, 0));
+        used.ids = used.ids.split_off(&pack_id(oldest, 0));
         let now = self.clock.since_boot();
-        used.devices.forget(now);
-        used.owners.forget(now);
-        used.read_only.forget(now);
-        used.strangers.forget(now);
+        used.machines.drop_full_buckets(now);
+        used.owners.drop_full_buckets(now);
+        used.read_only.drop_full_buckets(now);
+        used.strangers.drop_full_buckets(now);
     }
 
     /// Returns how many used ids are stored.
-    pub(crate) fn remembered(&self) -> usize {
+    pub(crate) fn used_count(&self) -> usize {
         lock(&self.used).ids.len()
     }
 
@@ -199,12 +199,12 @@ impl Challenges {
         u64::try_from(self.origin + millis(self.clock.since_boot())).unwrap_or(0)
     }
 
-    fn is_over(&self, at: u64) -> bool {
+    fn is_expired(&self, at: u64) -> bool {
         let now = self.server_millis();
         at > now || now - at > lifetime_millis()
     }
 
-    fn address(&self, from: IpAddr) -> String {
+    fn bound_address(&self, from: IpAddr) -> String {
         match self.binding {
             SourceBinding::Strict => from.to_canonical().to_string(),
             SourceBinding::Log | SourceBinding::Off => String::new(),
@@ -235,13 +235,13 @@ impl Challenges {
 }
 
 /// Returns an id's position in issue order, which is unique and grows with time.
-pub(super) fn order(id: &ChallengeId) -> u128 {
+pub(super) fn issue_order(id: &ChallengeId) -> u128 {
     let (at, rest) = id.parts();
-    in_order(at, rest)
+    pack_id(at, rest)
 }
 
 /// Packs an id's time (48 bits) and remainder (74 bits) into one number that grows with time.
-const fn in_order(at: u64, rest: u128) -> u128 {
+const fn pack_id(at: u64, rest: u128) -> u128 {
     ((at as u128) << (COUNTER_BITS + TAG_BITS)) | rest
 }
 

@@ -12,10 +12,10 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock, UnixTime};
 
 use super::fleet::Fleet;
-use super::journal::Keeper;
+use super::journal::JournalStore;
 use crate::failure::Failure;
 use crate::lock::lock;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 use crate::store::history::HistoryFiles;
 use crate::store::means::{Outage, STEP, downsample};
 use crate::store::results::DELETED_AT_ONCE;
@@ -29,7 +29,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(5);
 /// The history of all nodes.
 pub struct UsageHistory {
     clock: Arc<dyn Clock>,
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
     keep_days: u64,
     /// Held while means move from memory to a file, so that a reader finds them in one of the two.
@@ -43,13 +43,13 @@ pub struct UsageHistory {
 
 impl UsageHistory {
     pub(super) fn open(
-        (clock, journal, fleet): (Arc<dyn Clock>, Arc<Keeper>, Arc<Fleet>),
+        (clock, journal, fleet): (Arc<dyn Clock>, Arc<JournalStore>, Arc<Fleet>),
         files: HistoryFiles,
         keep_days: u64,
     ) -> Self {
-        let (cleaned, (last, swept, failures)) = (files.clean(), Default::default());
+        let (cleaned, (last, swept, failures)) = (files.remove_leftovers(), Default::default());
         let history = Self { clock, journal, fleet, keep_days, files: Mutex::new(files), last, swept, failures };
-        history.report(cleaned);
+        history.log_failure(cleaned);
         history
     }
 
@@ -64,7 +64,7 @@ impl UsageHistory {
         drop(files);
         let (server_time, keep_days) = (self.clock.now(), self.keep_days);
         let now = server_time.secs();
-        let after = after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.oldest()).min(now);
+        let after = after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_start()).min(now);
         let from = (after / STEP + 1) * STEP;
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
         let points = downsample(&means, (from, now), step_seconds);
@@ -76,20 +76,20 @@ impl UsageHistory {
         let files = lock(&self.files);
         let mut outages = files.outages(node).unwrap_or_default();
         outages.extend(self.fleet.with_means(node, |means| means.outages.clone()).unwrap_or_default());
-        outages.retain(|outage| (self.oldest()..=self.clock.now().secs()).contains(&outage.until.secs()));
+        outages.retain(|outage| (self.retention_start()..=self.clock.now().secs()).contains(&outage.until.secs()));
         outages
     }
 
-    fn oldest(&self) -> u64 {
+    fn retention_start(&self) -> u64 {
         self.clock.now().secs().saturating_sub(self.keep_days * DAY)
     }
 
     /// Writes the means of the nodes whose turn it is, and deletes the history of removed nodes.
     pub fn tick(&self) {
-        self.report(self.sweep());
+        self.log_failure(self.delete_removed_nodes());
         let mut last = lock(&self.last);
-        for node in self.fleet.share_after(last.as_ref(), ROUND_TICKS) {
-            self.write(&node, Some(self.clock.now()));
+        for node in self.fleet.next_batch_after(last.as_ref(), ROUND_TICKS) {
+            self.write_node(&node, Some(self.clock.now()));
             *last = Some(node);
         }
     }
@@ -97,29 +97,29 @@ impl UsageHistory {
     /// Writes everything before the program ends, starting with the nodes that have waited longest.
     pub(super) fn flush(&self) {
         let until = self.clock.since_boot().saturating_add(FLUSH_MAX);
-        if self.journal.is_ours() {
-            let nodes = self.fleet.share_after(lock(&self.last).as_ref(), 1);
-            nodes.iter().take_while(|_| self.clock.since_boot() < until).for_each(|node| self.write(node, None));
+        if self.journal.owns_lease() {
+            let nodes = self.fleet.next_batch_after(lock(&self.last).as_ref(), 1);
+            nodes.iter().take_while(|_| self.clock.since_boot() < until).for_each(|node| self.write_node(node, None));
         }
     }
 
-    fn write(&self, node: &NodeId, now: Option<UnixTime>) {
+    fn write_node(&self, node: &NodeId, now: Option<UnixTime>) {
         let files = lock(&self.files);
         let (means, outages) = self.fleet.with_means(node, |means| means.take(now)).unwrap_or_default();
         if self.keep_days > 0 && !means.is_empty() {
-            self.report(files.append(node, &means, &outages, self.oldest()));
+            self.log_failure(files.append(node, &means, &outages, self.retention_start()));
         }
     }
 
-    fn sweep(&self) -> Result<(), Failure> {
+    fn delete_removed_nodes(&self) -> Result<(), Failure> {
         let journal = self.journal.read();
         if self.swept.load(Ordering::Relaxed) == journal.generation {
             return Ok(());
         }
-        let there: BTreeSet<&NodeId> = journal.devices.iter().map(|device| &device.device_id).collect();
+        let existing: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.machine_id).collect();
         let files = lock(&self.files);
         let mut gone = files.nodes()?;
-        gone.retain(|node| self.keep_days == 0 || !there.contains(node));
+        gone.retain(|node| self.keep_days == 0 || !existing.contains(node));
         gone.iter().take(DELETED_AT_ONCE).try_for_each(|node| files.remove(node))?;
         if gone.len() <= DELETED_AT_ONCE {
             self.swept.store(journal.generation, Ordering::Relaxed);
@@ -128,16 +128,16 @@ impl UsageHistory {
     }
 
     /// A full disk fails every tick, so failures are logged less and less often.
-    fn report(&self, done: Result<(), Failure>) {
+    fn log_failure(&self, done: Result<(), Failure>) {
         let Err(error) = done else { return };
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures.is_power_of_two() {
-            tracing::warn!(failures, "{}", chain(&error));
+            tracing::warn!(failures, "{}", error_chain(&error));
         }
     }
 
     /// Failed writes since the start.
-    pub(super) fn failures(&self) -> u64 {
+    pub(super) fn failure_count(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 }

@@ -4,46 +4,46 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lucia_people::labels::{Labels, LabelsForm, LabelsView, NodeLabels};
-use lucia_people::name_order::name_key;
+use lucia_people::name_order::natural_sort_key;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::files::journal::DeviceRow;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::files::journal::MachineRow;
+use lucia_proto::node::phase::MachinePhase;
 
 use super::fleet::Fleet;
-use super::journal::Keeper;
+use super::journal::JournalStore;
 use crate::lock::lock;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 use crate::store::results::DELETED_AT_ONCE;
 use crate::store::table::{FileTable, LabelsRow};
 
 /// The labels of all nodes.
 pub struct FleetLabels {
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
     table: Mutex<FileTable<LabelsRow>>,
     changes: AtomicU64,
 }
 
 impl FleetLabels {
-    pub(super) const fn new(journal: Arc<Keeper>, fleet: Arc<Fleet>, table: FileTable<LabelsRow>) -> Self {
+    pub(super) const fn new(journal: Arc<JournalStore>, fleet: Arc<Fleet>, table: FileTable<LabelsRow>) -> Self {
         Self { journal, fleet, table: Mutex::new(table), changes: AtomicU64::new(0) }
     }
 
     /// Every node that has a label, by name.
     pub fn all(&self) -> LabelsView {
         let (journal, table) = (self.journal.read(), lock(&self.table));
-        let labelled = |device: &DeviceRow| {
-            let labels = table.rows().get(&device.device_id)?.labels.clone();
-            Some(NodeLabels { node_id: device.device_id.clone(), hostname: device.hostname.clone()?, labels })
+        let labelled = |machine: &MachineRow| {
+            let labels = table.rows().get(&machine.machine_id)?.labels.clone();
+            Some(NodeLabels { node_id: machine.machine_id.clone(), hostname: machine.hostname.clone()?, labels })
         };
-        let mut nodes: Vec<NodeLabels> = journal.devices.iter().filter_map(labelled).collect();
-        nodes.sort_by_cached_key(|node| name_key(node.hostname.as_str()));
+        let mut nodes: Vec<NodeLabels> = journal.machines.iter().filter_map(labelled).collect();
+        nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
         LabelsView { nodes }
     }
 
     /// The labels of one node.
-    pub fn of(&self, node: &NodeId) -> Labels {
+    pub fn for_node(&self, node: &NodeId) -> Labels {
         lock(&self.table).rows().get(node).map(|row| row.labels.clone()).unwrap_or_default()
     }
 
@@ -53,12 +53,14 @@ impl FleetLabels {
     /// `unknown_node`; `invalid_onboarding_request` for too many labels; `persistence_failed`.
     pub fn change(&self, node: &NodeId, form: &LabelsForm) -> Result<NodeLabels, Refusal> {
         let journal = self.journal.read();
-        let device = journal.device(node).filter(|device| device.phase == DevicePhase::Managed);
-        let hostname = device.and_then(|device| device.hostname.clone()).ok_or_else(|| Refusal::unknown_node(node))?;
+        let machine = journal.machine(node).filter(|machine| machine.phase == MachinePhase::Managed);
+        let hostname =
+            machine.and_then(|machine| machine.hostname.clone()).ok_or_else(|| Refusal::unknown_node(node))?;
         let mut table = lock(&self.table);
         let before = table.rows().get(node).map(|row| row.labels.clone()).unwrap_or_default();
-        let labels =
-            before.changed(form).map_err(|error| Refusal::invalid(format!("Cannot label {hostname}: {error}.")))?;
+        let labels = before
+            .with_changes(form)
+            .map_err(|error| Refusal::invalid(format!("Cannot label {hostname}: {error}.")))?;
         let row = LabelsRow { schema_version: Version, labels: labels.clone() };
         let written = if labels.is_empty() { table.delete(node) } else { table.put(node.clone(), row) };
         written.map_err(Refusal::persistence)?;
@@ -67,17 +69,17 @@ impl FleetLabels {
     }
 
     /// How many changes there were since the start.
-    pub(crate) fn changes(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
     /// Deletes the labels of removed nodes.
     pub(super) fn tick(&self) {
         let mut table = lock(&self.table);
-        let gone = table.rows().keys().filter(|node| !self.fleet.is_there(node));
+        let gone = table.rows().keys().filter(|node| !self.fleet.contains(node));
         let gone: Vec<NodeId> = gone.take(DELETED_AT_ONCE).cloned().collect();
         if let Err(error) = gone.iter().try_for_each(|node| table.delete(node)) {
-            tracing::warn!("cannot delete the labels of a removed node: {}", chain(&error));
+            tracing::warn!("cannot delete the labels of a removed node: {}", error_chain(&error));
         }
     }
 }

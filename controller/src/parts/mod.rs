@@ -3,8 +3,8 @@
 //! it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
-//! is allowed. Anything that spans parts is composed from their return values, with no lock held ([`view`],
-//! [`readings`]).
+//! is allowed. Anything that spans parts is composed from their return values, with no lock held (`view`,
+//! `readings`).
 
 mod audit;
 mod challenges;
@@ -14,7 +14,7 @@ mod history;
 mod jobs;
 mod journal;
 mod labels;
-mod lobby;
+mod long_polls;
 mod open_error;
 mod orders;
 mod people;
@@ -28,39 +28,39 @@ mod view;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::report::NodeCall;
 
 use crate::bridge::owners::OwnerQueue;
-use crate::bridge::queue::Queue;
+use crate::bridge::queue::EnrollmentQueue;
 use crate::config::Config;
 use crate::store::audit_log::AuditLog;
-use crate::store::drafts::DraftFiles;
+use crate::store::drafts::OrderFiles;
 use crate::store::history::HistoryFiles;
 use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
-use crate::store::records::Records;
+use crate::store::records::RecordFiles;
 use crate::store::results::ResultFiles;
 use crate::store::table::FileTable;
 use fleet::AcceptedHeartbeat;
 use journal::CONTROLLER;
 
 pub use crate::refusal::Refusal;
-pub use audit::{Audit, AuditedChange, By};
+pub use audit::{Audit, AuditedChange, Requester};
 pub use challenges::Challenges;
-pub use enrollment::{Enrolled, Enrollment};
+pub use enrollment::{CertificateStatus, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, MachineFacts, NodeCounts, ServerRow, Software};
 pub use history::UsageHistory;
-pub(crate) use jobs::asks::read_answer;
+pub(crate) use jobs::queries::read_answer;
 pub use jobs::{JobCounts, Jobs};
-pub use journal::Keeper;
+pub use journal::JournalStore;
 pub use labels::FleetLabels;
 pub use open_error::OpenError;
 pub use orders::Orders;
-pub use people::{Applicant, AskedPasskey, InSession, NewSession, OwnerCall, People, TokenHolder, WaitingPasskey};
+pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use readings::Readings;
 pub use scripts::SavedScripts;
 pub use verifier::{Verifier, read_root};
@@ -70,7 +70,7 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     pub challenges: Arc<Challenges>,
     pub verifier: Arc<Verifier>,
-    pub journal: Arc<Keeper>,
+    pub journal: Arc<JournalStore>,
     pub audit: Arc<Audit>,
     pub fleet: Arc<Fleet>,
     pub people: Arc<People>,
@@ -96,29 +96,29 @@ impl Parts {
         let (orders, owner_requests) = (layout.orders, layout.owner_requests);
         let (file, journal) = JournalFile::open(onboarding).map_err(OpenError::Journal)?;
         // A controller that was suspended while another took over the state must not write any of it (F-12).
-        let passkeys = layout.passkeys.guarded(file.guard());
-        let tokens = layout.tokens.guarded(file.guard());
+        let passkeys = layout.passkeys.guarded(file.lease_guard());
+        let tokens = layout.tokens.guarded(file.lease_guard());
         let [requests, removals, identities, orders, owner_requests] =
-            [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.guard()));
+            [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.lease_guard()));
         let [results, labels, scripts, history] =
-            [layout.results, layout.labels, layout.scripts, layout.history].map(|dir| dir.guarded(file.guard()));
-        let journal = Arc::new(Keeper::new(file, journal));
+            [layout.results, layout.labels, layout.scripts, layout.history].map(|dir| dir.guarded(file.lease_guard()));
+        let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&secret, config.source_binding, Arc::clone(&clock)));
         let now = clock.now();
         // Always start closed: the operator who opened it may not know about the restart.
         journal
-            .change(|journal| journal::close_window(journal, Act::WindowClosedAtStart, CONTROLLER, now))
+            .change(|journal| journal::close_window(journal, AuditAction::WindowClosedAtStart, CONTROLLER, now))
             .map_err(OpenError::Write)?;
         let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
-        let records = Records::new(identities);
+        let records = RecordFiles::new(identities);
         let fleet = Arc::new(Fleet::open(below.clone(), records.clone())?);
-        let queue = Queue::new(requests, removals, responses);
+        let queue = EnrollmentQueue::new(requests, removals, responses);
         let names = (config.names.clone(), config.limits);
         let enrollment = Enrollment::open(below, Arc::clone(&fleet), names, queue).map_err(OpenError::Write)?;
         let enrollment = Arc::new(enrollment);
         let owner_queue = Arc::new(OwnerQueue::new(owner_requests, layout.owner_responses));
-        owner_queue.clean().map_err(OpenError::Write)?;
+        owner_queue.remove_leftovers().map_err(OpenError::Write)?;
         let log = AuditLog::open(layout.audit, now).map_err(OpenError::Audit)?;
         let audit =
             Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
@@ -130,18 +130,18 @@ impl Parts {
             (passkeys, tokens),
         )?;
         let people = Arc::new(people);
-        let lobby = Arc::default();
+        let long_polls = Arc::default();
         let results = Arc::new(ResultFiles::open(results, config.results).map_err(OpenError::Jobs)?);
         let orders = Orders::open(
             (Arc::clone(&clock), Arc::clone(&verifier), Arc::clone(&journal)),
             (Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&people), Arc::clone(&enrollment)),
-            (owner_queue, Arc::clone(&lobby)),
-            (DraftFiles::new(dir), Arc::clone(&results)),
+            (owner_queue, Arc::clone(&long_polls)),
+            (OrderFiles::new(dir), Arc::clone(&results)),
         )?;
         let orders = Arc::new(orders);
         let jobs = Jobs::new(
             (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&audit)),
-            (Arc::clone(&fleet), Arc::clone(&orders), lobby),
+            (Arc::clone(&fleet), Arc::clone(&orders), long_polls),
             results,
         );
         let labels = FleetLabels::new(
@@ -157,8 +157,8 @@ impl Parts {
         let below = (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&fleet));
         let history = UsageHistory::open(below, HistoryFiles::new(history), config.history_days);
         // Load this before the first call, or owners would be refused for a second after each start.
-        people.follow();
-        orders.follow_trust();
+        people.sync_with_worker();
+        orders.sync_trust();
         Ok(Self {
             clock,
             challenges,
@@ -181,34 +181,36 @@ impl Parts {
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
     pub fn heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
-        let AcceptedHeartbeat { reply, orders, asker, caller, carries, at } = self.fleet.heartbeat(id, call, from)?;
-        let orders = self.orders.relay(id, orders.as_ref(), (asker.as_ref(), caller, carries), at);
+        let AcceptedHeartbeat { reply, orders, querying_start, caller, supported_kinds, at } =
+            self.fleet.handle_heartbeat(id, call, from)?;
+        let orders =
+            self.orders.heartbeat_reply(id, orders.as_ref(), (querying_start.as_ref(), caller, supported_kinds), at);
         Ok(HeartbeatReply { orders, ..reply })
     }
 
     /// Runs periodic work; call it every few seconds. Writes what heartbeats left pending, ends what has expired,
     /// collects the worker's answers and forgets used challenges.
     pub fn tick(&self) {
-        self.challenges.forget();
-        if !self.journal.is_ours() {
+        self.challenges.prune_expired();
+        if !self.journal.owns_lease() {
             return;
         }
         self.fleet.write_freezes();
         self.enrollment.tick();
-        self.fleet.follow_journal();
+        self.fleet.sync_with_journal();
         self.people.tick();
         self.orders.tick();
         self.jobs.tick();
         self.labels.tick();
         self.audit.tick();
-        self.fleet.write_some();
+        self.fleet.write_due_records();
         self.history.tick();
     }
 
     /// Writes everything still pending. Call it at shutdown, after the last call.
     pub fn flush(&self) {
         self.fleet.flush();
-        self.audit.note_the_last();
+        self.audit.flush();
         self.history.flush();
     }
 }

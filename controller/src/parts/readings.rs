@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lucia_people::host_api::CountersView;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
 use super::Parts;
 use super::fleet::NodeCounts;
@@ -14,8 +14,8 @@ use crate::config::Limits;
 /// A snapshot of all counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readings {
-    /// Machines in the journal by phase, in the order of [`DevicePhase::ALL`].
-    pub phases: Vec<(DevicePhase, u64)>,
+    /// Machines in the journal by phase, in the order of [`MachinePhase::ALL`].
+    pub phases: Vec<(MachinePhase, u64)>,
     /// Nodes by state.
     pub nodes: NodeCounts,
     /// Tasks in the journal, including ended ones.
@@ -31,7 +31,7 @@ pub struct Readings {
     /// The journal's generation: its writes since creation, which a restore sets back.
     pub generation: u64,
     /// Whether the journal is still writable.
-    pub journal_writes: bool,
+    pub journal_writable: bool,
     /// Lines of the audit, and bytes of all its files.
     pub audit: (u64, u64),
     /// Whether the worker reported within 45 s that it can issue.
@@ -49,25 +49,25 @@ pub struct Readings {
 impl Parts {
     /// Returns the numbers for metrics and health. Blocks on the disk.
     pub fn readings(&self) -> Readings {
-        let (journal, worker) = (self.journal.read(), self.enrollment.worker());
-        let count = |phase| journal.devices.iter().filter(|device| device.phase == phase).count();
-        let (events, writes) = self.journal.since_start(&journal);
+        let (journal, worker) = (self.journal.read(), self.enrollment.worker_status());
+        let count = |phase| journal.machines.iter().filter(|machine| machine.phase == phase).count();
+        let (events, writes) = self.journal.counts_since_start(&journal);
         Readings {
-            phases: DevicePhase::ALL.into_iter().map(|phase| (phase, number(count(phase)))).collect(),
+            phases: MachinePhase::ALL.into_iter().map(|phase| (phase, to_u64(count(phase)))).collect(),
             nodes: self.fleet.counts(),
-            tasks: number(journal.tasks.len()),
+            tasks: to_u64(journal.tasks.len()),
             limits: self.enrollment.limits(),
-            window_open: self.enrollment.window_until().is_some(),
+            window_open: self.enrollment.window_expires_at().is_some(),
             events,
             writes,
             generation: journal.generation,
-            journal_writes: self.journal.writes(),
+            journal_writable: self.journal.is_writable(),
             audit: self.audit.size(),
             worker_ready: worker.ready,
             worker_checked_at: worker.checked_at,
             counters: self.counters(),
             jobs: self.jobs.counts(),
-            history_failures: self.history.failures(),
+            history_failures: self.history.failure_count(),
         }
     }
 
@@ -75,13 +75,13 @@ impl Parts {
     pub fn counters(&self) -> CountersView {
         CountersView {
             public_key_operations: self.verifier.operations(),
-            heartbeats: self.fleet.heartbeats(),
-            used_challenges: number(self.challenges.remembered()),
+            heartbeats: self.fleet.heartbeat_count(),
+            used_challenges: to_u64(self.challenges.used_count()),
             refusals: BTreeMap::new(),
         }
     }
 }
 
-fn number(count: usize) -> u64 {
+fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use lucia_people::scripts::{AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock;
 
-use super::audit::{Audit, AuditedChange, By};
+use super::audit::{Audit, AuditedChange, Requester};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::table::{FileTable, ScriptRow};
@@ -27,7 +27,9 @@ impl SavedScripts {
 
     /// Lists all scripts by name, without their text.
     pub fn all(&self) -> ScriptsView {
-        ScriptsView { scripts: lock(&self.table).rows().iter().map(|(name, row)| view(name, row).line).collect() }
+        ScriptsView {
+            scripts: lock(&self.table).rows().iter().map(|(name, row)| script_view(name, row).line).collect(),
+        }
     }
 
     /// Returns one script.
@@ -35,47 +37,56 @@ impl SavedScripts {
     /// # Errors
     /// `script_not_found`.
     pub fn get(&self, name: &ScriptName) -> Result<ScriptView, Refusal> {
-        lock(&self.table).rows().get(name).map(|row| view(name, row)).ok_or_else(|| not_found(name))
+        lock(&self.table).rows().get(name).map(|row| script_view(name, row)).ok_or_else(|| script_not_found(name))
     }
 
     /// Saves a script, replacing one of the same name.
     ///
     /// # Errors
     /// `registry_full`, `persistence_failed`.
-    pub fn save(&self, ScriptForm { name, interpreter, script }: ScriptForm, by: &By) -> Result<ScriptView, Refusal> {
+    pub fn save(
+        &self,
+        ScriptForm { name, interpreter, script }: ScriptForm,
+        by: &Requester,
+    ) -> Result<ScriptView, Refusal> {
         let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
         let mut table = lock(&self.table);
-        self.audit.audited(by, &AuditedChange { script: audited, ..AuditedChange::new(Act::ScriptSaved, None) }, || {
-            if table.rows().len() >= SCRIPTS_MAX && !table.rows().contains_key(&name) {
-                let message = format!("At most {SCRIPTS_MAX} scripts can be saved. Remove one first.");
-                return Err(Refusal::new(Code::RegistryFull, message));
-            }
-            let saved_by =
-                Label::fitted(&by.actor().to_string()).ok_or_else(|| Refusal::invalid("The caller has no name."))?;
-            let row = ScriptRow { schema_version: Version, interpreter, script, saved_at: self.clock.now(), saved_by };
-            let saved = view(&name, &row);
-            table.put(name, row).map_err(Refusal::persistence)?;
-            Ok(saved)
-        })
+        self.audit.run_audited(
+            by,
+            &AuditedChange { script: audited, ..AuditedChange::new(AuditAction::ScriptSaved, None) },
+            || {
+                if table.rows().len() >= SCRIPTS_MAX && !table.rows().contains_key(&name) {
+                    let message = format!("At most {SCRIPTS_MAX} scripts can be saved. Remove one first.");
+                    return Err(Refusal::new(Code::RegistryFull, message));
+                }
+                let saved_by = Label::truncated(&by.actor().to_string())
+                    .ok_or_else(|| Refusal::invalid("The caller has no name."))?;
+                let row =
+                    ScriptRow { schema_version: Version, interpreter, script, saved_at: self.clock.now(), saved_by };
+                let saved = script_view(&name, &row);
+                table.put(name, row).map_err(Refusal::persistence)?;
+                Ok(saved)
+            },
+        )
     }
 
     /// Deletes a script. Orders that ran it keep their own copy.
     ///
     /// # Errors
     /// `script_not_found`, `persistence_failed`.
-    pub fn delete(&self, name: &ScriptName, by: &By) -> Result<(), Refusal> {
+    pub fn delete(&self, name: &ScriptName, by: &Requester) -> Result<(), Refusal> {
         let mut table = lock(&self.table);
         let script =
             table.rows().get(name).map(|row| AuditedScript { name: name.clone(), sha256: row.script.sha256() });
-        let act = AuditedChange { script, ..AuditedChange::new(Act::ScriptRemoved, None) };
-        self.audit.audited(by, &act, || match act.script {
+        let act = AuditedChange { script, ..AuditedChange::new(AuditAction::ScriptRemoved, None) };
+        self.audit.run_audited(by, &act, || match act.script {
             Some(_) => table.delete(name).map_err(Refusal::persistence),
-            None => Err(not_found(name)),
+            None => Err(script_not_found(name)),
         })
     }
 }
 
-fn view(name: &ScriptName, row: &ScriptRow) -> ScriptView {
+fn script_view(name: &ScriptName, row: &ScriptRow) -> ScriptView {
     let line = ScriptLine {
         name: name.clone(),
         interpreter: row.interpreter,
@@ -87,6 +98,6 @@ fn view(name: &ScriptName, row: &ScriptRow) -> ScriptView {
     ScriptView { line, script: row.script.clone() }
 }
 
-fn not_found(name: &ScriptName) -> Refusal {
+fn script_not_found(name: &ScriptName) -> Refusal {
     Refusal::new(Code::ScriptNotFound, format!("No script is saved as {name}."))
 }

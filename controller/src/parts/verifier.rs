@@ -31,16 +31,16 @@ impl Verifier {
     }
 
     /// Returns the SHA-256 of the root, which identifies the fleet in orders.
-    pub fn fleet(&self) -> Digest {
+    pub fn fleet_id(&self) -> Digest {
         self.root.sha256()
     }
 
-    pub(super) const fn dummy(&self) -> &NodePublicKey {
+    pub(super) const fn dummy_key(&self) -> &NodePublicKey {
         &self.dummy
     }
 
     /// Counts one public-key operation.
-    pub(super) fn count(&self) {
+    pub(super) fn count_operation(&self) {
         self.operations.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -56,10 +56,10 @@ impl Verifier {
 /// It cannot be read, or is not a root.
 pub fn read_root(path: &Path) -> Result<Root, Failure> {
     let at = path.display();
-    let cure =
+    let hint =
         format!("cannot read root-file {at}; copy the root certificate from `lucia-enrollment-worker init` there");
     let mut text = String::new();
     let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(failed(cure))?;
+    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(failed(hint))?;
     Root::from_pem(&text).map_err(failed(format!("root-file {at} is not a root CA certificate")))
 }

@@ -1,7 +1,7 @@
 //! Views that combine several parts. No lock is held across parts.
 
+use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders};
 use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView};
-use lucia_people::why::{Known, Why, refused_orders};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -17,9 +17,14 @@ impl ServerRow {
     pub(crate) fn attention(&self, now: UnixTime) -> String {
         let Self { line: node, sample, directory, orders, refused, failed_check, .. } = self;
         let updates = failed_check.as_ref();
-        let known =
-            Known { node, directory: directory.as_ref(), sample: sample.as_ref(), orders: orders.as_ref(), updates };
-        Why::judged(&known, refused.clone(), now).looks().join("; ")
+        let known = DiagnosisInput {
+            node,
+            directory: directory.as_ref(),
+            sample: sample.as_ref(),
+            orders: orders.as_ref(),
+            updates,
+        };
+        Diagnosis::from_input(&known, refused.clone(), now).summaries().join("; ")
     }
 }
 
@@ -27,23 +32,23 @@ impl Parts {
     /// Every node.
     pub fn nodes(&self) -> NodesView {
         let now = self.clock.now();
-        let mut nodes = self.fleet.lines(now);
-        self.enrollment.with_requests(nodes.iter_mut(), now);
+        let mut nodes = self.fleet.node_lines(now);
+        self.enrollment.add_request_states(nodes.iter_mut(), now);
         NodesView { server_time: now, nodes, next: None }
     }
 
     /// At most `limit` nodes whose name comes after `after`.
     pub fn nodes_after(&self, after: Option<&Hostname>, limit: usize) -> NodesView {
-        let (now, mut rows) = (self.clock.now(), self.servers());
+        let (now, mut rows) = (self.clock.now(), self.server_rows());
         rows.retain(|row| Some(&row.line.hostname) > after);
         // Clients check that pages are in byte order.
         rows.sort_by(|one, other| one.line.hostname.cmp(&other.line.hostname));
         let goes_on = rows.len() > limit;
         rows.truncate(limit);
         let next = rows.last().filter(|_| goes_on).map(|row| row.line.hostname.clone());
-        let removing = self.orders.removing();
+        let removing = self.orders.nodes_being_removed();
         let line = |row: ServerRow| {
-            let (attention, removing) = (Message::fitted(&row.attention(now)), removing.contains(&row.line.node_id));
+            let (attention, removing) = (Message::truncated(&row.attention(now)), removing.contains(&row.line.node_id));
             NodeLine { attention, removing, ..row.line }
         };
         NodesView { server_time: now, nodes: rows.into_iter().map(line).collect(), next }
@@ -55,28 +60,28 @@ impl Parts {
     /// `unknown_node`.
     pub fn node(&self, id: &NodeId) -> Result<NodeView, Refusal> {
         // A removed node gets its own error, since the caller may view the records of its removal anyway.
-        let told = |refusal| match self.orders.removed(id) {
+        let explain_removal = |refusal| match self.orders.removed_node(id) {
             Some(removed) => Refusal::new(Code::UnknownNode, removed.to_string()),
             None => refusal,
         };
-        let (mut view, report) = self.fleet.node(id).map_err(told)?;
-        self.enrollment.with_requests(std::iter::once(&mut view.node), self.clock.now());
-        view.orders = report.map(|report| self.orders.held(id, &report));
+        let (mut view, report) = self.fleet.node_view(id).map_err(explain_removal)?;
+        self.enrollment.add_request_states(std::iter::once(&mut view.node), self.clock.now());
+        view.orders = report.map(|report| self.orders.node_order_status(id, &report));
         Ok(view)
     }
 
     /// Every node by hostname.
-    pub fn servers(&self) -> Vec<ServerRow> {
+    pub fn server_rows(&self) -> Vec<ServerRow> {
         // `why` uses the newest orders.
         let mut orders = self.orders.drafts(None).map(|view| refused_orders(&view.drafts)).unwrap_or_default();
-        let told = |(mut row, report): (ServerRow, Option<OrdersReport>)| {
+        let with_orders = |(mut row, report): (ServerRow, Option<OrdersReport>)| {
             let id = &row.line.node_id;
-            row.orders = report.map(|report| self.orders.held(id, &report));
+            row.orders = report.map(|report| self.orders.node_order_status(id, &report));
             row.refused = orders.remove(id).unwrap_or_default();
             row
         };
-        let mut servers: Vec<ServerRow> = self.fleet.servers().into_iter().map(told).collect();
-        self.enrollment.with_requests(servers.iter_mut().map(|row| &mut row.line), self.clock.now());
+        let mut servers: Vec<ServerRow> = self.fleet.server_rows().into_iter().map(with_orders).collect();
+        self.enrollment.add_request_states(servers.iter_mut().map(|row| &mut row.line), self.clock.now());
         servers
     }
 }

@@ -12,14 +12,14 @@ use std::path::PathBuf;
 
 use lucia_durable::{AppendError, AppendFile, FileName, PrivateDir};
 use lucia_people::audit::{AuditActor, AuditEntry, AuditError};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{AUDIT_FILE_MAX, AUDIT_FILES_MAX, AUDIT_LINE_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use thiserror::Error;
 
-use super::layout::{Layout, name};
+use super::layout::{Layout, file_name};
 use crate::config::Config;
 use crate::failure::{Failure, failed};
 
@@ -81,25 +81,25 @@ pub enum AuditLogError {
 
 /// One file of the log.
 #[derive(Debug)]
-struct Part {
+struct Segment {
     file: AppendFile,
     path: PathBuf,
     /// Lines before its first.
     before: u64,
     /// Where its first line, and every [`STRIDE`]th after it, begins.
-    places: Vec<u64>,
+    offsets: Vec<u64>,
 }
 
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     dir: PrivateDir,
     /// In order. Lines are appended to the last.
-    parts: Vec<Part>,
+    segments: Vec<Segment>,
     chain: AuditChain,
     /// The size in bytes at which a file is full.
     file_max: u64,
     /// Entries that could not be written yet. They are written first.
-    waiting: Vec<AuditEntry>,
+    pending: Vec<AuditEntry>,
     /// Set by a failure that leaves the state on disk unknown.
     broken: bool,
 }
@@ -123,19 +123,19 @@ impl AuditLog {
     /// Opens or creates the log, and reads all of it.
     pub(crate) fn open(dir: PrivateDir, now: UnixTime) -> Result<Self, AuditLogError> {
         let mut parts = Vec::new();
-        let chain = read(&dir, &names(&dir)?, &mut parts)?;
+        let chain = read_and_verify(&dir, &list_files(&dir)?, &mut parts)?;
         let file_max = u64::try_from(AUDIT_FILE_MAX).unwrap_or(u64::MAX);
-        let mut log = Self { dir, parts, chain, file_max, waiting: Vec::new(), broken: false };
-        if log.parts.is_empty() {
+        let mut log = Self { dir, segments: parts, chain, file_max, pending: Vec::new(), broken: false };
+        if log.segments.is_empty() {
             log.begin_file()?;
         }
-        let Some(last) = log.parts.last_mut().filter(|part| part.file.torn_tail() > 0) else { return Ok(log) };
+        let Some(last) = log.segments.last_mut().filter(|part| part.file.torn_tail() > 0) else { return Ok(log) };
         let bytes = last.file.truncate_torn_tail().map_err(AuditLogError::File)?;
         tracing::warn!(
             bytes,
             "dropped the last line of the audit log, which a crash had cut off; its call was never answered"
         );
-        log.record(vec![AuditEntry::new(now, AuditActor::Controller, Act::TornLineDropped)])?;
+        log.record(vec![AuditEntry::new(now, AuditActor::Controller, AuditAction::TornLineDropped)])?;
         Ok(log)
     }
 
@@ -146,7 +146,7 @@ impl AuditLog {
 
     /// Returns the total size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.parts.iter().map(|part| part.file.len()).sum()
+        self.segments.iter().map(|part| part.file.len()).sum()
     }
 
     #[cfg(test)]
@@ -159,29 +159,29 @@ impl AuditLog {
         let before = self.chain.entries;
         let name = file_after(before)?;
         let file = AppendFile::open(&self.dir, &name, MODE).map_err(AuditLogError::File)?;
-        self.parts.push(Part { file, path: self.dir.path_of(&name), before, places: Vec::new() });
+        self.segments.push(Segment { file, path: self.dir.path_of(&name), before, offsets: Vec::new() });
         Ok(())
     }
 
     /// Appends entries after any pending ones, with one wait for the disk. On failure they stay pending.
     pub(crate) fn record(&mut self, notes: Vec<AuditEntry>) -> Result<(), AuditLogError> {
-        self.waiting.extend(notes);
+        self.pending.extend(notes);
         if self.broken {
             return Err(AuditLogError::Stopped);
         }
-        if self.waiting.is_empty() {
+        if self.pending.is_empty() {
             return Ok(());
         }
-        if self.parts.last().is_none_or(|part| part.file.len() >= self.file_max) {
+        if self.segments.last().is_none_or(|part| part.file.len() >= self.file_max) {
             self.begin_file()?;
         }
-        let part = self.parts.last_mut().ok_or(AuditLogError::Stopped)?;
+        let part = self.segments.last_mut().ok_or(AuditLogError::Stopped)?;
         let (mut chain, mut text, mut places) = (self.chain, String::new(), Vec::new());
-        for note in &self.waiting {
+        for note in &self.pending {
             if chain.entries.saturating_sub(part.before).is_multiple_of(STRIDE) {
                 places.push(part.file.len().saturating_add(u64::try_from(text.len()).unwrap_or(u64::MAX)));
             }
-            let line = lucia_people::audit::add(&mut chain, note.clone());
+            let line = lucia_people::audit::append_entry(&mut chain, note.clone());
             text.push_str(&line.map_err(failed("cannot write an audit entry"))?);
         }
         if let Err(error) = part.file.append(text.as_bytes()) {
@@ -189,9 +189,9 @@ impl AuditLog {
             return Err(AuditLogError::File(error));
         }
         // They are appended now, whatever the disk does next. A line must never be written twice.
-        self.waiting.clear();
+        self.pending.clear();
         self.chain = chain;
-        part.places.extend(places);
+        part.offsets.extend(places);
         part.file.sync().map_err(|error| {
             self.broken = true;
             AuditLogError::File(error)
@@ -201,18 +201,18 @@ impl AuditLog {
     /// Returns at most `limit` entries numbered above `after`.
     pub(crate) fn read(&self, after: u64, limit: usize) -> Result<Vec<AuditEntry>, AuditLogError> {
         let mut entries = Vec::new();
-        let first = self.parts.partition_point(|part| part.before <= after).saturating_sub(1);
-        for part in self.parts.iter().skip(first) {
+        let first = self.segments.partition_point(|part| part.before <= after).saturating_sub(1);
+        for part in self.segments.iter().skip(first) {
             part.read(after, limit, &mut entries)?;
         }
         Ok(entries)
     }
 }
 
-impl Part {
+impl Segment {
     fn read(&self, after: u64, limit: usize, entries: &mut Vec<AuditEntry>) -> Result<(), AuditLogError> {
         let skipped = after.saturating_sub(self.before) / STRIDE;
-        let place = usize::try_from(skipped).ok().and_then(|at| self.places.get(at));
+        let place = usize::try_from(skipped).ok().and_then(|at| self.offsets.get(at));
         let Some(mut offset) = place.copied() else { return Ok(()) };
         let mut number = self.before + skipped * STRIDE;
         while entries.len() < limit {
@@ -238,7 +238,7 @@ impl Part {
 /// Returns the name of the file that starts after `lines` lines.
 fn file_after(lines: u64) -> Result<FileName, Failure> {
     let text = if lines == 0 { FIRST.to_owned() } else { format!("audit-{:020}.jsonl", lines + 1) };
-    name(&text)
+    file_name(&text)
 }
 
 /// Returns how many lines precede this file, or `None` if it is not an audit file.
@@ -252,7 +252,7 @@ fn lines_before(file: &FileName) -> Option<u64> {
 }
 
 /// Lists the files in order.
-fn names(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
+fn list_files(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
     let listing = dir.list(AUDIT_FILES_MAX).map_err(failed("cannot list the audit directory"))?;
     if !listing.complete {
         let path = dir.path().display();
@@ -266,7 +266,11 @@ fn names(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
 }
 
 /// Reads all files and verifies the chain across them.
-fn read(dir: &PrivateDir, names: &[(u64, FileName)], parts: &mut Vec<Part>) -> Result<AuditChain, AuditLogError> {
+fn read_and_verify(
+    dir: &PrivateDir,
+    names: &[(u64, FileName)],
+    parts: &mut Vec<Segment>,
+) -> Result<AuditChain, AuditLogError> {
     let mut chain = AuditChain::default();
     for (at, (before, name)) in names.iter().enumerate() {
         let path = dir.path_of(name);
@@ -274,8 +278,8 @@ fn read(dir: &PrivateDir, names: &[(u64, FileName)], parts: &mut Vec<Part>) -> R
             return Err(AuditLogError::Gap { path, found: *before, whole: chain.entries });
         }
         let file = AppendFile::open(dir, name, MODE).map_err(AuditLogError::File)?;
-        let mut part = Part { file, path, before: *before, places: Vec::new() };
-        part.follow(&mut chain)?;
+        let mut part = Segment { file, path, before: *before, offsets: Vec::new() };
+        part.verify_and_index(&mut chain)?;
         // Only the last file is being written.
         if part.file.torn_tail() > 0 && at + 1 < names.len() {
             let source = AuditError::Cut { number: chain.entries };
@@ -286,8 +290,8 @@ fn read(dir: &PrivateDir, names: &[(u64, FileName)], parts: &mut Vec<Part>) -> R
     Ok(chain)
 }
 
-impl Part {
-    fn follow(&mut self, chain: &mut AuditChain) -> Result<(), AuditLogError> {
+impl Segment {
+    fn verify_and_index(&mut self, chain: &mut AuditChain) -> Result<(), AuditLogError> {
         let mut offset = 0_u64;
         loop {
             let bytes = self.file.read_from(offset, CHUNK).map_err(AuditLogError::File)?;
@@ -296,9 +300,9 @@ impl Part {
             }
             for line in bytes.split_inclusive(|byte| *byte == b'\n') {
                 if chain.entries.saturating_sub(self.before).is_multiple_of(STRIDE) {
-                    self.places.push(offset);
+                    self.offsets.push(offset);
                 }
-                if let Err(source) = lucia_people::audit::follow(chain, line) {
+                if let Err(source) = lucia_people::audit::verify_next_line(chain, line) {
                     return Err(AuditLogError::Damaged { path: self.path.clone(), source });
                 }
                 offset = offset.saturating_add(u64::try_from(line.len()).unwrap_or(u64::MAX));
@@ -314,7 +318,7 @@ impl Part {
 pub fn verify_audit(config: &Config) -> Result<AuditReport, AuditLogError> {
     let dir = Layout::audit(config).map_err(failed("cannot use the audit directory"))?;
     let mut parts = Vec::new();
-    let chain = read(&dir, &names(&dir)?, &mut parts)?;
+    let chain = read_and_verify(&dir, &list_files(&dir)?, &mut parts)?;
     let (files, bytes) = (parts.len(), parts.iter().map(|part| part.file.len()).sum());
     let last = parts.pop().ok_or_else(|| AuditLogError::Missing { path: dir.path().join(FIRST) })?;
     Ok(AuditReport { path: last.path, files, bytes, chain, torn: last.file.torn_tail() })

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use lucia_durable::{DirRules, FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::files::journal::Journal;
 
-use super::drafts::DraftFiles;
+use super::drafts::OrderFiles;
 use super::history::HistoryFiles;
-use super::journal_file::{ENTRIES_MAX, JournalFileError, MARKER, Names, read};
+use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read};
 use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
 use super::table::{FileTable, LabelsRow, ScriptRow};
 use crate::config::Config;
 use crate::failure::{Failure, failed};
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 
 /// What `doctor` found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Report {
     /// The files that were examined, in reading order.
     pub findings: Vec<Finding>,
     /// What to do, a sentence each. Unreadable history is listed although it does not stop the start.
-    pub cures: Vec<String>,
+    pub hints: Vec<String>,
 }
 
 /// One file of the journal.
@@ -39,11 +39,11 @@ pub struct Finding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     /// Intact.
-    Whole {
+    Intact {
         /// Which change wrote it.
         generation: u64,
         /// Machines and nodes in it.
-        devices: usize,
+        machines: usize,
         /// Tasks in it.
         tasks: usize,
     },
@@ -78,7 +78,7 @@ impl Generation {
         [Self::Current, Self::First, Self::Second, Self::Third].get(usize::from(number)).copied()
     }
 
-    fn file(self, names: &Names) -> &FileName {
+    fn file(self, names: &JournalFileNames) -> &FileName {
         let [first, second, third] = &names.former;
         match self {
             Self::Current => &names.state,
@@ -100,63 +100,63 @@ const UNWRITABLE: &str = "cannot write the journal";
 /// The directory cannot be opened at all.
 pub fn doctor(config: &Config) -> Result<Report, Failure> {
     let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
-    let names = Names::new()?;
+    let names = JournalFileNames::new()?;
     let look = |file: &FileName| Finding { path: dir.path_of(file), health: health(&dir, file) };
     let state = look(&names.state);
     let former: Vec<Finding> = names.former.iter().map(look).collect();
-    let marker = Lease::look(&dir, &names.lease, MARKER);
-    let whole = matches!(state.health, Health::Whole { .. });
-    let there = state.health != Health::Missing;
-    let mut cures = Vec::new();
+    let marker = Lease::read_marker(&dir, &names.lease, MARKER);
+    let whole = matches!(state.health, Health::Intact { .. });
+    let exists = state.health != Health::Missing;
+    let mut hints = Vec::new();
     let healthy = match &marker {
         Err(error) => {
-            cures.push(chain(error));
+            hints.push(error_chain(error));
             false
         }
-        Ok(Marker::Absent) if there => {
-            cures.push(
+        Ok(Marker::Absent) if exists => {
+            hints.push(
                 "the lease is missing, so this journal came from elsewhere; if it is the right one, adopt it with \
                  `lucia-controller doctor --restore 0`"
                     .to_owned(),
             );
             false
         }
-        Ok(Marker::Absent | Marker::Starting) => whole || !there,
+        Ok(Marker::Absent | Marker::Starting) => whole || !exists,
         Ok(Marker::Present) => whole,
     };
     if let Health::Refused(reason) = &state.health {
-        cures.push(format!("{reason}; this needs no restore. Then run `lucia-controller doctor` again"));
-    } else if !whole && (there || matches!(marker, Ok(Marker::Present))) {
-        let whole = |(finding, _): &(&Finding, _)| matches!(finding.health, Health::Whole { .. });
+        hints.push(format!("{reason}; this needs no restore. Then run `lucia-controller doctor` again"));
+    } else if !whole && (exists || matches!(marker, Ok(Marker::Present))) {
+        let whole = |(finding, _): &(&Finding, _)| matches!(finding.health, Health::Intact { .. });
         let mut refused = former.iter().filter_map(|finding| match &finding.health {
             Health::Refused(reason) => Some(reason),
             _ => None,
         });
         match (former.iter().zip(1..).find(whole), refused.next()) {
-            (Some((_, number)), _) => cures.push(format!(
+            (Some((_, number)), _) => hints.push(format!(
                 "stop the controller, then run `lucia-controller doctor --restore {number}`; later changes will be \
                  lost, and the enrollment worker will ask its operator to accept the older journal"
             )),
             (None, Some(reason)) => {
-                cures.push(format!("{reason}; then run `lucia-controller doctor` again: the journal may be intact"));
+                hints.push(format!("{reason}; then run `lucia-controller doctor` again: the journal may be intact"));
             }
-            (None, None) => cures.push("no generation is intact: restore the directory from a backup".to_owned()),
+            (None, None) => hints.push("no generation is intact: restore the directory from a backup".to_owned()),
         }
     }
     let lease = match marker {
         Ok(Marker::Absent) => Health::Missing,
         Ok(Marker::Starting) => Health::Lease("left by an interrupted first start".to_owned()),
         Ok(Marker::Present) => Health::Lease("ok".to_owned()),
-        Err(error) => Health::Damaged(chain(&error)),
+        Err(error) => Health::Damaged(error_chain(&error)),
     };
     let lease = Finding { path: dir.path_of(&names.lease), health: lease };
     let findings = [state].into_iter().chain(former).chain([lease]).collect();
     let faults = order_faults(config);
-    cures.extend(faults.iter().map(|fault| chain(fault)));
+    hints.extend(faults.iter().map(|fault| error_chain(fault)));
     if let Ok(dir) = PrivateDir::open(&config.state_dir.join("history"), DirRules::private()) {
-        cures.extend(HistoryFiles::new(dir).faults().iter().map(|fault| chain(fault)));
+        hints.extend(HistoryFiles::new(dir).faults().iter().map(|fault| error_chain(fault)));
     }
-    Ok(Report { healthy: healthy && faults.is_empty(), findings, cures })
+    Ok(Report { healthy: healthy && faults.is_empty(), findings, hints })
 }
 
 /// Orders, labels and saved scripts that would stop the start. A damaged result does not.
@@ -164,7 +164,7 @@ fn order_faults(config: &Config) -> Vec<JsonFileError> {
     let faults = |path: &str, find: fn(&PrivateDir) -> Vec<JsonFileError>| {
         PrivateDir::open(&config.state_dir.join(path), DirRules::private()).map(|dir| find(&dir)).unwrap_or_default()
     };
-    let mut all = faults("orders", DraftFiles::faults);
+    let mut all = faults("orders", OrderFiles::faults);
     all.extend(faults("orders/labels", FileTable::<LabelsRow>::faults));
     all.extend(faults("orders/scripts", FileTable::<ScriptRow>::faults));
     all
@@ -173,16 +173,16 @@ fn order_faults(config: &Config) -> Vec<JsonFileError> {
 fn health(dir: &PrivateDir, file: &FileName) -> Health {
     match read(dir, file) {
         Ok(None) => Health::Missing,
-        Ok(Some(Journal { generation, devices, tasks, .. })) => {
-            Health::Whole { generation, devices: devices.len(), tasks: tasks.len() }
+        Ok(Some(Journal { generation, machines, tasks, .. })) => {
+            Health::Intact { generation, machines: machines.len(), tasks: tasks.len() }
         }
-        Err(JournalFileError::Read(error)) if may_be_whole(&error) => Health::Refused(chain(&error)),
-        Err(error) => Health::Damaged(chain(&error)),
+        Err(JournalFileError::Read(error)) if may_be_intact(&error) => Health::Refused(error_chain(&error)),
+        Err(error) => Health::Damaged(error_chain(&error)),
     }
 }
 
 /// Whether the content may be intact: it is a regular file whose bytes were not read.
-const fn may_be_whole(error: &ReadError) -> bool {
+const fn may_be_intact(error: &ReadError) -> bool {
     match error {
         ReadError::Refused { breach, .. } => !matches!(breach, RuleBreach::Kind { .. }),
         // A later version wrote it and can read it.
@@ -198,7 +198,7 @@ const fn may_be_whole(error: &ReadError) -> bool {
 /// A controller is running, the generation is damaged, or the disk fails. Nothing is changed then.
 pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
     let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
-    let names = Names::new()?;
+    let names = JournalFileNames::new()?;
     let mut lease =
         Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").map_err(failed(NO_LEASE))?;
     dir.remove_leftovers(ENTRIES_MAX).map_err(failed(UNWRITABLE))?;
@@ -210,9 +210,10 @@ pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
         let bytes = journal.to_bytes().map_err(failed(UNWRITABLE))?;
         let max = u64::try_from(lucia_proto::base::limits::JOURNAL_MAX).unwrap_or(u64::MAX);
         // If it cannot even be read (wrong owner, too large), let the write report the error.
-        if let Ok(lucia_durable::Loaded::Found(former)) = dir.read(&names.state, max, super::journal_file::rules()) {
-            let kept = super::layout::name("state.json.before-restore")?;
-            dir.replace(&kept, &former, SHARED_FILE).map_err(failed(UNWRITABLE))?;
+        if let Ok(lucia_durable::Loaded::Found(former)) = dir.read(&names.state, max, super::journal_file::file_rules())
+        {
+            let backup = super::layout::file_name("state.json.before-restore")?;
+            dir.replace(&backup, &former, SHARED_FILE).map_err(failed(UNWRITABLE))?;
         }
         dir.replace(&names.state, &bytes, SHARED_FILE).map_err(failed(UNWRITABLE))?;
     }

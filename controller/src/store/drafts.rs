@@ -35,7 +35,7 @@ const ENTRIES_MAX: usize = 2 * DRAFTS_MAX + 16;
 /// A draft as stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct DraftRow {
+pub(crate) struct OrderRow {
     schema_version: u64,
     /// What is signed.
     pub(crate) draft: Draft,
@@ -90,7 +90,8 @@ pub(crate) struct WaveRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, tag = "is", content = "why", rename_all = "kebab-case")]
 pub(crate) enum WavePhase {
-    Held,
+    #[serde(rename = "held")]
+    NotStarted,
     Started,
     Stopped(WaveStop),
 }
@@ -118,7 +119,7 @@ fn predates_jobs(kind: OrderKind) -> bool {
     !kind.is_job() && kind != OrderKind::ExecStop
 }
 
-impl DraftRow {
+impl OrderRow {
     /// Creates an unsigned draft.
     pub(crate) const fn new(draft: Draft, drafted_by: Label, at: UnixTime) -> Self {
         Self {
@@ -139,24 +140,24 @@ impl DraftRow {
     }
 
     /// The same row in the format of its kind.
-    pub(crate) fn of_kind(self, kind: OrderKind) -> Self {
+    pub(crate) fn with_format_for(self, kind: OrderKind) -> Self {
         Self { schema_version: if predates_jobs(kind) { 1 } else { JOBS_FORMAT }, ..self }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct DraftFiles {
+pub(crate) struct OrderFiles {
     dir: Arc<PrivateDir>,
 }
 
-impl DraftFiles {
+impl OrderFiles {
     pub(crate) const fn new(dir: Arc<PrivateDir>) -> Self {
         Self { dir }
     }
 
     /// Loads every draft. An unreadable one is an error and is never skipped.
-    pub(crate) fn load(&self) -> Result<Vec<DraftRow>, JsonFileError> {
-        let ids = ORDER.ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
+    pub(crate) fn load(&self) -> Result<Vec<OrderRow>, JsonFileError> {
+        let ids = ORDER.list_ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
         ids.iter().filter_map(|id| read_order(&self.dir, &file_of(id), id).transpose()).collect()
     }
 
@@ -166,9 +167,9 @@ impl DraftFiles {
         files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_of(file)?).err()).collect()
     }
 
-    pub(crate) fn write(&self, id: &OrderId, row: &DraftRow) -> Result<(), JsonFileError> {
+    pub(crate) fn write(&self, id: &OrderId, row: &OrderRow) -> Result<(), JsonFileError> {
         let sequence = row.sequence.filter(|_| row.schema_version == JOBS_FORMAT);
-        ORDER.write(&self.dir, &file_of(id), &DraftRow { sequence, ..row.clone() })
+        ORDER.write(&self.dir, &file_of(id), &OrderRow { sequence, ..row.clone() })
     }
 
     /// Removes a draft if it exists.
@@ -177,15 +178,15 @@ impl DraftFiles {
     }
 }
 
-pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<DraftRow>, JsonFileError> {
-    let Some(row) = ORDER.read_up_to::<DraftRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
+pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<OrderRow>, JsonFileError> {
+    let Some(row) = ORDER.read_up_to::<OrderRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
     if !(1..=JOBS_FORMAT).contains(&row.schema_version) {
         return Err(ORDER.damaged(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 or 2" }));
     }
-    let found = OrderId::of(&row.draft.intent_json);
+    let found = OrderId::from_head_json(&row.draft.head_json);
     if found != *id {
-        return Err(JsonFileError::Other { path: dir.path().join(file), found: found.to_string() });
+        return Err(JsonFileError::WrongId { path: dir.path().join(file), found: found.to_string() });
     }
-    row.draft.read().map_err(ORDER.damaged(dir, file))?;
+    row.draft.parse().map_err(ORDER.damaged(dir, file))?;
     Ok(Some(row))
 }

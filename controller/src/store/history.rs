@@ -5,10 +5,10 @@
 
 use lucia_durable::{AppendFile, FileName, FileRules, PrivateDir};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::DEVICES_MAX;
+use lucia_proto::base::limits::MACHINES_MAX;
 
 use super::json_file::MODE;
-use super::layout::name;
+use super::layout::file_name;
 use super::means::{Mean, Outage};
 use crate::failure::{Failure, failed};
 
@@ -18,7 +18,7 @@ const TRIMMED_MAX: usize = 1_800_000;
 /// Expired lines stay this long, so that a file is rewritten only every three days.
 const SLACK_SECONDS: u64 = 3 * 86_400;
 const LINE_MAX: usize = 256;
-const ENTRIES_MAX: usize = 4 * DEVICES_MAX;
+const ENTRIES_MAX: usize = 4 * MACHINES_MAX;
 const SUFFIX: &str = ".v1.csv";
 const UNREADABLE: &str = "cannot read a node's history; deleting its file loses only its charts";
 const UNWRITABLE: &str = "cannot write a node's history";
@@ -28,8 +28,8 @@ pub(crate) struct HistoryFiles {
     dir: PrivateDir,
 }
 
-fn file(node: &NodeId) -> Result<FileName, Failure> {
-    name(&format!("{node}{SUFFIX}"))
+fn history_file(node: &NodeId) -> Result<FileName, Failure> {
+    file_name(&format!("{node}{SUFFIX}"))
 }
 
 fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -41,23 +41,23 @@ impl HistoryFiles {
         Self { dir }
     }
 
-    fn bytes(&self, node: &NodeId) -> Result<Vec<u8>, Failure> {
-        let loaded = self.dir.read(&file(node)?, FILE_MAX, FileRules::private()).map_err(failed(UNREADABLE))?;
+    fn read_bytes(&self, node: &NodeId) -> Result<Vec<u8>, Failure> {
+        let loaded = self.dir.read(&history_file(node)?, FILE_MAX, FileRules::private()).map_err(failed(UNREADABLE))?;
         Ok(loaded.found().unwrap_or_default())
     }
 
     pub(crate) fn read(&self, node: &NodeId) -> Result<Vec<Mean>, Failure> {
-        Ok(lines(&self.bytes(node)?).filter_map(Mean::parse).collect())
+        Ok(lines(&self.read_bytes(node)?).filter_map(Mean::parse).collect())
     }
 
     pub(crate) fn outages(&self, node: &NodeId) -> Result<Vec<Outage>, Failure> {
-        Ok(lines(&self.bytes(node)?).filter_map(Outage::parse).collect())
+        Ok(lines(&self.read_bytes(node)?).filter_map(Outage::parse).collect())
     }
 
     /// Adds means and outages, and now and then drops those from before the Unix time `oldest`.
     pub(crate) fn append(&self, node: &NodeId, means: &[Mean], outages: &[Outage], oldest: u64) -> Result<(), Failure> {
         let new: String = means.iter().map(Mean::to_string).chain(outages.iter().map(Outage::to_string)).collect();
-        let name = file(node)?;
+        let name = history_file(node)?;
         let mut log = AppendFile::open(&self.dir, &name, MODE).map_err(failed(UNWRITABLE))?;
         log.truncate_torn_tail().map_err(failed(UNWRITABLE))?;
         let first = log.read_from(0, LINE_MAX).ok().and_then(|head| Mean::parse(lines(&head).next()?));
@@ -66,7 +66,7 @@ impl HistoryFiles {
             // Not synced: a power cut loses more from memory than from the page cache.
             return log.append(new.as_bytes()).map_err(failed(UNWRITABLE));
         }
-        let mut bytes = self.bytes(node)?;
+        let mut bytes = self.read_bytes(node)?;
         bytes.extend(new.as_bytes());
         let mut start = 0;
         for line in lines(&bytes) {
@@ -85,16 +85,16 @@ impl HistoryFiles {
     }
 
     /// Removes leftovers of a rewrite that crashed.
-    pub(crate) fn clean(&self) -> Result<(), Failure> {
+    pub(crate) fn remove_leftovers(&self) -> Result<(), Failure> {
         self.dir.remove_leftovers(ENTRIES_MAX).map(drop).map_err(failed(UNWRITABLE))
     }
 
     pub(crate) fn remove(&self, node: &NodeId) -> Result<(), Failure> {
-        self.dir.remove(&file(node)?).map(drop).map_err(failed("cannot delete a node's history"))
+        self.dir.remove(&history_file(node)?).map(drop).map_err(failed("cannot delete a node's history"))
     }
 
     /// Every file that cannot be read. Changes nothing.
     pub(super) fn faults(&self) -> Vec<Failure> {
-        self.nodes().unwrap_or_default().iter().filter_map(|node| self.bytes(node).err()).collect()
+        self.nodes().unwrap_or_default().iter().filter_map(|node| self.read_bytes(node).err()).collect()
     }
 }

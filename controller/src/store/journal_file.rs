@@ -15,7 +15,7 @@ use lucia_proto::base::limits::JOURNAL_MAX;
 use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
 
-use super::layout::{SHARED_FILE, name};
+use super::layout::{SHARED_FILE, file_name};
 use crate::failure::{Failure, failed};
 
 /// First line of the lease once there is state.
@@ -85,7 +85,9 @@ impl JournalFileError {
     /// generations could not be examined, no file could be created, or there was no space.
     pub(crate) fn wrote_nothing(&self) -> bool {
         match self {
-            Self::Write(WriteError::Full { .. } | WriteError::Twice { .. }) | Self::Read(_) | Self::Dir(_) => true,
+            Self::Write(WriteError::Full { .. } | WriteError::DuplicateName { .. }) | Self::Read(_) | Self::Dir(_) => {
+                true
+            }
             Self::Write(WriteError::Failed { doing, .. }) => matches!(*doing, "clear" | "create"),
             _ => false,
         }
@@ -96,23 +98,23 @@ impl JournalFileError {
 #[derive(Debug)]
 pub(crate) struct JournalFile {
     dir: Arc<PrivateDir>,
-    names: Names,
+    names: JournalFileNames,
     lease: Arc<Lease>,
 }
 
 /// The file names in the journal's directory.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub(crate) struct JournalFileNames {
     pub(crate) state: FileName,
     pub(crate) former: [FileName; 3],
     pub(crate) lease: FileName,
 }
 
-impl Names {
+impl JournalFileNames {
     pub(crate) fn new() -> Result<Self, Failure> {
-        let former = |at| name(&format!("{STATE}.{at}"));
+        let former = |at| file_name(&format!("{STATE}.{at}"));
         Ok(Self {
-            state: name(STATE)?,
+            state: file_name(STATE)?,
             former: [former(1)?, former(2)?, former(3)?],
             lease: FileName::hidden(LEASE).map_err(failed("invalid file name for the lease"))?,
         })
@@ -120,20 +122,20 @@ impl Names {
 }
 
 /// The requirements on a journal file.
-pub(crate) const fn rules() -> FileRules {
+pub(crate) const fn file_rules() -> FileRules {
     FileRules { mode: SHARED_FILE, owner: Owner::Us }
 }
 
 /// Reads one of the journal's files; `None` when it is not there.
 pub(crate) fn read(dir: &PrivateDir, file: &FileName) -> Result<Option<Journal>, JournalFileError> {
     let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-    let bytes = dir.read_as(file, max, rules(), Format::version(4)).map_err(JournalFileError::Read)?.found();
+    let bytes = dir.read_as(file, max, file_rules(), Format::version(4)).map_err(JournalFileError::Read)?.found();
     let journal = bytes.as_deref().map(Journal::from_bytes).transpose();
     journal.map_err(|source| JournalFileError::Damaged { path: dir.path_of(file), source })
 }
 
 /// Checks that a directory in which no controller has started is empty, except for `ours` hidden files.
-fn check_unwritten(dir: &PrivateDir, names: &Names, ours: usize) -> Result<(), JournalFileError> {
+fn check_unwritten(dir: &PrivateDir, names: &JournalFileNames, ours: usize) -> Result<(), JournalFileError> {
     if dir.exists(&names.state).map_err(JournalFileError::Dir)? {
         return Err(JournalFileError::Foreign { path: dir.path_of(&names.state) });
     }
@@ -147,16 +149,16 @@ fn check_unwritten(dir: &PrivateDir, names: &Names, ours: usize) -> Result<(), J
 impl JournalFile {
     /// Takes the lease and reads the journal, creating an empty one at the first start.
     pub(crate) fn open(dir: PrivateDir) -> Result<(Self, Journal), JournalFileError> {
-        let names = Names::new().map_err(JournalFileError::Name)?;
+        let names = JournalFileNames::new().map_err(JournalFileError::Name)?;
         // Check before creating the lease: if a refusal left one behind, the next start would not refuse.
-        if Lease::look(&dir, &names.lease, MARKER).map_err(JournalFileError::Lease)? == Marker::Absent {
+        if Lease::read_marker(&dir, &names.lease, MARKER).map_err(JournalFileError::Lease)? == Marker::Absent {
             check_unwritten(&dir, &names, 0)?;
         }
-        let holder = format!("lucia-controller, pid {}", std::process::id());
-        let mut lease = Lease::take(&dir, &names.lease, MARKER, &holder).map_err(JournalFileError::Lease)?;
+        let description = format!("lucia-controller, pid {}", std::process::id());
+        let mut lease = Lease::take(&dir, &names.lease, MARKER, &description).map_err(JournalFileError::Lease)?;
         let path = || dir.path_of(&names.state);
-        let there = dir.exists(&names.state).map_err(JournalFileError::Dir)?;
-        match (lease.found(), there) {
+        let exists = dir.exists(&names.state).map_err(JournalFileError::Dir)?;
+        match (lease.found(), exists) {
             (Marker::Present, false) => return Err(JournalFileError::Lost { path: path() }),
             // Check again under the lease, which is the only hidden file.
             (Marker::Absent, _) => check_unwritten(&dir, &names, 1)?,
@@ -178,30 +180,30 @@ impl JournalFile {
     }
 
     /// Checks that this process still holds the lease, which also covers the other directories.
-    pub(crate) fn check(&self) -> Result<(), LeaseError> {
+    pub(crate) fn check_lease(&self) -> Result<(), LeaseError> {
         self.lease.check(&self.dir)
     }
 
     /// Returns the lease check that runs before each write to the other directories.
-    pub(crate) fn guard(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
+    pub(crate) fn lease_guard(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
         self.lease.guard(&self.dir)
     }
 
     /// Replaces the journal with `bytes`, of generation `generation`; the previous one becomes `state.json.1`. On any
-    /// error but `WriteError::Unsure` the previous journal remains.
+    /// error but `WriteError::NotDurable` the previous journal remains.
     pub(crate) fn write(&self, bytes: &[u8], generation: u64) -> Result<(), JournalFileError> {
         // A controller that was suspended while another took over the directory must not write to it (F-12).
-        self.check().map_err(JournalFileError::Lease)?;
+        self.check_lease().map_err(JournalFileError::Lease)?;
         let [first, second, third] = &self.names.former;
         let mut files: Vec<(FileName, Vec<u8>)> = Vec::new();
         let mut shift = |from: &FileName, to: &FileName| -> Result<(), JournalFileError> {
             let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-            if let Loaded::Found(bytes) = self.dir.read(from, max, rules()).map_err(JournalFileError::Read)? {
+            if let Loaded::Found(bytes) = self.dir.read(from, max, file_rules()).map_err(JournalFileError::Read)? {
                 files.push((to.clone(), bytes));
             }
             Ok(())
         };
-        let missing = |file: &FileName| self.dir.exists(file).map(|there| !there).map_err(JournalFileError::Dir);
+        let missing = |file: &FileName| self.dir.exists(file).map(|exists| !exists).map_err(JournalFileError::Dir);
         // Oldest first, so that a crash in between duplicates a generation instead of losing one.
         if generation.is_multiple_of(ROTATION * ROTATION) || missing(third)? {
             shift(second, third)?;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use super::layout::{id_of, name};
+use super::layout::{file_name, id_of};
 use crate::failure::{Cause, Failure, failed};
 
 pub(super) const MODE: u32 = 0o600;
@@ -28,7 +28,7 @@ pub enum JsonFileError {
     Damaged { path: PathBuf, without: &'static str, source: Cause },
     /// It has the name of one node or order, and the content of another.
     #[error("{path} belongs to {found}; it was renamed or copied: move it away")]
-    Other { path: PathBuf, found: String },
+    WrongId { path: PathBuf, found: String },
 }
 
 /// A kind of file.
@@ -58,18 +58,18 @@ impl JsonFile {
     }
 
     /// Removes leftovers of a crash from its directory, scanning at most `most` entries.
-    pub(super) fn clean(self, dir: &PrivateDir, most: usize) -> Result<(), JsonFileError> {
+    pub(super) fn remove_leftovers(self, dir: &PrivateDir, most: usize) -> Result<(), JsonFileError> {
         dir.remove_leftovers(most).map(drop).map_err(self.cannot_be("cleaned up"))
     }
 
     /// Cleans a directory of at most `entries` entries, and returns the ids of at most `most` files in it.
-    pub(super) fn ids<T: FromStr>(
+    pub(super) fn list_ids<T: FromStr>(
         self,
         dir: &PrivateDir,
         entries: usize,
         most: usize,
     ) -> Result<Vec<T>, JsonFileError> {
-        self.clean(dir, entries)?;
+        self.remove_leftovers(dir, entries)?;
         let listing = dir.list(entries).map_err(self.cannot_be("listed"))?;
         let ids: Vec<T> = listing.names.iter().filter_map(id_of).collect();
         if !listing.complete || ids.len() > most {
@@ -93,7 +93,7 @@ impl JsonFile {
         file: &str,
     ) -> Result<Option<T>, JsonFileError> {
         let max = u64::try_from(self.max).unwrap_or(u64::MAX);
-        let loaded = dir.read_as(&name(file)?, max, FileRules::private(), Format::schema(format));
+        let loaded = dir.read_as(&file_name(file)?, max, FileRules::private(), Format::schema(format));
         let Loaded::Found(bytes) = loaded.map_err(self.cannot_be("read"))? else { return Ok(None) };
         json::from_slice(&bytes, self.max, JSON_DEPTH_MAX).map(Some).map_err(self.damaged(dir, file))
     }
@@ -101,11 +101,11 @@ impl JsonFile {
     /// Replaces the file.
     pub(super) fn write<T: Serialize>(self, dir: &PrivateDir, file: &str, value: &T) -> Result<(), JsonFileError> {
         let text = json::to_string(value).map_err(self.cannot_be(ENCODED))?;
-        dir.replace(&name(file)?, text.as_bytes(), MODE).map_err(self.cannot_be("written"))
+        dir.replace(&file_name(file)?, text.as_bytes(), MODE).map_err(self.cannot_be("written"))
     }
 
     /// Removes the file if it exists.
     pub(super) fn remove(self, dir: &PrivateDir, file: &str) -> Result<(), JsonFileError> {
-        dir.remove(&name(file)?).map(drop).map_err(self.cannot_be("removed"))
+        dir.remove(&file_name(file)?).map(drop).map_err(self.cannot_be("removed"))
     }
 }

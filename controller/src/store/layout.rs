@@ -46,7 +46,7 @@ pub(crate) struct Layout {
     pub(crate) requests: PrivateDir,
     pub(crate) removals: PrivateDir,
     pub(crate) identities: PrivateDir,
-    pub(crate) responses: Responses,
+    pub(crate) responses: ResponseDir,
     pub(crate) audit: PrivateDir,
     pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
@@ -56,12 +56,12 @@ pub(crate) struct Layout {
     pub(crate) passkeys: PrivateDir,
     pub(crate) tokens: PrivateDir,
     pub(crate) owner_requests: PrivateDir,
-    pub(crate) owner_responses: Responses,
+    pub(crate) owner_responses: ResponseDir,
 }
 
 /// The worker's directory. It is reopened each time, because the worker creates it and may do so later.
 #[derive(Clone, Debug)]
-pub(crate) struct Responses {
+pub(crate) struct ResponseDir {
     pub(crate) path: PathBuf,
     pub(crate) rules: DirRules,
 }
@@ -69,38 +69,38 @@ pub(crate) struct Responses {
 impl Layout {
     /// Creates the controller's missing directories and opens all of them.
     pub(crate) fn open(config: &Config) -> Result<Self, Failure> {
-        let group = group(config)?;
+        let group = group_id(config)?;
         let shared = DirRules { mode: SHARED, owner: Owner::Us, group };
         let roots = DirRules { owner: Owner::Uid(0), ..shared };
         let state =
-            leading(PrivateDir::open(&config.state_dir, roots), || PrivateDir::create(&config.state_dir, shared))?;
-        let at = name("nodes")?;
-        let nodes = leading(state.subdir(&at, roots), || state.create_subdir(&at, shared))?;
-        let worker = worker(config)?;
+            open_parent(PrivateDir::open(&config.state_dir, roots), || PrivateDir::create(&config.state_dir, shared))?;
+        let at = file_name("nodes")?;
+        let nodes = open_parent(state.subdir(&at, roots), || state.create_subdir(&at, shared))?;
+        let worker = worker_owner(config)?;
         let rules = DirRules { mode: SHARED, owner: worker, group };
-        let responses = Responses { path: nodes.path().join("enrollment-responses"), rules };
-        let owner_responses = Responses { path: nodes.path().join("owner-responses"), rules };
+        let responses = ResponseDir { path: nodes.path().join("enrollment-responses"), rules };
+        let owner_responses = ResponseDir { path: nodes.path().join("owner-responses"), rules };
         if worker == Owner::Us {
             for dir in [&responses, &owner_responses] {
                 PrivateDir::create(&dir.path, dir.rules).map_err(failed(UNUSABLE))?;
             }
         }
-        let orders = sub(&state, "orders", DirRules::private())?;
+        let orders = create_subdir(&state, "orders", DirRules::private())?;
         Ok(Self {
-            onboarding: sub(&state, "onboarding", shared)?,
-            requests: sub(&nodes, "enrollment-requests", shared)?,
-            removals: sub(&nodes, "removals", shared)?,
-            identities: sub(&nodes, "identities", DirRules::private())?,
+            onboarding: create_subdir(&state, "onboarding", shared)?,
+            requests: create_subdir(&nodes, "enrollment-requests", shared)?,
+            removals: create_subdir(&nodes, "removals", shared)?,
+            identities: create_subdir(&nodes, "identities", DirRules::private())?,
             responses,
-            audit: sub(&state, "audit", DirRules::private())?,
-            history: sub(&state, "history", DirRules::private())?,
-            labels: sub(&orders, "labels", DirRules::private())?,
-            results: sub(&orders, "results", DirRules::private())?,
-            scripts: sub(&orders, "scripts", DirRules::private())?,
+            audit: create_subdir(&state, "audit", DirRules::private())?,
+            history: create_subdir(&state, "history", DirRules::private())?,
+            labels: create_subdir(&orders, "labels", DirRules::private())?,
+            results: create_subdir(&orders, "results", DirRules::private())?,
+            scripts: create_subdir(&orders, "scripts", DirRules::private())?,
             orders,
-            passkeys: sub(&state, "passkeys", DirRules::private())?,
-            tokens: sub(&state, "tokens", DirRules::private())?,
-            owner_requests: sub(&nodes, "owner-requests", shared)?,
+            passkeys: create_subdir(&state, "passkeys", DirRules::private())?,
+            tokens: create_subdir(&state, "tokens", DirRules::private())?,
+            owner_requests: create_subdir(&nodes, "owner-requests", shared)?,
             owner_responses,
         })
     }
@@ -112,13 +112,13 @@ impl Layout {
 
     /// Opens only the journal's directory, without changing it, for `doctor`.
     pub(crate) fn onboarding(config: &Config) -> Result<PrivateDir, Failure> {
-        let rules = DirRules { mode: SHARED, owner: Owner::Us, group: group(config)? };
+        let rules = DirRules { mode: SHARED, owner: Owner::Us, group: group_id(config)? };
         PrivateDir::open(&config.state_dir.join("onboarding"), rules).map_err(failed(UNUSABLE))
     }
 }
 
 /// Opens a parent directory that belongs to root or to us.
-fn leading(
+fn open_parent(
     roots: Result<PrivateDir, DirError>,
     ours: impl FnOnce() -> Result<PrivateDir, DirError>,
 ) -> Result<PrivateDir, Failure> {
@@ -131,12 +131,12 @@ fn leading(
     .map_err(failed(UNUSABLE))
 }
 
-fn sub(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
-    dir.create_subdir(&name(text)?, rules).map_err(failed(UNUSABLE))
+fn create_subdir(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
+    dir.create_subdir(&file_name(text)?, rules).map_err(failed(UNUSABLE))
 }
 
 /// Validates one of our file names.
-pub(crate) fn name(text: &str) -> Result<FileName, Failure> {
+pub(crate) fn file_name(text: &str) -> Result<FileName, Failure> {
     FileName::new(text).map_err(failed("a built-in file name is invalid; this is a bug, please report it"))
 }
 
@@ -150,24 +150,29 @@ pub(crate) fn id_of<T: FromStr>(file: &FileName) -> Option<T> {
     file.as_str().strip_suffix(".json")?.parse().ok()
 }
 
-fn group(config: &Config) -> Result<Option<u32>, Failure> {
+fn group_id(config: &Config) -> Result<Option<u32>, Failure> {
     let Some(name) = &config.group else { return Ok(None) };
-    number("group", name, "group", || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()))).map(Some)
+    resolve_id("group", name, "group", || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()))).map(Some)
 }
 
-fn worker(config: &Config) -> Result<Owner, Failure> {
+fn worker_owner(config: &Config) -> Result<Owner, Failure> {
     let Some(name) = &config.worker_user else { return Ok(Owner::Us) };
-    number("worker-user", name, "user", || Ok(User::from_name(name)?.map(|user| user.uid.as_raw()))).map(Owner::Uid)
+    resolve_id("worker-user", name, "user", || Ok(User::from_name(name)?.map(|user| user.uid.as_raw()))).map(Owner::Uid)
 }
 
 /// The id of the user or group that a setting gives by number or by name.
-fn number(setting: &str, name: &str, what: &str, find: impl Fn() -> nix::Result<Option<u32>>) -> Result<u32, Failure> {
+fn resolve_id(
+    setting: &str,
+    name: &str,
+    what: &str,
+    find: impl Fn() -> nix::Result<Option<u32>>,
+) -> Result<u32, Failure> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
     let found = find().map_err(failed(format!("cannot look up {setting} = {name:?}")))?;
-    let cure = "create it (systemd-sysusers), or correct the setting";
-    found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {what}; {cure}")))
+    let hint = "create it (systemd-sysusers), or correct the setting";
+    found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {what}; {hint}")))
 }
 
 #[cfg(test)]

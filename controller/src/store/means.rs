@@ -26,7 +26,7 @@ pub(crate) struct Mean {
 
 impl Mean {
     #[expect(clippy::cast_possible_truncation, reason = "precise enough for a chart")]
-    fn of(beat: &HeartbeatFields, at: u64) -> Self {
+    fn from_heartbeat(beat: &HeartbeatFields, at: u64) -> Self {
         let used = |total: u64, available: u64| 100.0 * total.saturating_sub(available) as f64 / total as f64;
         let disks = || beat.usage.iter().flat_map(|usage| usage.disks.iter());
         let traffic = |rate: fn(&InterfaceUsage) -> u64| {
@@ -145,7 +145,7 @@ impl UnwrittenMeans {
     pub(crate) fn push(&mut self, heartbeat: &HeartbeatFields, now: UnixTime) {
         self.close(Some(now));
         let (at, sums) = self.open.get_or_insert_with(|| (now.secs() / STEP * STEP, SeriesSums::default()));
-        sums.add(&Mean::of(heartbeat, *at));
+        sums.add(&Mean::from_heartbeat(heartbeat, *at));
     }
 
     pub(crate) fn push_outage(&mut self, outage: Outage) {

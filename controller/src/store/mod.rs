@@ -4,7 +4,6 @@
 //! Every byte goes through `lucia_durable`. Nothing here decides a file's content.
 
 pub(crate) mod audit_log;
-pub(crate) mod barred;
 pub(crate) mod drafts;
 pub(crate) mod history;
 pub(crate) mod journal_file;
@@ -14,6 +13,7 @@ pub(crate) mod means;
 pub(crate) mod passkeys;
 pub(crate) mod records;
 pub(crate) mod results;
+pub(crate) mod revoked;
 pub(crate) mod roster_mark;
 pub(crate) mod samples;
 pub(crate) mod table;

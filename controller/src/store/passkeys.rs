@@ -22,7 +22,7 @@ const ROWS_MAX: usize = OWNERS_MAX * PASSKEYS_PER_OWNER_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct File {
+struct PasskeysFile {
     schema_version: Version<1>,
     passkeys: Vec<StoredPasskey>,
 }
@@ -67,8 +67,8 @@ pub(crate) struct Passkeys {
 impl Passkeys {
     /// Reads the list if it exists.
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        PASSKEYS.clean(&dir, 16)?;
-        let rows = PASSKEYS.read(&dir, FILE)?.map_or_else(Vec::new, |read: File| read.passkeys);
+        PASSKEYS.remove_leftovers(&dir, 16)?;
+        let rows = PASSKEYS.read(&dir, FILE)?.map_or_else(Vec::new, |read: PasskeysFile| read.passkeys);
         let read = |row: StoredPasskey| {
             let key = NodePublicKey::from_pem(&row.public_key_pem).map_err(PASSKEYS.damaged(&dir, FILE))?;
             let StoredPasskey { owner, code, label, credential_id, added_at, confirmed_by, .. } = row;
@@ -98,10 +98,10 @@ impl Passkeys {
     pub(crate) fn add(&mut self, passkey: Passkey, stays: impl Fn(&OwnerId) -> bool) -> Result<(), JsonFileError> {
         let mut list = self.list.clone();
         if list.len() >= ROWS_MAX {
-            list.retain(|there| stays(&there.owner));
+            list.retain(|existing| stays(&existing.owner));
         }
         list.push(passkey);
-        self.keep(list)
+        self.persist(list)
     }
 
     /// Removes the passkeys that `goes` selects, and returns how many.
@@ -109,13 +109,13 @@ impl Passkeys {
         let list: Vec<Passkey> = self.list.iter().filter(|passkey| !goes(passkey)).cloned().collect();
         let gone = self.list.len() - list.len();
         if gone > 0 {
-            self.keep(list)?;
+            self.persist(list)?;
         }
         Ok(gone)
     }
 
     /// Writes to disk first, so that a passkey that works also works after a restart.
-    fn keep(&mut self, list: Vec<Passkey>) -> Result<(), JsonFileError> {
+    fn persist(&mut self, list: Vec<Passkey>) -> Result<(), JsonFileError> {
         let row = |passkey: &Passkey| StoredPasskey {
             owner: passkey.owner.clone(),
             code: passkey.code.clone(),
@@ -125,7 +125,7 @@ impl Passkeys {
             added_at: passkey.added_at,
             confirmed_by: passkey.confirmed_by,
         };
-        let file = File { schema_version: Version, passkeys: list.iter().map(row).collect() };
+        let file = PasskeysFile { schema_version: Version, passkeys: list.iter().map(row).collect() };
         PASSKEYS.write(&self.dir, FILE, &file)?;
         self.list = list;
         Ok(())

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use lucia_durable::{FileName, PrivateDir, crash_point};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::DEVICES_MAX;
+use lucia_proto::base::limits::MACHINES_MAX;
 use lucia_proto::node::enrollment::IdentityRecord;
 use lucia_proto::node::heartbeat::{HeartbeatFields, Updates};
 
 use super::json_file::{ENCODED, JsonFile, JsonFileError, MODE};
-use super::layout::{file_of, name};
+use super::layout::{file_name, file_of};
 
 const RECORD: JsonFile =
     JsonFile { what: "a node record", without: "the node must be approved again", max: IdentityRecord::MAX };
@@ -26,11 +26,11 @@ struct FormatMarker {
 
 /// The directory of records.
 #[derive(Clone, Debug)]
-pub(crate) struct Records {
+pub(crate) struct RecordFiles {
     dir: Arc<PrivateDir>,
 }
 
-impl Records {
+impl RecordFiles {
     pub(crate) fn new(dir: PrivateDir) -> Self {
         Self { dir: Arc::new(dir) }
     }
@@ -49,7 +49,7 @@ impl Records {
 
     /// Loads every record. An unreadable one is an error and is never skipped.
     pub(crate) fn load(&self) -> Result<Vec<IdentityRecord>, JsonFileError> {
-        let ids = RECORD.ids(&self.dir, DEVICES_MAX * 2, DEVICES_MAX * 2)?;
+        let ids = RECORD.list_ids(&self.dir, MACHINES_MAX * 2, MACHINES_MAX * 2)?;
         ids.iter().filter_map(|id| self.read(id).transpose()).collect()
     }
 
@@ -60,27 +60,27 @@ impl Records {
         }
         let Some(record) = RECORD.read::<IdentityRecord>(&self.dir, &file)? else { return Ok(None) };
         if record.node_id != *id || record.public_key_fingerprint.node_id() != *id {
-            return Err(JsonFileError::Other { path: self.dir.path().join(file), found: record.node_id.to_string() });
+            return Err(JsonFileError::WrongId { path: self.dir.path().join(file), found: record.node_id.to_string() });
         }
         Ok(Some(record))
     }
 
     /// Replaces one record.
     pub(crate) fn write(&self, record: &IdentityRecord) -> Result<(), JsonFileError> {
-        let (name, bytes) = self.draft(record)?;
+        let (name, bytes) = self.encode(record)?;
         self.dir.replace(&name, &bytes, MODE).map_err(RECORD.cannot_be("written"))
     }
 
     /// Replaces several records with one wait for the disk. After an error only some may be written, so retry them all.
     pub(crate) fn write_all(&self, records: &[IdentityRecord]) -> Result<(), JsonFileError> {
-        let drafts = records.iter().map(|record| self.draft(record)).collect::<Result<Vec<_>, _>>()?;
+        let drafts = records.iter().map(|record| self.encode(record)).collect::<Result<Vec<_>, _>>()?;
         self.dir.replace_all(&drafts, MODE).map_err(RECORD.cannot_be("written"))
     }
 
-    fn draft(&self, record: &IdentityRecord) -> Result<(FileName, Vec<u8>), JsonFileError> {
+    fn encode(&self, record: &IdentityRecord) -> Result<(FileName, Vec<u8>), JsonFileError> {
         let bytes = without_details(record).as_ref().unwrap_or(record).to_bytes().map_err(RECORD.cannot_be(ENCODED))?;
         crash_point!("controller/record-drafted", self.dir.path()).map_err(RECORD.cannot_be("written"))?;
-        Ok((name(&file_of(&record.node_id))?, bytes))
+        Ok((file_name(&file_of(&record.node_id))?, bytes))
     }
 
     /// Removes a record if it exists.

@@ -17,11 +17,11 @@ use lucia_proto::orders::OrderId;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
-use super::drafts::{DraftRow, ORDER, read_order};
+use super::drafts::{ORDER, OrderRow, read_order};
 use super::json_file::{JsonFile, JsonFileError};
 use crate::config::{RESULTS_MIB_MAX, Retention};
 use crate::lock::lock;
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 
 const RESULT: JsonFile = JsonFile { what: "a result", without: "only its output is lost", max: RESULTS_CALL_MAX };
 /// Files count in whole blocks, as on the disk. That also bounds how many there are.
@@ -82,7 +82,7 @@ pub(crate) struct ResultFiles {
 
 impl ResultFiles {
     pub(crate) fn open(dir: PrivateDir, retention: Retention) -> Result<Self, JsonFileError> {
-        let stems: Vec<String> = RESULT.ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
+        let stems: Vec<String> = RESULT.list_ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
         let found: BTreeSet<_> = stems.iter().filter_map(|stem| FileKey::parse(stem)).collect();
         let files = Self { dir, retention, index: Mutex::default() };
         found.into_iter().try_for_each(|(at, key)| files.add(&mut lock(&files.index), key, at))?;
@@ -113,7 +113,7 @@ impl ResultFiles {
     }
 
     /// Stores a result unless the node has already sent one for that order. Returns the one that stands.
-    pub(crate) fn keep_first(&self, node: &NodeId, mut row: ResultRow) -> Result<ResultRow, JsonFileError> {
+    pub(crate) fn insert_if_absent(&self, node: &NodeId, mut row: ResultRow) -> Result<ResultRow, JsonFileError> {
         self.prune(row.received_at)?;
         let key = FileKey::Result(row.result.order, node.clone());
         let index = &mut lock(&self.index);
@@ -134,19 +134,19 @@ impl ResultFiles {
     }
 
     /// Which of these nodes have a result of this order here.
-    pub(crate) fn among(&self, order: OrderId, nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    pub(crate) fn nodes_with_result(&self, order: OrderId, nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let index = lock(&self.index);
         nodes.filter(|node| index.newest.contains_key(&FileKey::Result(order, node.clone()))).collect()
     }
 
     /// Keeps an order beside its results.
-    pub(crate) fn archive(&self, id: OrderId, row: &DraftRow, now: UnixTime) -> Result<(), JsonFileError> {
+    pub(crate) fn archive(&self, id: OrderId, row: &OrderRow, now: UnixTime) -> Result<(), JsonFileError> {
         let (key, index) = (FileKey::Order(id), &mut lock(&self.index));
         ORDER.write(&self.dir, &key.file(now), row)?;
         self.add(index, key, now)
     }
 
-    pub(crate) fn archived(&self, code: &VerificationCode) -> Result<Option<DraftRow>, JsonFileError> {
+    pub(crate) fn archived(&self, code: &VerificationCode) -> Result<Option<OrderRow>, JsonFileError> {
         // A code is the first twelve digits of an id.
         let Ok(lowest) = format!("{:0<64}", code.as_str().replace('-', "")).parse() else { return Ok(None) };
         match lock(&self.index).newest.range(FileKey::Order(lowest)..).next() {
@@ -189,8 +189,8 @@ impl ResultFiles {
 
 /// A damaged file counts as missing. Otherwise its node would repeat the same call for ever, and report nothing else.
 fn unless_damaged<T>(read: Result<Option<T>, JsonFileError>) -> Result<Option<T>, JsonFileError> {
-    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::Other { .. })) = &read {
-        tracing::warn!("ignoring a file: {}", chain(error));
+    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::WrongId { .. })) = &read {
+        tracing::warn!("ignoring a file: {}", error_chain(error));
         return Ok(None);
     }
     read

@@ -21,7 +21,7 @@ const HUNDREDTHS: f64 = 100.0;
 
 /// A packed heartbeat. A missing value is the type's maximum, and a missing size is NaN.
 #[derive(Clone, Copy, Debug)]
-struct Packed {
+struct PackedSample {
     /// Unix seconds, until 2106.
     at: u32,
     memory_total: f32,
@@ -35,7 +35,7 @@ struct Packed {
     gpu_celsius: i16,
 }
 
-impl Packed {
+impl PackedSample {
     fn at(self) -> UnixTime {
         UnixTime::from_secs(u64::from(self.at))
     }
@@ -58,7 +58,7 @@ impl Packed {
 
 /// The samples of one node, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Samples(VecDeque<Packed>);
+pub(crate) struct Samples(VecDeque<PackedSample>);
 
 impl Samples {
     /// Adds a heartbeat's numbers, and drops samples that are over an hour old or beyond the limit.
@@ -70,7 +70,7 @@ impl Samples {
         if self.0.len() == self.0.capacity() {
             self.0.reserve_exact(STEP);
         }
-        self.0.push_back(Packed {
+        self.0.push_back(PackedSample {
             at: u32::try_from(at.secs()).unwrap_or(u32::MAX),
             memory_total: pack_size(Some(heartbeat.memory_total_bytes)),
             memory_available: pack_size(Some(heartbeat.memory_available_bytes)),
@@ -155,7 +155,7 @@ mod tests {
 
     // spec: HB-6
     #[test]
-    fn an_hour_and_180_samples_are_kept() {
+    fn retention_is_one_hour_and_180_samples() {
         let start = UnixTime::from_secs(1_000_000);
         let mut samples = Samples::default();
         for at in 0..400 {
@@ -164,7 +164,7 @@ mod tests {
         let end = start.plus(Duration::from_secs(3990));
         assert_eq!(samples.view(end).len(), SAMPLES_MAX);
         assert!(samples.0.capacity() <= SAMPLES_MAX + STEP);
-        assert!(size_of::<Packed>() <= 32);
+        assert!(size_of::<PackedSample>() <= 32);
         samples.push(&fields(None), end.plus(Duration::from_secs(3601)));
         assert_eq!(samples.0.len(), 1);
         assert!(samples.view(end.plus(Duration::from_secs(9000))).is_empty());
@@ -172,7 +172,7 @@ mod tests {
 
     // spec: PG-31
     #[test]
-    fn the_hours_load_is_drawn_from_means_of_five_minutes() {
+    fn load_chart_uses_five_minute_means() {
         let mut samples = Samples::default();
         let at = |secs: u64| UnixTime::from_secs(1_200_000 + secs);
         assert_eq!(samples.loads(at(0)), [None; LOADS]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_come_back_as_they_were() {
+    fn packed_samples_round_trip() {
         let mut samples = Samples::default();
         let now = UnixTime::from_secs(10);
         samples.push(&fields(Some(1.25)), now);

@@ -9,7 +9,7 @@ use lucia_people::labels::Labels;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{DEVICES_MAX, HOST_BODY_MAX, ORDER_BODY_MAX};
+use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Interpreter, Script};
 use serde::de::DeserializeOwned;
@@ -36,7 +36,7 @@ pub(crate) struct LabelsRow {
 impl TableRow for LabelsRow {
     type Key = NodeId;
     const FILE: JsonFile = JsonFile { what: "a node's labels", without: "the node has no labels", max: HOST_BODY_MAX };
-    const ENTRIES_MAX: usize = 2 * DEVICES_MAX;
+    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ pub(crate) struct FileTable<R: TableRow> {
 impl<R: TableRow> FileTable<R> {
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
         let mut rows = BTreeMap::new();
-        for key in R::FILE.ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
+        for key in R::FILE.list_ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
             rows.extend(R::FILE.read(&dir, &file_of(&key))?.map(|row| (key, row)));
         }
         Ok(Self { dir, rows })

@@ -20,7 +20,7 @@ const TOKENS: JsonFile =
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct File {
+struct TokensFile {
     schema_version: Version<1>,
     tokens: Vec<Token>,
 }
@@ -47,8 +47,8 @@ pub(crate) struct TokenStore {
 impl TokenStore {
     /// Reads the list if it exists.
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        TOKENS.clean(&dir, 16)?;
-        let list = TOKENS.read(&dir, FILE)?.map_or_else(Vec::new, |file: File| file.tokens);
+        TOKENS.remove_leftovers(&dir, 16)?;
+        let list = TOKENS.read(&dir, FILE)?.map_or_else(Vec::new, |file: TokensFile| file.tokens);
         Ok(Self { dir, list })
     }
 
@@ -59,23 +59,23 @@ impl TokenStore {
 
     /// Adds a token, and drops those that `stays` rejects.
     pub(crate) fn add(&mut self, token: Token, stays: impl Fn(&Token) -> bool) -> Result<(), JsonFileError> {
-        let there = self.list.iter().filter(|there| stays(there)).cloned();
-        let list = there.chain(std::iter::once(token)).collect();
-        self.keep(list)
+        let existing = self.list.iter().filter(|existing| stays(existing)).cloned();
+        let list = existing.chain(std::iter::once(token)).collect();
+        self.persist(list)
     }
 
     /// Removes and returns the tokens that `goes` selects.
-    pub(crate) fn forget(&mut self, goes: impl Fn(&Token) -> bool) -> Result<Vec<Token>, JsonFileError> {
+    pub(crate) fn remove_where(&mut self, goes: impl Fn(&Token) -> bool) -> Result<Vec<Token>, JsonFileError> {
         let (gone, list): (Vec<Token>, Vec<Token>) = self.list.iter().cloned().partition(|token| goes(token));
         if !gone.is_empty() {
-            self.keep(list)?;
+            self.persist(list)?;
         }
         Ok(gone)
     }
 
     /// Writes to disk first, so that a token that works also works after a restart.
-    fn keep(&mut self, list: Vec<Token>) -> Result<(), JsonFileError> {
-        let file = File { schema_version: Version, tokens: list };
+    fn persist(&mut self, list: Vec<Token>) -> Result<(), JsonFileError> {
+        let file = TokensFile { schema_version: Version, tokens: list };
         TOKENS.write(&self.dir, FILE, &file)?;
         self.list = file.tokens;
         Ok(())

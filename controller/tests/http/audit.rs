@@ -6,7 +6,7 @@ use lucia_proto::base::code::Code;
 use nix::unistd::Uid;
 
 use crate::machine::Machine;
-use crate::owners::{call, owned};
+use crate::owners::{call, site_with_owners};
 
 /// A well-formed body for this call.
 fn form(endpoint: PeopleCall) -> &'static str {
@@ -23,11 +23,11 @@ fn form(endpoint: PeopleCall) -> &'static str {
 
 // spec: AU-4
 #[test]
-fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
-    let (site, world) = owned();
+fn every_change_is_audited_with_its_result() {
+    let (site, world) = site_with_owners();
     let absent = Machine::new(3);
     let read = |after: u64| -> AuditView {
-        site.order("GET", &format!("{}?after={after}&limit=500", PeopleCall::Audit.path()), "").read()
+        site.operator_call("GET", &format!("{}?after={after}&limit=500", PeopleCall::Audit.path()), "").read()
     };
     let mut last = read(0).last_sequence;
     let is_of_fleet =
@@ -37,7 +37,10 @@ fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
     for endpoint in changes {
         let path = endpoint.path_for(absent.id());
         let answers = [
-            (site.order(endpoint.method(), &path, form(*endpoint)), AuditActor::Operator(Uid::effective().as_raw())),
+            (
+                site.operator_call(endpoint.method(), &path, form(*endpoint)),
+                AuditActor::Operator(Uid::effective().as_raw()),
+            ),
             (
                 call(&site, &world.alice, endpoint.method(), &path, form(*endpoint)),
                 AuditActor::Owner(world.alice.id.clone(), "alice".parse().unwrap()),
@@ -48,7 +51,7 @@ fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
         if endpoint.body_max() > 0 {
             // Every member of the labels' form is optional.
             let invalid = if *endpoint == PeopleCall::SetLabels { r#"{"set":1}"# } else { "{}" };
-            assert_eq!(site.order(endpoint.method(), &path, invalid).code(), "invalid_body", "{endpoint:?}");
+            assert_eq!(site.operator_call(endpoint.method(), &path, invalid).code(), "invalid_body", "{endpoint:?}");
         }
         let entries = read(last).entries;
         assert_eq!(entries.len(), 2, "{endpoint:?}: {entries:?}");
@@ -56,7 +59,7 @@ fn every_change_by_everyone_is_an_entry_with_what_came_of_it() {
             let refused = Code::ALL.iter().copied().find(|code| code.as_str() == answer.code());
             assert_eq!(
                 (Some(entry.action), entry.refused),
-                (endpoint.person().and_then(|person| person.act), refused),
+                (endpoint.member_access().and_then(|person| person.action), refused),
                 "{answer:?}"
             );
             assert_eq!(&entry.actor, actor);

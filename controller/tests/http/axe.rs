@@ -8,9 +8,9 @@ use lucia_proto::base::json;
 use lucia_proto::orders::OrderKind;
 
 use crate::machine::Machine;
-use crate::owners::{freeze, owned};
+use crate::owners::{freeze, site_with_owners};
 use crate::page::DOCUMENTS;
-use crate::sign_in::{add, cookie, enter};
+use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
 use crate::webdriver::{self, Browser};
 
 /// Where `make setup` puts it, below `target`.
@@ -26,8 +26,8 @@ const RUN: &str = "const done = arguments[arguments.length - 1];
 const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hidden]')) hidden.hidden = false";
 
 /// Returns the script, or records `test` as skipped if it is missing.
-pub(crate) fn axe(test: &str) -> Option<String> {
-    let script = std::fs::read_to_string(webdriver::target().join(AXE)).ok();
+pub(crate) fn load_axe(test: &str) -> Option<String> {
+    let script = std::fs::read_to_string(webdriver::target_dir().join(AXE)).ok();
     if script.is_none() {
         webdriver::skip(test, "there is no axe-core in target/axe. Cure: make setup, with npm and its registry");
     }
@@ -45,10 +45,10 @@ pub(crate) fn findings_now(browser: &Browser, axe: &str) -> serde_json::Value {
 pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (width, scheme) in [(1280, "light"), (1280, "dark"), (360, "light"), (360, "dark")] {
-        browser.wide(width);
-        browser.colours(scheme);
+        browser.set_width(width);
+        browser.set_color_scheme(scheme);
         browser.go(path);
-        browser.is_at(path);
+        browser.wait_for_path(path);
         for look in ["as it comes", "with all that was hidden"] {
             let result = browser.run_async(RUN);
             let at = format!("{path}, {width} px, {scheme}, {look}");
@@ -63,32 +63,32 @@ pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
 
 // spec: PG-60
 #[test]
-fn no_document_has_a_serious_finding_of_axe_core() {
-    const TEST: &str = "no_document_has_a_serious_finding_of_axe_core";
-    let Some(script) = axe(TEST) else { return };
-    if !webdriver::is_there(TEST) {
+fn no_document_has_serious_axe_findings() {
+    const TEST: &str = "no_document_has_serious_axe_findings";
+    let Some(script) = load_axe(TEST) else { return };
+    if !webdriver::is_available(TEST) {
         return;
     }
-    let (site, world) = owned();
-    add(&site, 71, &world.alice);
+    let (site, world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
     let (node, frozen, waiting) = (Machine::managed(&site, 1), Machine::managed(&site, 2), Machine::new(9));
     freeze(&site, &frozen);
     let gone = Machine::managed(&site, 3);
-    assert_eq!(site.order("DELETE", &PeopleCall::Remove.path_for(gone.id()), "").status, 200);
+    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(gone.id()), "").status, 200);
     assert_eq!(waiting.discover(&site).status, 200);
-    let draft = world.draft(OrderKind::SshKey, |intent| intent.nodes = vec![node.id().clone()]);
+    let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
     let body = json::to_string(&draft).unwrap();
-    let _: DraftView = site.order("POST", PeopleCall::AddDraft.path(), &body).read();
-    let order = format!("/orders/{}", draft.read().unwrap().code());
+    let _: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
+    let order = format!("/orders/{}", draft.parse().unwrap().code());
     let [server, clone, removed] = [&node, &frozen, &gone].map(|node| format!("/servers/{}", node.id()));
-    let device = format!("/devices/{}", waiting.id());
+    let machine = format!("/devices/{}", waiting.id());
 
     let browser = Browser::new(&site);
     browser.with_each_document(&script);
     let mut found = findings(&browser, "/sign-in");
     found.extend(findings(&browser, "/passkeys"));
-    browser.is_signed_in(&cookie(&enter(&site, 71)));
-    let further = [server.as_str(), clone.as_str(), removed.as_str(), device.as_str(), order.as_str(), "/nowhere"];
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+    let further = [server.as_str(), clone.as_str(), removed.as_str(), machine.as_str(), order.as_str(), "/nowhere"];
     for path in DOCUMENTS.iter().copied().chain(further) {
         found.extend(findings(&browser, path));
     }

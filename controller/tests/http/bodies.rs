@@ -6,8 +6,8 @@ use lucia_controller::http::Timeouts;
 use lucia_proto::base::limits::{BODY_MAX, DISCOVER_BODY_MAX};
 
 use crate::machine::Machine;
-use crate::observe::{METRICS, get, value};
-use crate::site::{Site, Tls, answer, closed, exchange, request};
+use crate::observe::{METRICS, get, series_value};
+use crate::site::{Site, Tls, exchange, is_closed, read_response, request};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -20,39 +20,39 @@ fn head(path: &str, length: usize, more: &[(&str, &str)]) -> Vec<u8> {
 
 /// Sends a head without its body, checks that the connection closes, and returns the answer.
 #[track_caller]
-fn refused(site: &Site, head: &[u8]) -> (u16, String) {
+fn send_refused_head(site: &Site, head: &[u8]) -> (u16, String) {
     let mut stream = site.tls();
     let answer = exchange(&mut stream, head).unwrap();
-    assert!(closed(&mut stream), "{answer:?}");
+    assert!(is_closed(&mut stream), "{answer:?}");
     (answer.status, answer.code())
 }
 
 /// Opens a connection on which the controller has agreed to receive the body.
-fn waited_for(site: &Site, path: &str, length: usize) -> Result<Tls, (u16, String)> {
-    waited_for_on(site.tls(), path, length)
+fn begin_upload(site: &Site, path: &str, length: usize) -> Result<Tls, (u16, String)> {
+    begin_upload_on(site.tls(), path, length)
 }
 
-fn waited_for_on<S: Read + Write>(mut stream: S, path: &str, length: usize) -> Result<S, (u16, String)> {
+fn begin_upload_on<S: Read + Write>(mut stream: S, path: &str, length: usize) -> Result<S, (u16, String)> {
     stream.write_all(&head(path, length, &[("Expect", "100-continue")])).unwrap();
-    let mut said = [0; 25];
-    stream.read_exact(&mut said).unwrap();
-    if said.starts_with(b"HTTP/1.1 100 Continue\r\n\r\n") {
+    let mut received = [0; 25];
+    stream.read_exact(&mut received).unwrap();
+    if received.starts_with(b"HTTP/1.1 100 Continue\r\n\r\n") {
         return Ok(stream);
     }
-    let answer = answer(&mut std::io::Cursor::new(said).chain(&mut stream)).unwrap();
+    let answer = read_response(&mut std::io::Cursor::new(received).chain(&mut stream)).unwrap();
     Err((answer.status, answer.code()))
 }
 
 // spec: HT-210
 #[test]
-fn what_the_head_decides_is_answered_before_a_body_is_read() {
+fn head_refusals_come_before_the_body_is_read() {
     let settings = "trusted-proxies = [\"127.0.0.1\"]\nlimits = { devices = 1, tasks = 1 }\n";
-    let site = Site::with(settings, Timeouts::default());
+    let site = Site::with_settings(settings, Timeouts::default());
     let discover = head("/api/boot/discover", DISCOVER_BODY_MAX, &[]);
-    assert_eq!(refused(&site, &discover), (409, "admission_closed".to_owned()));
+    assert_eq!(send_refused_head(&site, &discover), (409, "admission_closed".to_owned()));
     let chunked = request("POST", "/api/boot/discover", &[JSON, ("Transfer-Encoding", "chunked")], "");
-    assert_eq!(refused(&site, &chunked), (409, "admission_closed".to_owned()));
-    site.order("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
+    assert_eq!(send_refused_head(&site, &chunked), (409, "admission_closed".to_owned()));
+    site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
     for (path, length, want) in [
         ("/api/host/orders", BODY_MAX, (403, "actor_required")),
         ("/api/host/onboarding/window", 100, (403, "actor_required")),
@@ -60,36 +60,36 @@ fn what_the_head_decides_is_answered_before_a_body_is_read() {
         ("/api/boot/nothing", 100, (404, "not_found")),
         ("/api/boot/challenge", 100, (405, "method_not_allowed")),
     ] {
-        assert_eq!(refused(&site, &head(path, length, &[])), (want.0, want.1.to_owned()), "{path}");
+        assert_eq!(send_refused_head(&site, &head(path, length, &[])), (want.0, want.1.to_owned()), "{path}");
     }
     // A machine elsewhere takes the only row, so no other can appear and only that one can return.
     assert_eq!(Machine::new(1).discover(&site).status, 200);
     let elsewhere = head("/api/boot/discover", DISCOVER_BODY_MAX, &[("X-Forwarded-For", "10.0.0.9")]);
-    assert_eq!(refused(&site, &elsewhere), (503, "registry_full".to_owned()));
-    assert!(waited_for(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok(), "its own address may come again");
+    assert_eq!(send_refused_head(&site, &elsewhere), (503, "registry_full".to_owned()));
+    assert!(begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok(), "its own address may come again");
 }
 
 // spec: HT-211
 #[test]
-fn bodies_in_flight_of_one_stranger_are_bounded_in_bytes() {
+fn stranger_bodies_in_flight_are_bounded() {
     let site = Site::new();
-    site.order("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
-    let mut held = Vec::new();
-    let refused = (0..64).find_map(|_| match waited_for(&site, "/api/boot/discover", DISCOVER_BODY_MAX) {
+    site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
+    let mut uploads = Vec::new();
+    let refused = (0..64).find_map(|_| match begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX) {
         Ok(stream) => {
-            held.push(stream);
+            uploads.push(stream);
             None
         }
         Err(refused) => Some(refused),
     });
-    assert_eq!(refused, Some((429, "too_many_requests".to_owned())), "{} bodies were waited for", held.len());
-    assert!(!held.is_empty() && held.len() * DISCOVER_BODY_MAX <= 1024 * 1024, "{}", held.len());
+    assert_eq!(refused, Some((429, "too_many_requests".to_owned())), "{} bodies were waited for", uploads.len());
+    assert!(!uploads.is_empty() && uploads.len() * DISCOVER_BODY_MAX <= 1024 * 1024, "{}", uploads.len());
     // A small body uses none of the budget, so heartbeats continue.
     let beat = request("POST", &format!("/api/nodes/{ID}/heartbeat"), &[], "{}");
     assert_eq!(site.send(&beat).code(), "invalid_body");
     // The operator's socket has its own share too.
     let mut orders = Vec::new();
-    let refused = (0..64).find_map(|_| match waited_for_on(site.operator(), "/api/host/orders", BODY_MAX) {
+    let refused = (0..64).find_map(|_| match begin_upload_on(site.operator(), "/api/host/orders", BODY_MAX) {
         Ok(stream) => {
             orders.push(stream);
             None
@@ -99,14 +99,14 @@ fn bodies_in_flight_of_one_stranger_are_bounded_in_bytes() {
     assert_eq!(refused, Some((429, "too_many_requests".to_owned())), "{} orders were waited for", orders.len());
     drop(orders);
     // Released bytes are available again.
-    held.clear();
-    crate::slow::wait_until("room for a body", || waited_for(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok());
+    uploads.clear();
+    crate::slow::wait_until("room for a body", || begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok());
 }
 
 // spec: HT-212
 #[test]
-fn what_the_http_library_refuses_has_our_shape_a_line_and_a_count() {
-    let site = Site::with(METRICS, Timeouts::default());
+fn hyper_refusals_use_our_format_and_are_counted() {
+    let site = Site::with_settings(METRICS, Timeouts::default());
     let many: Vec<(String, String)> = (0..150).map(|n| (format!("X-{n}"), "a".to_owned())).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let path = format!("/api/nodes/{ID}/challenge");
@@ -125,10 +125,14 @@ fn what_the_http_library_refuses_has_our_shape_a_line_and_a_count() {
         {
             assert_eq!(answer.header(name), Some(value), "{shown:?}");
         }
-        assert!(closed(&mut stream), "{shown:?}");
+        assert!(is_closed(&mut stream), "{shown:?}");
     }
     let page = get(&site, "/metrics").body;
     for (code, count) in [("headers_too_large", 1.0), ("invalid_request", 3.0)] {
-        assert_eq!(value(&page, &format!("lucia_controller_refusals_total{{code=\"{code}\"}}")), Some(count), "{page}");
+        assert_eq!(
+            series_value(&page, &format!("lucia_controller_refusals_total{{code=\"{code}\"}}")),
+            Some(count),
+            "{page}"
+        );
     }
 }

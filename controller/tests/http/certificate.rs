@@ -7,7 +7,7 @@ use lucia_people::host_api::StatusView;
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::enrollment::{EndpointAnswer, EndpointRequest};
-use lucia_proto::pki::csr::endpoint_check;
+use lucia_proto::pki::csr::check_endpoint;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::test_support::key;
 
@@ -15,11 +15,11 @@ use crate::site::{NAME, Site};
 use crate::slow::wait_until;
 
 /// The worker's answer: a certificate for the request's key, expiring in `year`.
-fn answer(site: &Site, year: i32) -> Vec<u8> {
+fn worker_answer(site: &Site, year: i32) -> Vec<u8> {
     let bytes = std::fs::read(site.file("nodes/enrollment-requests/endpoint.json")).unwrap();
     let request = EndpointRequest::from_bytes(&bytes).unwrap();
     let names = EndpointNames::new(vec![EndpointName::parse(NAME).unwrap()]).unwrap();
-    endpoint_check(request.csr_pem.as_str(), &names).unwrap();
+    check_endpoint(request.csr_pem.as_str(), &names).unwrap();
     let mut csr = rcgen::CertificateSigningRequestParams::from_pem(request.csr_pem.as_str()).unwrap();
     csr.params.not_after = rcgen::date_time_ymd(year, 1, 1);
     let issuing = rcgen::KeyPair::from_pem(&key(202).to_pem().unwrap()).unwrap();
@@ -37,38 +37,41 @@ fn answer(site: &Site, year: i32) -> Vec<u8> {
 }
 
 fn expires(site: &Site) -> Option<String> {
-    site.order("GET", "/api/host/status", "").read::<StatusView>().certificate_expires_at.map(|at| at.to_string())
+    site.operator_call("GET", "/api/host/status", "")
+        .read::<StatusView>()
+        .certificate_expires_at
+        .map(|at| at.to_string())
 }
 
 // spec: HT-23
 #[test]
-fn it_comes_from_the_worker_and_each_new_one_is_served_at_once() {
+fn worker_certificates_are_served_immediately() {
     let site = Site::uncertified();
     assert_eq!(expires(&site), None);
     let request = site.file("nodes/enrollment-requests/endpoint.json");
     wait_until("the request", || request.exists());
-    let asked = std::fs::read(&request).unwrap();
-    site.put("nodes/enrollment-responses/endpoint.json", &answer(&site, 2090));
+    let original = std::fs::read(&request).unwrap();
+    site.put_file("nodes/enrollment-responses/endpoint.json", &worker_answer(&site, 2090));
     wait_until("the first certificate", || expires(&site).as_deref() == Some("2090-01-01T00:00:00Z"));
-    wait_until("a handshake with it", || site.presented().is_some());
-    let first = site.presented().unwrap();
-    site.put("nodes/enrollment-responses/endpoint.json", &answer(&site, 2091));
-    wait_until("the second certificate", || site.presented().is_some_and(|now| now != first));
+    wait_until("a handshake with it", || site.served_certificate().is_some());
+    let first = site.served_certificate().unwrap();
+    site.put_file("nodes/enrollment-responses/endpoint.json", &worker_answer(&site, 2091));
+    wait_until("the second certificate", || site.served_certificate().is_some_and(|now| now != first));
     assert_eq!(expires(&site).as_deref(), Some("2091-01-01T00:00:00Z"));
     // An older answer, and one for another key, change nothing.
-    let second = site.presented();
-    site.put("nodes/enrollment-responses/endpoint.json", &answer(&site, 2089));
+    let second = site.served_certificate();
+    site.put_file("nodes/enrollment-responses/endpoint.json", &worker_answer(&site, 2089));
     let mode = std::fs::metadata(site.file("tls/endpoint.pem")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    assert_eq!(site.presented(), second);
-    assert_eq!(std::fs::read(&request).unwrap(), asked, "the request stays the same bytes");
+    assert_eq!(site.served_certificate(), second);
+    assert_eq!(std::fs::read(&request).unwrap(), original, "the request stays the same bytes");
 }
 
 // spec: HT-24
 #[test]
-fn a_certificate_put_in_place_is_served_and_an_expired_one_stops_nothing() {
-    let site = Site::with("", Timeouts::default());
-    let first = site.presented();
+fn manual_certificate_is_served_even_when_expired() {
+    let site = Site::with_settings("", Timeouts::default());
+    let first = site.served_certificate();
     let pair = rcgen::KeyPair::from_pem(&key(210).to_pem().unwrap()).unwrap();
     let mut params = rcgen::CertificateParams::new([NAME.to_owned()]).unwrap();
     params.not_before = rcgen::date_time_ymd(2001, 1, 1);
@@ -82,8 +85,8 @@ fn a_certificate_put_in_place_is_served_and_an_expired_one_stops_nothing() {
     };
     put(&expired);
     wait_until("the expired one", || expires(&site).as_deref() == Some("2002-01-01T00:00:00Z"));
-    assert_ne!(site.presented(), first);
+    assert_ne!(site.served_certificate(), first);
     put("not a certificate");
-    assert_eq!(site.order("GET", "/api/host/nodes", "").status, 200);
-    assert!(site.presented().is_some(), "the former one goes on");
+    assert_eq!(site.operator_call("GET", "/api/host/nodes", "").status, 200);
+    assert!(site.served_certificate().is_some(), "the former one goes on");
 }

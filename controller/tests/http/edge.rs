@@ -8,26 +8,26 @@ use lucia_proto::base::limits::{BODY_MAX, DISCOVER_BODY_MAX};
 use lucia_proto::calls::Endpoint;
 
 use crate::machine::Machine;
-use crate::site::{NAME, Site, answer, closed, exchange, request};
+use crate::site::{NAME, Site, exchange, is_closed, read_response, request};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// A request that must be refused with `status`, and end its connection.
 #[track_caller]
-fn refused(site: &Site, bytes: &[u8], status: u16) {
+fn assert_refused(site: &Site, bytes: &[u8], status: u16) {
     let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
     let before = site.journal();
     let mut stream = site.tls();
     let answer = exchange(&mut stream, bytes).unwrap_or_else(|| panic!("no answer to {shown:?}"));
     assert_eq!(answer.status, status, "{shown:?} {answer:?}");
-    assert!(closed(&mut stream), "{shown:?} leaves its connection open");
+    assert!(is_closed(&mut stream), "{shown:?} leaves its connection open");
     assert_eq!(site.journal(), before, "{shown:?}");
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200, "{shown:?}");
 }
 
 // spec: HT-3
 #[test]
-fn h_3_to_h_5_a_head_with_two_readings_is_refused() {
+fn h_3_to_h_5_ambiguous_head_is_refused() {
     let site = Site::new();
     let path = format!("/api/nodes/{ID}/heartbeat");
     for headers in [
@@ -49,7 +49,7 @@ fn h_3_to_h_5_a_head_with_two_readings_is_refused() {
         "Host: c\r\nX: a\0b\r\nContent-Length: 2\r\n",
         "Host: c\r\nX: \u{e9}\r\nContent-Length: 2\r\n",
     ] {
-        refused(
+        assert_refused(
             &site,
             format!("POST {path} HTTP/1.1\r\nContent-Type: application/json\r\n{headers}\r\n{{}}").as_bytes(),
             400,
@@ -63,16 +63,16 @@ fn h_3_to_h_5_a_head_with_two_readings_is_refused() {
         "OPTIONS * HTTP/1.1".to_owned(),
     ] {
         let status = if line.starts_with("OPTIONS") { 404 } else { 400 };
-        refused(&site, format!("{line}\r\nHost: {NAME}\r\n\r\n").as_bytes(), status);
+        assert_refused(&site, format!("{line}\r\nHost: {NAME}\r\n\r\n").as_bytes(), status);
     }
 }
 
 // spec: HT-12
 #[test]
-fn h_6_and_h_7_a_body_is_capped_before_it_is_read_and_never_unpacked() {
+fn h_6_h_7_body_is_capped_never_decompressed() {
     let site = Site::new();
     // While the window is closed, the body of a first contact is never read.
-    site.order("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
+    site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
     let json = ("Content-Type", "application/json");
     for (path, max) in [
         (format!("/api/nodes/{ID}/heartbeat"), BODY_MAX),
@@ -81,20 +81,20 @@ fn h_6_and_h_7_a_body_is_capped_before_it_is_read_and_never_unpacked() {
     ] {
         // Refused on its length alone, before any of it is sent.
         let length = (max + 1).to_string();
-        refused(&site, &request("POST", &path, &[json, ("Content-Length", &length)], ""), 413);
+        assert_refused(&site, &request("POST", &path, &[json, ("Content-Length", &length)], ""), 413);
         // An endless chunked body is refused when it passes the limit.
         let mut endless = request("POST", &path, &[json, ("Transfer-Encoding", "chunked")], "");
         let chunk = format!("1000\r\n{}\r\n", "a".repeat(0x1000));
         (0..max / 0x1000 + 1).for_each(|_| endless.extend_from_slice(chunk.as_bytes()));
-        refused(&site, &endless, 413);
+        assert_refused(&site, &endless, 413);
     }
     let path = format!("/api/nodes/{ID}/heartbeat");
-    refused(&site, &request("POST", &path, &[("Content-Encoding", "gzip")], "{}"), 415);
-    refused(&site, &request("POST", &path, &[("Content-Type", "text/plain"), ("Content-Length", "2")], ""), 415);
-    refused(&site, &request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "{}"), 413);
+    assert_refused(&site, &request("POST", &path, &[("Content-Encoding", "gzip")], "{}"), 415);
+    assert_refused(&site, &request("POST", &path, &[("Content-Type", "text/plain"), ("Content-Length", "2")], ""), 415);
+    assert_refused(&site, &request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "{}"), 413);
     let many: Vec<(String, String)> = (0..150).map(|n| (format!("X-{n}"), "a".to_owned())).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    refused(&site, &request("GET", &format!("/api/nodes/{ID}/challenge"), &many, ""), 431);
+    assert_refused(&site, &request("GET", &format!("/api/nodes/{ID}/challenge"), &many, ""), 431);
     // Past the limit the server does not wait for the end: we get hyper's answer, or a reset while still sending.
     let mut stream = site.tls();
     let long = request("GET", "/", &[("X", &"a".repeat(500_000))], "");
@@ -103,7 +103,7 @@ fn h_6_and_h_7_a_body_is_capped_before_it_is_read_and_never_unpacked() {
 
 // spec: HT-10
 #[test]
-fn h_8_another_spelling_of_a_path_is_like_one_that_never_was() {
+fn h_8_alternative_path_spelling_looks_unknown() {
     let site = Site::new();
     let unknown = site.send(&request("GET", "/api/nodes/nothing", &[], ""));
     assert_eq!((unknown.status, unknown.code().as_str()), (404, "not_found"));
@@ -117,7 +117,7 @@ fn h_8_another_spelling_of_a_path_is_like_one_that_never_was() {
         format!("/api/nodes/{ID}/challenge?token=x"),
         format!("/api/nodes/{ID}/challenge?"),
     ] {
-        refused(&site, &request("GET", &path, &[], ""), 404);
+        assert_refused(&site, &request("GET", &path, &[], ""), 404);
         let answer = site.send(&request("GET", &path, &[], ""));
         assert_eq!(answer.body, unknown.body, "{path}");
     }
@@ -127,13 +127,14 @@ fn h_8_another_spelling_of_a_path_is_like_one_that_never_was() {
 
 // spec: HT-9
 #[test]
-fn h_9_a_forwarded_address_counts_only_from_a_listed_proxy() {
+fn h_9_forwarded_address_needs_a_trusted_proxy() {
     // The challenge is bound to the requesting address, so an accepted proof shows which address was used.
     let forwarded = |site: &Site, asks: &str, answers: &str| {
         let machine = Machine::new(1);
         let path = Endpoint::NodeChallenge.path_for(machine.id());
         let challenge = site.send(&request("GET", &path, &[("X-Forwarded-For", asks)], "")).read();
-        let proof = lucia_proto::node::report::Proof::sign(&machine.beat(), &challenge, &machine.node.key).unwrap();
+        let proof =
+            lucia_proto::node::report::Proof::sign(&machine.heartbeat_report(), &challenge, &machine.node.key).unwrap();
         let call = lucia_proto::node::report::NodeCall { certificate_pem: String::new(), proof };
         let body = lucia_proto::base::json::to_string(&call).unwrap();
         let path = Endpoint::Heartbeat.path_for(machine.id());
@@ -141,7 +142,7 @@ fn h_9_a_forwarded_address_counts_only_from_a_listed_proxy() {
     };
     let direct = Site::new();
     assert_eq!(forwarded(&direct, "10.1.1.1", "10.2.2.2"), "node_identity_invalid", "the peer's own address is used");
-    let proxied = Site::with("trusted-proxies = [\"127.0.0.1\"]\n", Timeouts::default());
+    let proxied = Site::with_settings("trusted-proxies = [\"127.0.0.1\"]\n", Timeouts::default());
     assert_eq!(forwarded(&proxied, "10.1.1.1", "10.1.1.1"), "node_identity_invalid");
     assert_eq!(forwarded(&proxied, "10.1.1.1", "10.2.2.2"), "challenge_refused");
     assert_eq!(forwarded(&proxied, "10.9.9.9, 10.1.1.1", "10.1.1.1"), "node_identity_invalid", "from the right");
@@ -155,7 +156,7 @@ fn h_9_a_forwarded_address_counts_only_from_a_listed_proxy() {
 
 // spec: HT-15
 #[test]
-fn h_10_tls_is_1_2_or_1_3_for_our_name_and_http_1_1_alone() {
+fn h_10_requires_modern_tls_our_name_and_http1() {
     let site = Site::new();
     assert_eq!(site.tls().protocol().as_deref(), Some(&b"http/1.1"[..]));
     assert!(site.dial("elsewhere.test").is_err(), "another name gets an alert");
@@ -165,45 +166,45 @@ fn h_10_tls_is_1_2_or_1_3_for_our_name_and_http_1_1_alone() {
         let length = u8::try_from(hello.len()).unwrap();
         let message = [&[1, 0, 0, length][..], &hello].concat();
         let record = [&[22, 3, 1, 0, length + 4][..], &message].concat();
-        let mut stream = site.plain().unwrap();
+        let mut stream = site.connect_plain().unwrap();
         stream.write_all(&record).unwrap();
-        let mut said = Vec::new();
-        let _ = stream.read_to_end(&mut said);
-        assert_eq!(said.first(), Some(&21), "an alert, not {said:?}");
+        let mut received = Vec::new();
+        let _ = stream.read_to_end(&mut received);
+        assert_eq!(received.first(), Some(&21), "an alert, not {received:?}");
     }
-    let mut plain = site.plain().unwrap();
+    let mut plain = site.connect_plain().unwrap();
     plain.write_all(&request("GET", "/", &[], "")).unwrap();
-    assert!(answer(&mut plain_end(plain)).is_none(), "plain HTTP gets no HTTP");
+    assert!(read_response(&mut read_raw_reply(plain)).is_none(), "plain HTTP gets no HTTP");
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200);
 }
 
 /// Returns a TLS listener's reply to plain text, which must not look like HTTP.
-fn plain_end(mut stream: TcpStream) -> std::io::Cursor<Vec<u8>> {
-    let mut said = Vec::new();
-    let _ = stream.read_to_end(&mut said);
-    std::io::Cursor::new(said)
+fn read_raw_reply(mut stream: TcpStream) -> std::io::Cursor<Vec<u8>> {
+    let mut received = Vec::new();
+    let _ = stream.read_to_end(&mut received);
+    std::io::Cursor::new(received)
 }
 
 // spec: HT-8
 #[test]
 fn h_2_one_source_has_its_own_limit() {
-    let site = Site::with("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
-    let mut held: Vec<_> = (0..4).map(|_| site.tls()).collect();
+    let site = Site::with_settings("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
+    let mut streams: Vec<_> = (0..4).map(|_| site.tls()).collect();
     for _ in 0..8 {
         assert!(site.dial(NAME).is_err(), "a fifth is turned away before the handshake");
     }
     let path = format!("/api/nodes/{ID}/challenge");
-    for stream in &mut held {
+    for stream in &mut streams {
         assert_eq!(exchange(stream, &request("GET", &path, &[], "")).unwrap().status, 200);
     }
-    drop(held);
+    drop(streams);
     crate::slow::wait_until("a place is free again", || site.dial(NAME).is_ok());
 }
 
 // spec: HT-223
 #[test]
-fn calls_of_one_source_beyond_its_rate_are_refused_before_their_body_is_read() {
-    let site = Site::with("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
+fn rate_limited_calls_are_refused_before_the_body() {
+    let site = Site::with_settings("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
     let mut statuses = Vec::new();
     let mut last = None;
     // A burst of sixteen, including the connection itself. The rate refills a few more meanwhile.
@@ -220,18 +221,18 @@ fn calls_of_one_source_beyond_its_rate_are_refused_before_their_body_is_read() {
     assert!(statuses.len() >= 16, "{statuses:?}");
     assert_eq!(last.code(), "too_many_requests");
     assert_eq!((last.header("retry-after"), last.header("connection")), (Some("1"), Some("close")));
-    assert!(closed(&mut stream));
+    assert!(is_closed(&mut stream));
 }
 
 // spec: HT-7
 #[test]
-fn a_request_sent_ahead_of_its_turn_is_not_read() {
+fn pipelined_request_is_not_read() {
     let site = Site::new();
     let one = request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "");
     let mut stream = site.tls();
     let first = exchange(&mut stream, &[one.clone(), one.clone()].concat()).unwrap();
     assert_eq!((first.status, first.header("connection")), (200, Some("close")));
-    assert!(closed(&mut stream));
+    assert!(is_closed(&mut stream));
     // A node makes its calls one after another, over one connection.
     let mut stream = site.tls();
     for _ in 0..3 {

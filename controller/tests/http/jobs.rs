@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::jobs::{AskForm, AskView, NodeStage, ProgressView};
+use lucia_people::jobs::{NodeStage, ProgressView, QueryForm, QueryView};
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
@@ -16,10 +16,10 @@ use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::machine::{Machine, next};
-use crate::owners::{call, publish, token, with_token};
-use crate::read_only::started;
-use crate::site::{RawResponse, Site, Tls, answer, exchange, request};
+use crate::machine::{Machine, next_challenge};
+use crate::owners::{call, publish_roster, token, with_token};
+use crate::read_only::start_session;
+use crate::site::{RawResponse, Site, Tls, exchange, read_response, request};
 use crate::slow::wait_until;
 
 /// `uptime`, the script of the sample order, and `secret`, both in base64.
@@ -48,17 +48,17 @@ pub(crate) fn results(site: &Site, node: &Machine, results: &[Value], answers: &
 }
 
 fn fleet() -> (Site, OrderWorld, Machine) {
-    let site = Site::with("metrics = { listen = \"127.0.0.1:0\" }\n", Default::default());
+    let site = Site::with_settings("metrics = { listen = \"127.0.0.1:0\" }\n", Default::default());
     let (world, node) = (OrderWorld::new(site.at), Machine::managed(&site, 7));
-    publish(&site, &world);
-    let mut fields = (*node.beat()).clone();
+    publish_roster(&site, &world);
+    let mut fields = (*node.heartbeat_report()).clone();
     (fields.start_id, fields.features) = (Some(start()), features());
     let proof = node.sign(&site, &Heartbeat::try_from(fields).unwrap());
     assert_eq!(node.node_call(&site, Endpoint::Heartbeat, proof).status, 200);
     (site, world, node)
 }
 
-fn until_held(site: &Site, count: usize) {
+fn wait_for_long_polls(site: &Site, count: usize) {
     wait_until("the number of held calls", || {
         let mut stream = std::net::TcpStream::connect(site.metrics.unwrap()).unwrap();
         let page = exchange(&mut stream, b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
@@ -66,19 +66,19 @@ fn until_held(site: &Site, count: usize) {
     });
 }
 
-fn hold(site: &Site, node: &Machine) -> Tls {
+fn open_long_poll(site: &Site, node: &Machine) -> Tls {
     let mut stream = site.tls();
     stream.write_all(&requests(site, node, &[])).unwrap();
-    until_held(site, 1);
+    wait_for_long_polls(site, 1);
     stream
 }
 
 fn sign(site: &Site, world: &OrderWorld, kind: OrderKind) -> OrderId {
     let draft = world.draft(kind, |_| ());
-    let order = OrderId::of(&draft.intent_json);
-    assert_eq!(site.order("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
+    let order = OrderId::from_head_json(&draft.head_json);
+    assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
     let signature = json!(world.alice.sign(&draft)).to_string();
-    assert_eq!(site.order("POST", &PeopleCall::Sign.path_for(&order.code()), &signature).status, 200);
+    assert_eq!(site.operator_call("POST", &PeopleCall::Sign.path_for(&order.code()), &signature).status, 200);
     order
 }
 
@@ -86,7 +86,7 @@ fn output() -> Value {
     json!({"head": OUTPUT, "omittedBytes": 0, "tail": ""})
 }
 
-fn end(site: &Site, node: &Machine, order: OrderId) {
+fn report_job_done(site: &Site, node: &Machine, order: OrderId) {
     let summary = json!({"end": "done", "exitCode": 0, "endedAt": site.now()});
     assert_eq!(
         results(site, node, &[json!({"order": order, "summary": summary, "output": output()})], &[]).status,
@@ -96,51 +96,51 @@ fn end(site: &Site, node: &Machine, order: OrderId) {
 
 // spec: RQ-1, RQ-7, RQ-17
 #[test]
-fn a_script_is_followed_from_its_signature_to_its_end() {
+fn script_progress_is_tracked_from_signature_to_end() {
     let (site, world, node) = fleet();
-    let mut waiting = hold(&site, &node);
+    let mut waiting = open_long_poll(&site, &node);
     let order = sign(&site, &world, OrderKind::Exec);
-    let woken = answer(&mut waiting).unwrap();
+    let woken = read_response(&mut waiting).unwrap();
     assert!(woken.read::<RequestsReply>().wake);
-    next(&woken);
+    next_challenge(&woken);
     let path = PeopleCall::Progress.path_for(&order.code());
     let stage_after = |event: &mut dyn FnMut()| {
-        let (seen, mut person) = (site.order("GET", &path, "").read::<ProgressView>().version, site.operator());
+        let (seen, mut person) = (site.operator_call("GET", &path, "").read::<ProgressView>().version, site.operator());
         person.write_all(&request("GET", &format!("{path}?after={seen}&wait=25"), &[], "")).unwrap();
         event();
-        answer(&mut person).unwrap().read::<ProgressView>().nodes[0].stage
+        read_response(&mut person).unwrap().read::<ProgressView>().nodes[0].stage
     };
     assert_eq!(stage_after(&mut || waiting.write_all(&requests(&site, &node, &[order])).unwrap()), NodeStage::Running);
 
-    let (mut person, form) = (site.operator(), json!(AskForm::exec_status(&order)).to_string());
+    let (mut person, form) = (site.operator(), json!(QueryForm::exec_status(&order)).to_string());
     person.write_all(&request("POST", &PeopleCall::Ask.path_for(node.id()), &[], &form)).unwrap();
-    let asked: RequestsReply = answer(&mut waiting).unwrap().read();
+    let reply: RequestsReply = read_response(&mut waiting).unwrap().read();
     let body = json!({"state": "running", "output": output()}).to_string();
-    assert_eq!(results(&site, &node, &[], &[json!({"id": asked.asks[0].id, "body": body})]).status, 200);
-    assert_eq!(answer(&mut person).unwrap().read::<AskView>().exec_status.unwrap().output.shown(), "secret");
+    assert_eq!(results(&site, &node, &[], &[json!({"id": reply.asks[0].id, "body": body})]).status, 200);
+    assert_eq!(read_response(&mut person).unwrap().read::<QueryView>().exec_status.unwrap().output.escaped(), "secret");
 
-    assert_eq!(stage_after(&mut || end(&site, &node, order)), NodeStage::Ended);
+    assert_eq!(stage_after(&mut || report_job_done(&site, &node, order)), NodeStage::Ended);
 }
 
 // spec: RQ-2
 #[test]
-fn a_held_call_ends_when_its_node_hangs_up_or_the_controller_stops() {
+fn long_poll_ends_on_disconnect_or_stop() {
     let (site, _, node) = fleet();
-    drop(hold(&site, &node));
-    until_held(&site, 0);
-    let mut waiting = hold(&site, &node);
-    site.stopping();
-    assert_eq!(answer(&mut waiting).unwrap().read::<RequestsReply>(), RequestsReply::default());
+    drop(open_long_poll(&site, &node));
+    wait_for_long_polls(&site, 0);
+    let mut waiting = open_long_poll(&site, &node);
+    site.request_stop();
+    assert_eq!(read_response(&mut waiting).unwrap().read::<RequestsReply>(), RequestsReply::default());
 }
 
 // spec: RQ-20, OW-751
 #[test]
-fn no_call_shows_a_script_or_its_output_to_a_viewer_or_a_token() {
+fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     let (site, world, node) = fleet();
     let (order, token) = (sign(&site, &world, OrderKind::Exec), token(&site, &world));
-    end(&site, &node, order);
+    report_job_done(&site, &node, order);
     let form = json!({"name": "saved", "interpreter": "sh", "script": SCRIPT}).to_string();
-    assert_eq!(site.order("POST", PeopleCall::SaveScript.path(), &form).status, 200);
+    assert_eq!(site.operator_call("POST", PeopleCall::SaveScript.path(), &form).status, 200);
     let shows =
         |answer: RawResponse| [SCRIPT, OUTPUT, "uptime\\", "secret\""].iter().any(|text| answer.body.contains(text));
     let [without_logs, with_logs, of_viewer] = [
@@ -148,9 +148,9 @@ fn no_call_shows_a_script_or_its_output_to_a_viewer_or_a_token() {
         (&world.bob, 91, ReadScope::WithLogs),
         (&world.victor, 92, ReadScope::WithLogs),
     ]
-    .map(|(who, number, scope)| started(&site, who, number, scope));
+    .map(|(who, number, scope)| start_session(&site, who, number, scope));
     let (mut shown, mut shown_with_logs) = (Vec::new(), Vec::new());
-    for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.person().is_some()) {
+    for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.member_access().is_some()) {
         let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", order.code().as_str());
         let path = path.replace("{name}", "saved");
         for path in [&path, &path.replace("/orders", "/intents")] {

@@ -7,10 +7,10 @@ use crate::site::{Site, request};
 
 // spec: HT-20
 #[test]
-fn group_j_is_refused_in_the_envelope_of_every_call() {
+fn group_j_is_refused_in_every_envelope() {
     let site = Site::new();
     // While the window is closed, the body of a first contact is not read.
-    site.order("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
+    site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
     let machine = Machine::new(1);
     let before = site.journal();
     let deep = format!(r#"{{"proof":{}{}}}"#, "[".repeat(100_000 / 8), "]".repeat(100_000 / 8));
@@ -60,7 +60,7 @@ fn group_j_is_refused_in_the_envelope_of_every_call() {
         ("/api/host/onboarding/window", r#"{"minutes":5,"minutes":5}"#),
         ("/api/host/onboarding/window", "[5]"),
     ] {
-        assert_eq!(site.order("POST", path, body).status, 400, "{body}");
+        assert_eq!(site.operator_call("POST", path, body).status, 400, "{body}");
     }
     assert_eq!(site.journal(), before);
 }

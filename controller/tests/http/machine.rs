@@ -15,10 +15,10 @@ use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::first_contact::{Discovered, Grant};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{
-    DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, PROOF_HEADER, Progress,
-    Proof, Purpose, Question, Report,
+    BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, NodeCall, PROOF_HEADER,
+    Progress, Proof, Purpose, Report,
 };
 use lucia_proto::test_support::TestNode;
 
@@ -45,15 +45,15 @@ impl Machine {
     pub(crate) fn named(site: &Site, number: u8, name: &str) -> Self {
         let mut machine = Self::new(number);
         machine.node.hostname = name.parse().unwrap();
-        assert_eq!(site.order("POST", "/api/host/onboarding/window", r#"{"minutes":60}"#).status, 200);
+        assert_eq!(site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":60}"#).status, 200);
         let _: Discovered = machine.discover(site).read();
         let form = format!(r#"{{"hostname":"{}","diskId":"disk0","confirmation":"ERASE"}}"#, machine.node.hostname);
-        assert_eq!(site.order("POST", &PeopleCall::Approve.path_for(machine.id()), &form).status, 200);
+        assert_eq!(site.operator_call("POST", &PeopleCall::Approve.path_for(machine.id()), &form).status, 200);
         let grant: Grant = machine.grant(site).read();
         machine.node.task_id = grant.task_id;
-        assert_eq!(machine.progress(site, DevicePhase::Installing).status, 200);
-        assert_eq!(machine.progress(site, DevicePhase::AwaitingEnrollment).status, 200);
-        site.worker_is_there();
+        assert_eq!(machine.progress(site, MachinePhase::Installing).status, 200);
+        assert_eq!(machine.progress(site, MachinePhase::AwaitingEnrollment).status, 200);
+        site.write_worker_status();
         assert_eq!(machine.enroll(site).status, 202);
         machine.worker_answers(site);
         let answer = machine.enroll(site);
@@ -87,7 +87,7 @@ impl Machine {
             checked_at: site.now(),
             answer: Some(site.ca.sign_answer(&site.ca.answer(&self.node, site.now()))),
         };
-        site.put(&format!("nodes/enrollment-responses/{}.json", self.id()), &file.to_bytes().unwrap());
+        site.put_file(&format!("nodes/enrollment-responses/{}.json", self.id()), &file.to_bytes().unwrap());
     }
 
     pub(crate) fn challenge(&self, site: &Site) -> Challenge {
@@ -116,13 +116,13 @@ impl Machine {
     }
 
     pub(crate) fn question(&self, site: &Site, endpoint: Endpoint, purpose: Purpose) -> RawResponse {
-        let proof = self.sign(site, &Question { node_id: self.id().clone(), purpose });
+        let proof = self.sign(site, &BareReport { node_id: self.id().clone(), purpose });
         let header = HeaderProof { certificate_pem: None, proof }.to_header();
         site.send(&request("GET", &endpoint.path_for(self.id()), &[(PROOF_HEADER, &header)], ""))
     }
 
-    fn device_call<T: Report>(&self, site: &Site, endpoint: Endpoint, report: &T) -> RawResponse {
-        let call = DeviceCall { proof: self.sign(site, report) };
+    fn machine_call<T: Report>(&self, site: &Site, endpoint: Endpoint, report: &T) -> RawResponse {
+        let call = MachineCall { proof: self.sign(site, report) };
         site.send(&request("POST", &endpoint.path_for(self.id()), &[], &json::to_string(&call).unwrap()))
     }
 
@@ -134,12 +134,12 @@ impl Machine {
             inventory_revision: 1,
             disk_id: Some("disk0".parse().unwrap()),
         };
-        self.device_call(site, Endpoint::Grant, &report)
+        self.machine_call(site, Endpoint::Grant, &report)
     }
 
-    pub(crate) fn progress(&self, site: &Site, phase: DevicePhase) -> RawResponse {
+    pub(crate) fn progress(&self, site: &Site, phase: MachinePhase) -> RawResponse {
         let (node_id, purpose) = (self.id().clone(), Purpose::Progress);
-        self.device_call(site, Endpoint::Progress, &Progress { node_id, purpose, phase, message: "on".to_owned() })
+        self.machine_call(site, Endpoint::Progress, &Progress { node_id, purpose, phase, message: "on".to_owned() })
     }
 
     pub(crate) fn enroll_request(&self, purpose: Purpose) -> EnrollRequest {
@@ -148,7 +148,7 @@ impl Machine {
     }
 
     pub(crate) fn enroll(&self, site: &Site) -> RawResponse {
-        self.device_call(site, Endpoint::Enroll, &self.enroll_request(Purpose::Enroll))
+        self.machine_call(site, Endpoint::Enroll, &self.enroll_request(Purpose::Enroll))
     }
 
     pub(crate) fn renew(&self, site: &Site) -> RawResponse {
@@ -156,11 +156,11 @@ impl Machine {
     }
 
     pub(crate) fn leave(&self, site: &Site) -> RawResponse {
-        let report = Question { node_id: self.id().clone(), purpose: Purpose::Leave };
+        let report = BareReport { node_id: self.id().clone(), purpose: Purpose::Leave };
         self.node_call(site, Endpoint::Leave, self.sign(site, &report))
     }
 
-    pub(crate) fn beat(&self) -> Heartbeat {
+    pub(crate) fn heartbeat_report(&self) -> Heartbeat {
         let text = format!(
             r#"{{"nodeId":"{}","purpose":"heartbeat","hostname":"{}","osVersion":"Debian GNU/Linux 13","uptimeSeconds":60,
             "loadAverage":0.5,"memoryTotalBytes":1024,"memoryAvailableBytes":512}}"#,
@@ -180,12 +180,12 @@ impl Machine {
     }
 
     pub(crate) fn heartbeat(&self, site: &Site) -> RawResponse {
-        self.node_call(site, Endpoint::Heartbeat, self.sign(site, &self.beat()))
+        self.node_call(site, Endpoint::Heartbeat, self.sign(site, &self.heartbeat_report()))
     }
 }
 
 /// The challenge that came with an answer.
-pub(crate) fn next(answer: &RawResponse) -> NextChallenge {
+pub(crate) fn next_challenge(answer: &RawResponse) -> NextChallenge {
     NextChallenge::from_header(answer.header("lucia-challenge").expect("a next challenge")).unwrap()
 }
 

@@ -4,23 +4,23 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use lucia_people::audit::{AuditActor, AuditVia};
-use lucia_people::calls::{CallerView, PeopleCall, Who};
+use lucia_people::calls::{Access, CallerView, PeopleCall};
 use lucia_people::owner_api::RosterView;
-use lucia_people::token::{TokenMade, TokenScope, TokensView};
+use lucia_people::token::{CreatedToken, TokenScope, TokensView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::OWNER_PROOF_HEADER_MAX;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::Challenge;
-use lucia_proto::node::phase::DevicePhase;
-use lucia_proto::node::report::{HeaderProof, PROOF_HEADER, Purpose, Question};
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::report::{BareReport, HeaderProof, PROOF_HEADER, Purpose};
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, TestOwner};
 
-use crate::machine::{Machine, next};
+use crate::machine::{Machine, next_challenge};
 use crate::site::{RawResponse, Site, exchange, request};
 use crate::slow::wait_until;
 
@@ -28,20 +28,20 @@ use crate::slow::wait_until;
 const EVERYONE: &str = include_str!("owners.txt");
 
 /// A site whose worker published a roster: alice and bob are owners, and victor is a viewer.
-pub(crate) fn owned() -> (Site, OrderWorld) {
+pub(crate) fn site_with_owners() -> (Site, OrderWorld) {
     let site = Site::new();
     let world = OrderWorld::new(site.at);
-    publish(&site, &world);
+    publish_roster(&site, &world);
     (site, world)
 }
 
 /// The worker publishes bundle and roster, and the controller loads them.
-pub(crate) fn publish(site: &Site, world: &OrderWorld) {
+pub(crate) fn publish_roster(site: &Site, world: &OrderWorld) {
     let text = |value: String| value.into_bytes();
-    site.put("nodes/owner-responses/bundle.json", &text(json::to_string(world.bundle.signed()).unwrap()));
-    site.put("nodes/owner-responses/roster.json", &text(json::to_string(world.roster.signed()).unwrap()));
+    site.put_file("nodes/owner-responses/bundle.json", &text(json::to_string(world.bundle.signed()).unwrap()));
+    site.put_file("nodes/owner-responses/roster.json", &text(json::to_string(world.roster.signed()).unwrap()));
     wait_until("the roster", || {
-        let view: RosterView = site.order("GET", PeopleCall::Roster.path(), "").read();
+        let view: RosterView = site.operator_call("GET", PeopleCall::Roster.path(), "").read();
         view.roster.as_ref() == Some(world.roster.signed())
     });
 }
@@ -51,11 +51,11 @@ pub(crate) fn challenge(site: &Site) -> Challenge {
 }
 
 /// What an owner signs for a request.
-pub(crate) fn asked(fleet: Digest, owner: &OwnerId, method: &str, target: &str, body: &str) -> OwnerRequest {
+pub(crate) fn owner_request(fleet: Digest, owner: &OwnerId, method: &str, target: &str, body: &str) -> OwnerRequest {
     OwnerRequest {
         fleet,
         owner: owner.clone(),
-        method: Method::of_word(method).unwrap(),
+        method: Method::from_name(method).unwrap(),
         target: target.parse().unwrap(),
         body_sha256: Digest::of(body.as_bytes()),
     }
@@ -65,9 +65,9 @@ pub(crate) fn asked(fleet: Digest, owner: &OwnerId, method: &str, target: &str, 
 pub(crate) fn call(site: &Site, who: &TestOwner, method: &str, target: &str, body: &str) -> RawResponse {
     let mut answer = None;
     wait_until("an answer that is not about the rate", || {
-        let request = asked(site.ca.root().sha256(), &who.id, method, target, body);
+        let request = owner_request(site.ca.root().sha256(), &who.id, method, target, body);
         let proof = OwnerProof::sign(&request, &challenge(site), &who.key).unwrap();
-        let got = with(site, &proof, method, target, body);
+        let got = send_with_proof(site, &proof, method, target, body);
         let done = got.code() != "too_many_requests";
         answer = Some(got);
         done
@@ -75,14 +75,14 @@ pub(crate) fn call(site: &Site, who: &TestOwner, method: &str, target: &str, bod
     answer.unwrap()
 }
 
-fn with(site: &Site, proof: &OwnerProof, method: &str, target: &str, body: &str) -> RawResponse {
+fn send_with_proof(site: &Site, proof: &OwnerProof, method: &str, target: &str, body: &str) -> RawResponse {
     site.send(&request(method, target, &[(OWNER_PROOF_HEADER, &proof.to_header())], body))
 }
 
 /// Freezes the identity by reporting the node's own start again after its successor.
 pub(crate) fn freeze(site: &Site, node: &Machine) {
     let beat = |start: &str, former: &str| {
-        let mut text = json::to_string(&node.beat()).unwrap();
+        let mut text = json::to_string(&node.heartbeat_report()).unwrap();
         text.pop();
         let text = format!(r#"{text},"startId":"{start}","formerStarts":[{former}]}}"#);
         let report: lucia_proto::node::heartbeat::Heartbeat = json::from_str(&text, 4096, 8).unwrap();
@@ -102,7 +102,7 @@ fn path(base: &str, id: &Machine) -> String {
 
 /// Calls a row that is not for nodes with the node's proof of another call.
 fn as_node(site: &Site, node: &Machine, method: &str, target: &str, body: &str) -> String {
-    let question = Question { node_id: node.id().clone(), purpose: Purpose::DeviceState };
+    let question = BareReport { node_id: node.id().clone(), purpose: Purpose::MachineState };
     let proof = HeaderProof { certificate_pem: None, proof: node.sign(site, &question) }.to_header();
     site.send(&request(method, target, &[(PROOF_HEADER, &proof)], body)).code()
 }
@@ -111,7 +111,7 @@ fn as_node(site: &Site, node: &Machine, method: &str, target: &str, body: &str) 
 pub(crate) fn token(site: &Site, world: &OrderWorld) -> String {
     let scopes: Vec<&str> = TokenScope::ALL.iter().map(|scope| scope.as_str()).collect();
     let form = format!(r#"{{"name":"all","scopes":{scopes:?},"days":1}}"#);
-    let made: TokenMade = call(site, &world.alice, "POST", PeopleCall::MakeToken.path(), &form).read();
+    let made: CreatedToken = call(site, &world.alice, "POST", PeopleCall::MakeToken.path(), &form).read();
     made.secret.reveal().to_owned()
 }
 
@@ -131,15 +131,15 @@ pub(crate) fn with_token(site: &Site, token: &str, method: &str, target: &str, b
 /// Who removed a node is recorded in events and audit, which are separate scopes.
 // spec: CO-98
 #[test]
-fn a_token_for_nodes_hears_of_a_removed_one_only_that_it_is_not_there() {
-    let (site, world) = owned();
+fn node_token_learns_nothing_about_a_removed_node() {
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 7);
     let form = r#"{"name":"one","scopes":["nodes"],"days":7}"#;
-    let made: TokenMade = call(&site, &world.alice, "POST", PeopleCall::MakeToken.path(), form).read();
+    let made: CreatedToken = call(&site, &world.alice, "POST", PeopleCall::MakeToken.path(), form).read();
     let target = path("/api/host/nodes/{id}", &node);
     let look = || with_token(&site, made.secret.reveal(), "GET", &target, "");
     assert_eq!(look().status, 200);
-    assert_eq!(site.order("DELETE", &target, "").status, 200);
+    assert_eq!(site.operator_call("DELETE", &target, "").status, 200);
     let (program, person) = (look(), call(&site, &world.victor, "GET", &target, ""));
     assert_eq!((program.code().as_str(), person.code().as_str()), ("unknown_node", "unknown_node"));
     assert!(person.body.contains("confirm-removals") && !program.body.contains("confirm-removals"));
@@ -149,10 +149,10 @@ fn a_token_for_nodes_hears_of_a_removed_one_only_that_it_is_not_there() {
 
 // spec: OW-21
 #[test]
-fn a_token_looks_and_does_nothing_else() {
-    let (site, world) = owned();
+fn token_is_read_only() {
+    let (site, world) = site_with_owners();
     let form = |scopes: &str| format!(r#"{{"name":"one","scopes":[{scopes}],"days":7}}"#);
-    let made: TokenMade =
+    let made: CreatedToken =
         call(&site, &world.alice, "POST", PeopleCall::MakeToken.path(), &form(r#""events","nodes""#)).read();
     let token = made.secret.reveal();
     assert_eq!(with_token(&site, token, "GET", "/api/host/nodes", "").status, 200);
@@ -182,7 +182,7 @@ fn a_token_looks_and_does_nothing_else() {
     for (who, code) in [(&world.victor, "role_required"), (&world.mallory, "actor_required")] {
         assert_eq!(call(&site, who, "POST", PeopleCall::MakeToken.path(), &form(r#""audit""#)).code(), code);
     }
-    assert_eq!(site.order("POST", PeopleCall::MakeToken.path(), &form(r#""audit""#)).code(), "actor_required");
+    assert_eq!(site.operator_call("POST", PeopleCall::MakeToken.path(), &form(r#""audit""#)).code(), "actor_required");
     let remove = PeopleCall::RemoveToken.path_for(&listed.tokens[0].code);
     assert_eq!(call(&site, &world.alice, "DELETE", &remove, "").status, 200);
     assert_eq!(with_token(&site, token, "GET", "/api/host/nodes", "").body, refused.body);
@@ -191,12 +191,12 @@ fn a_token_looks_and_does_nothing_else() {
 // spec: OW-21
 #[test]
 fn a_token_ends_with_its_last_day() {
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let token = token(&site, &world);
     let look = || with_token(&site, &token, "GET", "/api/host/nodes", "");
-    site.later(Duration::from_secs(86_400 - 60));
+    site.advance_clock(Duration::from_secs(86_400 - 60));
     assert_eq!(look().status, 200);
-    site.later(Duration::from_secs(60));
+    site.advance_clock(Duration::from_secs(60));
     let expired = look();
     let wrong = with_token(&site, &format!("t1.{}", "A".repeat(43)), "GET", "/api/host/nodes", "");
     assert_eq!((expired.code().as_str(), &expired.body), ("actor_required", &wrong.body));
@@ -205,17 +205,17 @@ fn a_token_ends_with_its_last_day() {
 // spec: CO-1, OW-20
 #[test]
 fn every_row_of_both_tables_by_everyone() {
-    let (site, mut world) = owned();
+    let (site, mut world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let frozen = Machine::managed(&site, 2);
     freeze(&site, &frozen);
     let absent = Machine::new(3);
     world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "bob"));
-    publish(&site, &world);
+    publish_roster(&site, &world);
     let token = token(&site, &world);
     let rows = Endpoint::ALL.iter().map(|row| (format!("{row:?}"), row.method(), row.path(), row.body_max(), false));
     let owners = PeopleCall::ALL.iter().map(|row| {
-        (format!("{row:?}"), row.method(), row.path(), row.body_max(), matches!(row.caller(), Who::Person(_)))
+        (format!("{row:?}"), row.method(), row.path(), row.body_max(), matches!(row.caller(), Access::Member(_)))
     });
     let mut table = String::new();
     for (name, method, base, body_max, operators) in rows.chain(owners) {
@@ -224,7 +224,7 @@ fn every_row_of_both_tables_by_everyone() {
         let own = |who: &Machine| match base {
             _ if operators => as_node(&site, who, method, &target, body),
             "/api/nodes/{id}/heartbeat" => who.heartbeat(&site).code(),
-            "/api/boot/devices/{id}/progress" => who.progress(&site, DevicePhase::Installing).code(),
+            "/api/boot/devices/{id}/progress" => who.progress(&site, MachinePhase::Installing).code(),
             _ => site.send(&request(method, &path(base, who), &[], body)).code(),
         };
         let person = |who: &TestOwner| call(&site, who, method, &target, body).code();
@@ -236,7 +236,7 @@ fn every_row_of_both_tables_by_everyone() {
             person(&world.alice),
             person(&world.bob),
             with_token(&site, &token, method, &target, body).code(),
-            site.order(method, &target, body).code(),
+            site.operator_call(method, &target, body).code(),
         ];
         writeln!(table, "{name} | {}", answers.join(" | ")).unwrap();
     }
@@ -245,26 +245,26 @@ fn every_row_of_both_tables_by_everyone() {
 
 // spec: HT-440
 #[test]
-fn a_caller_is_told_who_a_call_was_made_as() {
-    let (site, world) = owned();
+fn me_returns_the_caller_identity() {
+    let (site, world) = site_with_owners();
     let me = |who: &TestOwner| -> CallerView { call(&site, who, "GET", PeopleCall::Me.path(), "").read() };
     let name = |who: &TestOwner| AuditActor::Owner(who.id.clone(), who.name.parse().unwrap());
     let by_key = |who: &TestOwner, role| CallerView { actor: name(who), role: Some(role), via: Some(AuditVia::Key) };
     assert_eq!(me(&world.alice), by_key(&world.alice, Role::Owner));
     assert_eq!(me(&world.victor), by_key(&world.victor, Role::Viewer));
-    let operator: CallerView = site.order("GET", PeopleCall::Me.path(), "").read();
+    let operator: CallerView = site.operator_call("GET", PeopleCall::Me.path(), "").read();
     assert!(matches!(operator, CallerView { actor: AuditActor::Operator(_), role: None, via: None }));
 }
 
 // spec: CO-3
 #[test]
 fn a_proof_is_for_one_request_once() {
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let fleet = site.ca.root().sha256();
     let (target, alice) = ("/api/host/onboarding/window", &world.alice);
     let body = r#"{"minutes":5}"#;
-    let right = asked(fleet, &alice.id, "POST", target, body);
-    let sign = |request: &OwnerRequest, key: &NodeKey| OwnerProof::sign(request, &challenge(&site), key).unwrap();
+    let right = owner_request(fleet, &alice.id, "POST", target, body);
+    let sign = |request: &OwnerRequest, key: &PrivateKey| OwnerProof::sign(request, &challenge(&site), key).unwrap();
     let before = site.journal();
     let same = |change: &dyn Fn(&mut OwnerRequest)| {
         let mut request = right.clone();
@@ -291,7 +291,7 @@ fn a_proof_is_for_one_request_once() {
         ("edited", edited),
         ("no signature", zeros),
     ] {
-        let answer = with(&site, &proof, "POST", target, body);
+        let answer = send_with_proof(&site, &proof, "POST", target, body);
         assert_eq!((answer.status, answer.code().as_str()), (403, "actor_required"), "{name}");
         assert!(answer.header("lucia-challenge").is_some(), "{name}");
         refusals.insert(answer.body);
@@ -301,7 +301,7 @@ fn a_proof_is_for_one_request_once() {
     let machine = Machine::new(9);
     for (name, challenge) in [("a node's", machine.challenge(&site)), ("another start's", challenge(&Site::new()))] {
         let proof = OwnerProof::sign(&right, &challenge, &alice.key).unwrap();
-        assert_eq!(with(&site, &proof, "POST", target, body).code(), "challenge_refused", "{name}");
+        assert_eq!(send_with_proof(&site, &proof, "POST", target, body).code(), "challenge_refused", "{name}");
     }
     for header in ["", "e30=", "!", &"A".repeat(OWNER_PROOF_HEADER_MAX + 4)] {
         let bytes = request("POST", target, &[(OWNER_PROOF_HEADER, header)], body);
@@ -313,20 +313,20 @@ fn a_proof_is_for_one_request_once() {
     assert_eq!(site.journal(), before);
     // The valid proof works once, and each answer carries the next challenge.
     let proof = sign(&right, &alice.key);
-    let answer = with(&site, &proof, "POST", target, body);
+    let answer = send_with_proof(&site, &proof, "POST", target, body);
     assert_eq!(answer.status, 200, "{answer:?}");
     assert_ne!(site.journal(), before);
     assert!(String::from_utf8(site.journal()).unwrap().contains("owner:alice"));
-    assert_eq!(with(&site, &proof, "POST", target, body).code(), "challenge_refused");
+    assert_eq!(send_with_proof(&site, &proof, "POST", target, body).code(), "challenge_refused");
     let mut stream = site.tls();
-    let mut given = next(&answer).challenge();
+    let mut given = next_challenge(&answer).challenge();
     for _ in 0..3 {
-        let request_of = asked(fleet, &alice.id, "GET", "/api/host/nodes", "");
+        let request_of = owner_request(fleet, &alice.id, "GET", "/api/host/nodes", "");
         let proof = OwnerProof::sign(&request_of, &given, &alice.key).unwrap().to_header();
         let bytes = request("GET", "/api/host/nodes", &[(OWNER_PROOF_HEADER, &proof)], "");
         let answer = exchange(&mut stream, &bytes).unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
-        given = next(&answer).challenge();
+        given = next_challenge(&answer).challenge();
     }
     // A viewer's change is refused, and their permitted calls succeed.
     assert_eq!(call(&site, &world.victor, "POST", target, body).code(), "role_required");
@@ -335,24 +335,24 @@ fn a_proof_is_for_one_request_once() {
 
 // spec: CO-4
 #[test]
-fn without_a_roster_and_after_leaving_it_nobody_is_let_in() {
+fn access_requires_current_roster_membership() {
     let site = Site::new();
     let mut world = OrderWorld::new(site.at);
     let nobody = call(&site, &world.mallory, "GET", "/api/host/nodes", "");
     assert_eq!(nobody.code(), "actor_required");
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").body, nobody.body);
-    assert_eq!(site.order("GET", "/api/host/nodes", "").status, 200, "the operator needs none");
-    publish(&site, &world);
+    assert_eq!(site.operator_call("GET", "/api/host/nodes", "").status, 200, "the operator needs none");
+    publish_roster(&site, &world);
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").status, 200);
     let fifth = world.roster.signed().clone();
     world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "alice"));
-    publish(&site, &world);
+    publish_roster(&site, &world);
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").body, nobody.body);
     // Restoring an older roster changes nothing.
-    site.put("nodes/owner-responses/roster.json", json::to_string(&fifth).unwrap().as_bytes());
+    site.put_file("nodes/owner-responses/roster.json", json::to_string(&fifth).unwrap().as_bytes());
     world.change_roster(|_| ());
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").code(), "actor_required");
-    publish(&site, &world);
+    publish_roster(&site, &world);
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").code(), "actor_required");
     assert_eq!(call(&site, &world.bob, "GET", "/api/host/nodes", "").status, 200);
 }

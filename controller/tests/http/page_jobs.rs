@@ -16,11 +16,11 @@ use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::axe::{axe, findings};
+use crate::axe::{findings, load_axe};
 use crate::machine::Machine;
-use crate::owners::{call, owned, publish};
-use crate::page_orders::{drafted, shown, sign, stands};
-use crate::sign_in::{add, cookie, enter, origin, within};
+use crate::owners::{call, publish_roster, site_with_owners};
+use crate::page_orders::{element_text, latest_draft, sign, wait_for_state};
+use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::webdriver::{self, Browser};
 
@@ -33,14 +33,14 @@ pub(crate) const HOSTILE: &str =
 fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -> Option<OrderId> {
     let policy = OrderPolicy::forbid_all().with(OrderKind::Exec, Rule::Allow).with(OrderKind::ExecStop, Rule::Allow);
     let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
-    let mut beat = json!(node.beat());
+    let mut beat = json!(node.heartbeat_report());
     beat["startId"] = json!(START);
     beat["features"] = json!(agent::features());
     beat["extensions"] = json!(agent::extensions("0.3.0", &policy).with(agent::KEYS_SKIPPED, "admin <b>"));
     beat["orders"] = json!({"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes});
     let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
     let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
-    Some(reply.orders?.intent?.id())
+    Some(reply.orders?.order?.id())
 }
 
 /// A `results` call with one entry in one of its lists.
@@ -57,7 +57,7 @@ pub(crate) fn report(site: &Site, node: &Machine, list: &str, entry: Value) {
     assert_eq!(site.send(&request("POST", &Endpoint::Results.path_for(node.id()), &[], &call.to_string())).status, 200);
 }
 
-pub(crate) fn hostile() -> JobOutput {
+pub(crate) fn hostile_output() -> JobOutput {
     let mut buffer = OutputBuffer::default();
     buffer.push(HOSTILE.as_bytes());
     buffer.output()
@@ -66,49 +66,49 @@ pub(crate) fn hostile() -> JobOutput {
 /// Submits the form, which leads to its order's page.
 fn submit(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCode, DraftView) {
     browser.click("[data-jobs] [type=submit]");
-    browser.has("#progress");
+    browser.wait_for_element("#progress");
     let code = browser.path().strip_prefix("/orders/").unwrap().parse().unwrap();
     let view = call(site, &world.alice, "GET", &PeopleCall::Draft.path_for(&code), "").read();
     (code, view)
 }
 
-pub(crate) fn pictures(browser: &Browser, name: &str) {
+pub(crate) fn take_screenshots(browser: &Browser, name: &str) {
     for (width, scheme) in [(360, "light"), (1280, "dark"), (1280, "light")] {
-        browser.wide(width);
-        browser.colours(scheme);
-        browser.until("the new colours", |browser| browser.is("document.getAnimations().length === 0"));
-        assert!(browser.is("document.documentElement.scrollWidth <= innerWidth"), "{name} is too wide at {width}");
-        browser.picture(&format!("job-{name}-{width}-{scheme}"));
+        browser.set_width(width);
+        browser.set_color_scheme(scheme);
+        browser.until("the new colours", |browser| browser.is_true("document.getAnimations().length === 0"));
+        assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{name} is too wide at {width}");
+        browser.screenshot(&format!("job-{name}-{width}-{scheme}"));
     }
 }
 
 /// Gives alice a passkey that signs stops on this page.
 fn allow_stops_on_the_page(site: &Site, world: &mut OrderWorld, browser: &Browser) {
-    browser.plug_in();
+    browser.add_authenticator();
     browser.go("/passkeys");
     browser.type_in("#orders-label", "laptop");
     browser.click("#orders-form button");
     let text = "document.getElementById('orders-text').value";
-    browser.until("the passkey", |browser| browser.is(text));
+    browser.until("the passkey", |browser| browser.is_true(text));
     let form: PasskeyForm = serde_json::from_str(browser.run(&format!("return {text}")).as_str().unwrap()).unwrap();
     world.change_roster(|roster| {
         (roster.page_kinds, roster.page_origin) = (vec![OrderKind::ExecStop].into(), Some(origin(site)));
         let (public_key_pem, credential_id) = (form.key().unwrap().to_pem(), Some(form.credential_id.clone()));
         roster.owners[0].keys.push(OwnerKey { key_use: KeyUse::OrderPasskey, public_key_pem, credential_id });
     });
-    publish(site, world);
+    publish_roster(site, world);
 }
 
 // spec: SC-20, SC-21
 #[test]
-fn a_saved_script_is_run_followed_and_stopped_and_its_output_is_only_text() {
-    const TEST: &str = "a_saved_script_is_run_followed_and_stopped_and_its_output_is_only_text";
-    let Some(axe) = axe(TEST).filter(|_| webdriver::is_there(TEST)) else { return };
-    let (site, mut world) = owned();
+fn saved_script_runs_stops_and_its_output_is_escaped() {
+    const TEST: &str = "saved_script_runs_stops_and_its_output_is_escaped";
+    let Some(axe) = load_axe(TEST).filter(|_| webdriver::is_available(TEST)) else { return };
+    let (site, mut world) = site_with_owners();
     let [quick, slow, old] = [1, 2, 3].map(|number| Machine::managed(&site, number));
-    add(&site, 71, &world.alice);
+    add_passkey(&site, 71, &world.alice);
     let browser = Browser::new(&site);
-    browser.is_signed_in(&cookie(&enter(&site, 71)));
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
     allow_stops_on_the_page(&site, &mut world, &browser);
     assert_eq!([&quick, &slow].map(|node| beat(&site, &world, node, &[])), [None; 2]);
 
@@ -116,19 +116,19 @@ fn a_saved_script_is_run_followed_and_stopped_and_its_output_is_only_text() {
     browser.type_in("#script-name", "disk-usage");
     browser.type_in("#script", SCRIPT);
     browser.click("#script-form button");
-    browser.says(false);
-    pictures(&browser, "scripts");
+    browser.wait_for_message(false);
+    take_screenshots(&browser, "scripts");
     browser.click("a[href='/run#script=disk-usage']");
-    browser.until("the saved script", |browser| browser.is("document.getElementById('saved')?.value"));
+    browser.until("the saved script", |browser| browser.is_true("document.getElementById('saved')?.value"));
     browser.click("[data-act=check-shown]");
-    browser.shows("update lucia-node-agent");
-    assert!(shown(&browser, "warnings").contains(&format!("for {}:", old.node.hostname)));
-    pictures(&browser, "run");
+    browser.wait_for_text("update lucia-node-agent");
+    assert!(element_text(&browser, "warnings").contains(&format!("for {}:", old.node.hostname)));
+    take_screenshots(&browser, "run");
     let (code, view) = submit(&site, &world, &browser);
-    let Body::Exec(exec) = view.draft.read().unwrap().body().clone() else { panic!("another kind") };
+    let Body::Exec(exec) = view.draft.parse().unwrap().body().clone() else { panic!("another kind") };
     assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (SCRIPT, Interpreter::Bash, "root"));
-    browser.shows("update lucia-node-agent");
-    pictures(&browser, "unsigned");
+    browser.wait_for_text("update lucia-node-agent");
+    take_screenshots(&browser, "unsigned");
 
     browser.run("window.here = true");
     let order = sign(&site, &world, &code, &view);
@@ -137,14 +137,14 @@ fn a_saved_script_is_run_followed_and_stopped_and_its_output_is_only_text() {
         beat(&site, &world, node, &[order]);
         report(&site, node, "running", json!(order));
     }
-    browser.shows("2 running");
+    browser.wait_for_text("2 running");
     let (now, row) = (site.now(), |node: &Machine| format!("li[data-key='{}']", node.id()));
     let shows_output = |node: &Machine| {
         let text = format!("return document.querySelector(\"{} pre\")?.textContent", row(node));
-        browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile().shown()));
+        browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile_output().escaped()));
     };
     let summary = json!({"end": "done", "exitCode": 3, "startedAt": now, "endedAt": now});
-    report(&site, &quick, "results", json!({"order": order, "summary": summary, "output": hostile()}));
+    report(&site, &quick, "results", json!({"order": order, "summary": summary, "output": hostile_output()}));
     shows_output(&quick);
 
     browser.click("[data-act=so-far]");
@@ -152,77 +152,77 @@ fn a_saved_script_is_run_followed_and_stopped_and_its_output_is_only_text() {
     let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
     let wait = |_| slow.node_call(&site, Endpoint::Requests, slow.sign(&site, &waits)).read::<RequestsReply>();
     let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
-    let so_far = json!({"state": "running", "output": hostile()}).to_string();
+    let so_far = json!({"state": "running", "output": hostile_output()}).to_string();
     report(&site, &slow, "answers", json!({"id": ask.id, "body": so_far}));
     shows_output(&slow);
     assert_eq!(browser.errors(), [""; 0]);
-    pictures(&browser, "running");
+    take_screenshots(&browser, "running");
 
     browser.click(&format!("{} [data-act=stop]", row(&slow)));
-    stands(&browser, "#draft-state", DraftState::Signed);
-    let stop = drafted(&site, &world, &browser).1.draft;
+    wait_for_state(&browser, "#draft-state", DraftState::Signed);
+    let stop = latest_draft(&site, &world, &browser).1.draft;
     assert_eq!(stop.body, json!({"order": order}).to_string());
-    assert_eq!(beat(&site, &world, &slow, &[]), Some(OrderId::of(&stop.intent_json)));
+    assert_eq!(beat(&site, &world, &slow, &[]), Some(OrderId::from_head_json(&stop.head_json)));
     let summary = json!({"end": "stopped", "startedAt": now, "endedAt": now});
     report(&site, &slow, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
-    browser.shows("1 failed, 1 stopped, 1 waiting");
-    browser.until("no output so far", |browser| !browser.is("document.querySelector('[data-own]')"));
-    assert!(browser.is("window.here && !window.hacked && !document.querySelector('main img, main script')"));
-    pictures(&browser, "stopped");
+    browser.wait_for_text("1 failed, 1 stopped, 1 waiting");
+    browser.until("no output so far", |browser| !browser.is_true("document.querySelector('[data-own]')"));
+    assert!(browser.is_true("window.here && !window.hacked && !document.querySelector('main img, main script')"));
+    take_screenshots(&browser, "stopped");
 
-    add(&site, 72, &world.victor);
-    let (path, viewer) = (format!("/orders/{code}"), cookie(&enter(&site, 72)));
+    add_passkey(&site, 72, &world.victor);
+    let (path, viewer) = (format!("/orders/{code}"), cookie(&sign_in_with_passkey(&site, 72)));
     for path in [&path, &format!("{path}?node={}", quick.id()), "/orders", "/scripts", "/run"] {
-        let answer = within(&site, &viewer, "GET", path, "");
+        let answer = call_in_session(&site, &viewer, "GET", path, "");
         assert!(
             answer.status == 200 && !answer.body.contains("sécret") && !answer.body.contains("disk-usage"),
             "{path}"
         );
     }
     browser.go(&format!("/run#again={code}"));
-    browser.shows("3 selected");
+    browser.wait_for_text("3 selected");
     assert_eq!(submit(&site, &world, &browser).1.draft.body, view.draft.body);
     browser.with_each_document(&axe);
     assert_eq!([findings(&browser, &path), findings(&browser, "/scripts")].concat(), [""; 0]);
     browser.run("window.confirm = () => true");
     browser.click("[data-act=remove-script]");
-    browser.has("[data-live=scripts] .empty");
+    browser.wait_for_element("[data-live=scripts] .empty");
 }
 
 // spec: SC-1, SC-23
 #[test]
 fn nodes_are_labelled_and_restarted_by_label() {
-    if !webdriver::is_there("nodes_are_labelled_and_restarted_by_label") {
+    if !webdriver::is_available("nodes_are_labelled_and_restarted_by_label") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let [db, other] = [1, 2].map(|number| Machine::managed(&site, number));
     beat(&site, &world, &db, &[]);
-    add(&site, 71, &world.alice);
+    add_passkey(&site, 71, &world.alice);
     let browser = Browser::new(&site);
-    browser.is_signed_in(&cookie(&enter(&site, 71)));
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
     for (node, labels) in [(&other, "role=db2"), (&db, "rack=b role=db")] {
         browser.go(&format!("/servers/{}", node.id()));
         browser.type_in("#labels", labels);
         browser.click("#labels-form button");
-        browser.shows(labels);
+        browser.wait_for_text(labels);
     }
-    browser.shows("lucia-node-agent join --ssh-account admin");
-    browser.picture("job-labels");
+    browser.wait_for_text("lucia-node-agent join --ssh-account admin");
+    browser.screenshot("job-labels");
     browser.run("scrollTo(0, 0)");
-    pictures(&browser, "server");
+    take_screenshots(&browser, "server");
     browser.go("/");
-    pictures(&browser, "servers");
+    take_screenshots(&browser, "servers");
     browser.type_in("#fleet-filter", "role=db");
     browser.click("#select-all");
     browser.click("[data-path='/restart']");
-    browser.shows("lucia-node-agent policy allow restart");
+    browser.wait_for_text("lucia-node-agent policy allow restart");
     browser.click("[value=restart-service]");
-    browser.shows("lucia-node-agent policy allow restart-service");
+    browser.wait_for_text("lucia-node-agent policy allow restart-service");
     browser.type_in("#service", "nginx");
-    pictures(&browser, "restart");
+    take_screenshots(&browser, "restart");
     let draft = submit(&site, &world, &browser).1.draft;
-    let head = draft.read().unwrap().intent().clone();
+    let head = draft.parse().unwrap().head().clone();
     assert_eq!((draft.body.as_str(), head.nodes), (r#"{"service":"nginx.service"}"#, vec![db.id().clone()]));
     assert!(matches!(head.terms, Terms::Once { not_after, .. } if not_after.since(head.issued_at).as_secs() == 3600));
     assert_eq!(browser.errors(), [""; 0]);

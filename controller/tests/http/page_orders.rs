@@ -2,13 +2,13 @@
 //! each step shown without a reload. SSH keys are managed by keyboard alone.
 
 use lucia_people::calls::PeopleCall;
+use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{NodeView, OnboardingView};
 use lucia_people::owner_api::{DraftState, DraftView, DraftsView};
-use lucia_people::why::Why;
 use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::application::Application;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::{Body, Decision, OrderId, OrderKind};
@@ -17,8 +17,8 @@ use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json as value};
 
 use crate::machine::Machine;
-use crate::owners::{call, freeze, owned};
-use crate::sign_in::{add, cookie, enter, within};
+use crate::owners::{call, freeze, site_with_owners};
+use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::webdriver::{self, Browser};
 
@@ -29,23 +29,23 @@ const PRINT: &str = "SHA256:";
 /// A browser in which alice has signed in.
 pub(crate) fn signed_in(site: &Site, world: &OrderWorld) -> Browser {
     let browser = Browser::new(site);
-    browser.plug_in();
+    browser.add_authenticator();
     browser.go("/passkeys");
-    browser.is_at("/passkeys");
+    browser.wait_for_path("/passkeys");
     browser.type_in("#label", "laptop");
     browser.click("#passkey-form button");
-    browser.until("the code of the passkey", |browser| !shown(browser, "passkey-code").is_empty());
-    let code: VerificationCode = shown(&browser, "passkey-code").parse().unwrap();
+    browser.until("the code of the passkey", |browser| !element_text(browser, "passkey-code").is_empty());
+    let code: VerificationCode = element_text(&browser, "passkey-code").parse().unwrap();
     assert_eq!(call(site, &world.alice, "POST", &PeopleCall::ApprovePasskey.path_for(&code), "").status, 200);
     browser.go("/sign-in");
     browser.click("[data-act='sign-in']");
-    browser.is_at("/");
-    browser.is_live();
+    browser.wait_for_path("/");
+    browser.wait_until_live();
     browser
 }
 
 /// The text of the element of this id.
-pub(crate) fn shown(browser: &Browser, id: &str) -> String {
+pub(crate) fn element_text(browser: &Browser, id: &str) -> String {
     let text = browser.run(&format!("return document.getElementById('{id}')?.textContent ?? ''"));
     text.as_str().unwrap().to_owned()
 }
@@ -55,28 +55,28 @@ const BOX: &str = "#draft-state";
 
 /// Waits until the element that `css` matches shows this state.
 #[track_caller]
-pub(crate) fn stands(browser: &Browser, css: &str, state: DraftState) {
+pub(crate) fn wait_for_state(browser: &Browser, css: &str, state: DraftState) {
     let text = format!("return document.querySelector({})?.textContent.toLowerCase() ?? ''", value!(css));
     // As a sentence, "no nodes left" goes on differently.
-    let start = state.words().trim_end_matches(" left");
-    browser.until(state.words(), |browser| browser.run(&text).as_str().unwrap().starts_with(start));
+    let start = state.label().trim_end_matches(" left");
+    browser.until(state.label(), |browser| browser.run(&text).as_str().unwrap().starts_with(start));
 }
 
 /// Waits until the page shows the controller's error `why` for the key in the form.
 #[track_caller]
-fn says_of_the_key(browser: &Browser, why: &str) {
+fn wait_for_key_error(browser: &Browser, why: &str) {
     let words = format!("document.getElementById('key-text').dataset.{why}");
-    let said = format!("{words} && document.getElementById('said').textContent === {words}");
-    browser.until(why, |browser| browser.is(&said));
+    let script = format!("{words} && document.getElementById('said').textContent === {words}");
+    browser.until(why, |browser| browser.is_true(&script));
 }
 
 /// The order that the page has just drafted, as the controller has it.
-pub(crate) fn drafted(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCode, DraftView) {
+pub(crate) fn latest_draft(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCode, DraftView) {
     browser.until("a code to sign", |browser| {
         browser.run("return !document.getElementById('draft').hidden") == true
-            && !shown(browser, "draft-code").is_empty()
+            && !element_text(browser, "draft-code").is_empty()
     });
-    let code: VerificationCode = shown(browser, "draft-code").parse().unwrap();
+    let code: VerificationCode = element_text(browser, "draft-code").parse().unwrap();
     let view = call(site, &world.alice, "GET", &PeopleCall::Draft.path_for(&code), "").read();
     (code, view)
 }
@@ -86,7 +86,7 @@ pub(crate) fn sign(site: &Site, world: &OrderWorld, code: &VerificationCode, vie
     let body = json::to_string(&world.alice.sign(&view.draft)).unwrap();
     let answer = call(site, &world.alice, "POST", &PeopleCall::Sign.path_for(code), &body);
     assert_eq!(answer.status, 200, "{answer:?}");
-    OrderId::of(&view.draft.intent_json)
+    OrderId::from_head_json(&view.draft.head_json)
 }
 
 /// Sends a heartbeat with a report on orders, and returns the order in the reply.
@@ -97,18 +97,18 @@ pub(crate) fn beat(site: &Site, world: &OrderWorld, node: &Machine, outcomes: Ve
         freshness: None,
         outcomes,
     };
-    let mut text = json::to_string(&node.beat()).unwrap();
+    let mut text = json::to_string(&node.heartbeat_report()).unwrap();
     text.pop();
     let text = format!(r#"{text},"orders":{}}}"#, json::to_string(&report).unwrap());
     let beat: Heartbeat = json::from_str(&text, 1 << 16, 8).unwrap();
     let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
-    reply.orders.and_then(|orders| orders.intent).map(|intent| intent.id())
+    reply.orders.and_then(|orders| orders.order).map(|order| order.id())
 }
 
 /// The node takes the order and says that it is done.
-fn carry_out(site: &Site, world: &OrderWorld, node: &Machine, intent: OrderId) {
-    assert_eq!(beat(site, world, node, Vec::new()), Some(intent));
-    assert_eq!(beat(site, world, node, vec![NodeOutcome { intent, refused: None }]), None);
+fn execute_order(site: &Site, world: &OrderWorld, node: &Machine, order_id: OrderId) {
+    assert_eq!(beat(site, world, node, Vec::new()), Some(order_id));
+    assert_eq!(beat(site, world, node, vec![NodeOutcome { order_id, refused: None }]), None);
 }
 
 /// Presses keys as a person does, wherever the focus is.
@@ -140,28 +140,28 @@ fn tab_to(browser: &Browser, css: &str) {
 }
 
 /// Sets a marker that a reload would erase.
-fn mark(browser: &Browser) {
+fn set_reload_marker(browser: &Browser) {
     browser.run("window.here = true");
 }
 
 #[track_caller]
-fn is_marked(browser: &Browser) {
+fn assert_not_reloaded(browser: &Browser) {
     assert_eq!(browser.run("return window.here"), true, "the document was loaded anew");
 }
 
 // spec: PG-36, PG-348, PG-570
 #[test]
-fn a_key_is_given_by_keyboard_alone_and_taken_and_the_page_goes_on_as_it_is_signed() {
-    if !webdriver::is_there("a_key_is_given_by_keyboard_alone_and_taken_and_the_page_goes_on_as_it_is_signed") {
+fn ssh_key_is_added_by_keyboard_then_revoked() {
+    if !webdriver::is_available("ssh_key_is_added_by_keyboard_then_revoked") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
     let browser = signed_in(&site, &world);
     browser.go("/keys");
-    browser.has("[data-live=keys] .empty");
-    browser.is_live();
-    mark(&browser);
+    browser.wait_for_element("[data-live=keys] .empty");
+    browser.wait_until_live();
+    set_reload_marker(&browser);
     // Past the navigation, into the form, through it and out again, without a mouse.
     press(&browser, TAB);
     assert_eq!(browser.run("return document.activeElement.className"), "skip");
@@ -175,19 +175,19 @@ fn a_key_is_given_by_keyboard_alone_and_taken_and_the_page_goes_on_as_it_is_sign
     press(&browser, KEY);
     tab_to(&browser, &format!("#choose input[value='{}']", node.id()));
     press(&browser, " ");
-    assert_eq!(shown(&browser, "chosen"), "1 selected");
-    browser.picture("keys-form");
+    assert_eq!(element_text(&browser, "chosen"), "1 selected");
+    browser.screenshot("keys-form");
     tab_to(&browser, "#keys-form button[type='submit']");
     press(&browser, ENTER);
-    let (code, view) = drafted(&site, &world, &browser);
+    let (code, view) = latest_draft(&site, &world, &browser);
     browser
         .until("the focus where it goes on", |browser| browser.run("return document.activeElement.id") == "draft-head");
-    let read = view.draft.read().unwrap();
-    assert_eq!(read.intent().nodes, [node.id().clone()], "the chosen one by its id, and no other");
+    let read = view.draft.parse().unwrap();
+    assert_eq!(read.head().nodes, [node.id().clone()], "the chosen one by its id, and no other");
     let Body::SshKey(keys) = read.body() else { panic!("another order") };
     assert_eq!(keys.keys[0].key.key().to_string(), KEY.rsplit_once(' ').unwrap().0);
-    stands(&browser, BOX, DraftState::Drafted);
-    browser.picture("keys-drafted");
+    wait_for_state(&browser, BOX, DraftState::Drafted);
+    browser.screenshot("keys-drafted");
     // Signed elsewhere and carried out by the node: the page shows both by itself. The draft's box and the list never
     // disagree about the order.
     browser.run(&format!(
@@ -195,92 +195,92 @@ fn a_key_is_given_by_keyboard_alone_and_taken_and_the_page_goes_on_as_it_is_sign
          const box = document.getElementById('draft-state').textContent.toLowerCase(); \
          if (tag && !box.startsWith(tag.textContent)) window.split.push([tag.textContent, box]); requestAnimationFrame(look); }}; look()"
     ));
-    let intent = sign(&site, &world, &code, &view);
-    stands(&browser, BOX, DraftState::Signed);
+    let order_id = sign(&site, &world, &code, &view);
+    wait_for_state(&browser, BOX, DraftState::Signed);
     assert_eq!(beat(&site, &world, &other, Vec::new()), None, "it is not for the other node");
-    carry_out(&site, &world, &node, intent);
-    stands(&browser, BOX, DraftState::Done);
+    execute_order(&site, &world, &node, order_id);
+    wait_for_state(&browser, BOX, DraftState::Done);
     assert_eq!(browser.run("return window.split"), value!([]));
     let print = keys.keys[0].key.key().fingerprint();
     assert!(print.starts_with(PRINT));
-    browser.shows(&print);
-    is_marked(&browser);
-    browser.picture("keys-given");
+    browser.wait_for_text(&print);
+    assert_not_reloaded(&browser);
+    browser.screenshot("keys-given");
     // Its own document has the words of the signed bytes.
     browser.click("#draft-link");
-    browser.is_at(&format!("/orders/{code}"));
-    browser.shows("Allows 1 SSH key to log in as alice");
-    browser.picture("order");
+    browser.wait_for_path(&format!("/orders/{code}"));
+    browser.wait_for_text("Allows 1 SSH key to log in as alice");
+    browser.screenshot("order");
     // From another server's page, that server stays selected beside the account's own.
     browser.go(&format!("/keys#{}", other.id()));
-    browser.until("the linked node", |browser| shown(browser, "chosen") == "1 selected");
+    browser.until("the linked node", |browser| element_text(browser, "chosen") == "1 selected");
     browser.type_in("#account", "alice");
     browser.type_in("#key-label", "laptop");
-    browser.until("both nodes", |browser| shown(browser, "chosen") == "2 selected");
-    assert!(shown(&browser, "chosen-why").contains(other.node.hostname.as_str()));
+    browser.until("both nodes", |browser| element_text(browser, "chosen") == "2 selected");
+    assert!(element_text(&browser, "chosen-why").contains(other.node.hostname.as_str()));
     // Revoke it with its button, on the nodes that have it.
     browser.go("/keys");
     browser.click("[data-act='take-key']");
     browser.until("the key to take", |browser| {
         browser.run("return document.getElementById('key-held').value") == print.as_str()
     });
-    assert_eq!(shown(&browser, "chosen"), "1 selected");
-    mark(&browser);
+    assert_eq!(element_text(&browser, "chosen"), "1 selected");
+    set_reload_marker(&browser);
     browser.click("#keys-form button[type='submit']");
-    let (code, view) = drafted(&site, &world, &browser);
-    let Body::SshKey(keys) = view.draft.read().unwrap().body().clone() else { panic!("another order") };
+    let (code, view) = latest_draft(&site, &world, &browser);
+    let Body::SshKey(keys) = view.draft.parse().unwrap().body().clone() else { panic!("another order") };
     assert_eq!(keys.keys, []);
-    let intent = sign(&site, &world, &code, &view);
-    carry_out(&site, &world, &node, intent);
-    stands(&browser, BOX, DraftState::Done);
-    browser.until("no key to take", |browser| browser.is("!document.querySelector(\"[data-act='take-key']\")"));
-    is_marked(&browser);
+    let order_id = sign(&site, &world, &code, &view);
+    execute_order(&site, &world, &node, order_id);
+    wait_for_state(&browser, BOX, DraftState::Done);
+    browser.until("no key to take", |browser| browser.is_true("!document.querySelector(\"[data-act='take-key']\")"));
+    assert_not_reloaded(&browser);
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
 // spec: PG-561
 #[test]
-fn the_name_of_a_removed_node_leads_to_the_command_that_replaces_it() {
-    if !webdriver::is_there("the_name_of_a_removed_node_leads_to_the_command_that_replaces_it") {
+fn removed_node_name_shows_the_replace_command() {
+    if !webdriver::is_available("removed_node_name_shows_the_replace_command") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let (old, waiting) = (Machine::managed(&site, 1), Machine::new(9));
-    assert_eq!(site.order("DELETE", &PeopleCall::Remove.path_for(old.id()), "").status, 200);
+    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(old.id()), "").status, 200);
     assert_eq!(waiting.discover(&site).status, 200);
     let browser = signed_in(&site, &world);
     browser.go(&format!("/devices/{}", waiting.id()));
     browser.type_in("#hostname", old.node.hostname.as_str());
     browser.click("[name='disk']");
-    browser.shows(&format!("--hostname {0} --disk disk0 --replaces {0}", old.node.hostname));
-    assert!(browser.is("!document.getElementById('hostname').validity.valid"));
+    browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", old.node.hostname));
+    assert!(browser.is_true("!document.getElementById('hostname').validity.valid"));
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
 // spec: PG-36
 #[test]
-fn a_clone_is_seen_and_decided_about_and_a_session_elsewhere_is_ended() {
-    if !webdriver::is_there("a_clone_is_seen_and_decided_about_and_a_session_elsewhere_is_ended") {
+fn clone_is_resolved_and_another_session_is_ended() {
+    if !webdriver::is_available("clone_is_resolved_and_another_session_is_ended") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
     // One of them takes orders, so it needs no attention.
     assert_eq!(beat(&site, &world, &other, Vec::new()), None);
     let browser = signed_in(&site, &world);
     let link = format!("a[href='/servers/{}']", node.id());
     browser.run(&format!("document.querySelector(\"{link}\").focus()"));
-    mark(&browser);
+    set_reload_marker(&browser);
     freeze(&site, &node);
     let view: NodeView = call(&site, &world.alice, "GET", &PeopleCall::Node.path_for(node.id()), "").read();
     assert!(view.node.frozen);
-    let looks = Why::of(&view, &[]).looks().join("; ");
+    let looks = Diagnosis::from_view(&view, &[]).summaries().join("; ");
     let cell = format!("return document.querySelector(\"tr[data-node='{}']\").lastElementChild.textContent", node.id());
     browser.until(&looks, |browser| browser.run(&cell).as_str().is_some_and(|text| text.trim() == looks));
     // A machine that appears meanwhile does not move the focus.
     let waiting = Machine::new(9);
     assert_eq!(waiting.discover(&site).status, 200);
-    browser.shows(waiting.node.fingerprint.verification_code().as_str());
+    browser.wait_for_text(waiting.node.fingerprint.verification_code().as_str());
     assert_eq!(browser.run(&format!("return document.activeElement.matches(\"{link}\")")), true);
     // The reader filters for nodes that need attention, and the filter survives updates of the list.
     browser.click("[data-only=attention]");
@@ -288,41 +288,41 @@ fn a_clone_is_seen_and_decided_about_and_a_session_elsewhere_is_ended() {
     browser.until("the one that wants a look", |browser| browser.run(seen) == 1);
     let another = Machine::new(10);
     assert_eq!(another.discover(&site).status, 200);
-    browser.shows(another.node.fingerprint.verification_code().as_str());
+    browser.wait_for_text(another.node.fingerprint.verification_code().as_str());
     assert_eq!(browser.run(seen), 1);
     browser.click("[data-only=attention]");
     browser.until("all of them", |browser| browser.run(seen) == 2);
-    is_marked(&browser);
-    browser.picture("clone-in-list");
+    assert_not_reloaded(&browser);
+    browser.screenshot("clone-in-list");
     browser.click(&link);
-    browser.has(".why li strong");
-    browser.is_live();
-    browser.picture("clone");
+    browser.wait_for_element(".why li strong");
+    browser.wait_until_live();
+    browser.screenshot("clone");
     browser.click("[data-kind='clone-decision']");
-    let (code, view) = drafted(&site, &world, &browser);
-    let read = view.draft.read().unwrap();
+    let (code, view) = latest_draft(&site, &world, &browser);
+    let read = view.draft.parse().unwrap();
     let Body::CloneDecision(decision) = read.body() else { panic!("another order") };
     assert_eq!((decision.decision, decision.start_id.is_some()), (Decision::Keep, true));
     sign(&site, &world, &code, &view);
-    stands(&browser, BOX, DraftState::Signed);
-    browser.picture("clone-decided");
+    wait_for_state(&browser, BOX, DraftState::Signed);
+    browser.screenshot("clone-decided");
     // The page reports a name that is in use, and replacing that node needs the owner key. Then the page continues, and
     // the order that admits the machine names the node it replaces.
     browser.go(&format!("/devices/{}", waiting.id()));
     browser.type_in("#hostname", other.node.hostname.as_str());
     browser.type_in("#erase", "ERASE");
-    browser.until("the known name", |browser| browser.is("!document.getElementById('replaces').hidden"));
+    browser.until("the known name", |browser| browser.is_true("!document.getElementById('replaces').hidden"));
     browser.click("[name='disk']");
     browser.click("[name='same']");
-    browser.shows(&format!("--hostname {0} --disk disk0 --replaces {0}", other.node.hostname));
-    browser.picture("replaces");
-    mark(&browser);
+    browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", other.node.hostname));
+    browser.screenshot("replaces");
+    set_reload_marker(&browser);
     browser.click("#approve-form button[type='submit']");
     let phase = || {
-        let onboarding: OnboardingView = site.order("GET", "/api/host/onboarding", "").read();
-        onboarding.devices.iter().find(|device| device.device_id == *waiting.id()).unwrap().phase
+        let onboarding: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
+        onboarding.machines.iter().find(|machine| machine.machine_id == *waiting.id()).unwrap().phase
     };
-    assert_eq!(phase(), DevicePhase::Discovered, "the form is not sent");
+    assert_eq!(phase(), MachinePhase::Discovered, "the form is not sent");
     let form = format!(
         r#"{{"hostname":"{}","diskId":"disk0","confirmation":"ERASE","replaces":"{}"}}"#,
         other.node.hostname,
@@ -331,42 +331,42 @@ fn a_clone_is_seen_and_decided_about_and_a_session_elsewhere_is_ended() {
     let path = PeopleCall::Approve.path_for(waiting.id());
     assert_eq!(call(&site, &world.alice, "POST", &path, &form).status, 200);
     browser.click("[data-kind='admit']");
-    is_marked(&browser);
-    let (_, view) = drafted(&site, &world, &browser);
-    let read = view.draft.read().unwrap();
+    assert_not_reloaded(&browser);
+    let (_, view) = latest_draft(&site, &world, &browser);
+    let read = view.draft.parse().unwrap();
     let Body::Admit(admit) = read.body() else { panic!("another order") };
-    assert_eq!((read.intent().kind, admit.replaces.as_ref()), (OrderKind::Admit, Some(other.id())));
-    assert_eq!(phase(), DevicePhase::Approved);
+    assert_eq!((read.head().kind, admit.replaces.as_ref()), (OrderKind::Admit, Some(other.id())));
+    assert_eq!(phase(), MachinePhase::Approved);
     // One is rejected and restored, on the list itself.
     let third = Machine::new(11);
     assert_eq!(third.discover(&site).status, 200);
-    assert_eq!(site.order("POST", &PeopleCall::Reject.path_for(third.id()), "").status, 200);
+    assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(third.id()), "").status, 200);
     browser.go("/");
     browser.click(".strip summary");
     browser.click("[data-act='restore']");
-    browser.says(false);
+    browser.wait_for_message(false);
     // A session elsewhere is listed, ended from here, and stops working there.
-    add(&site, 71, &world.alice);
-    let elsewhere = cookie(&enter(&site, 71));
-    assert_eq!(within(&site, &elsewhere, "GET", "/api/host/nodes", "").status, 200);
+    add_passkey(&site, 71, &world.alice);
+    let elsewhere = cookie(&sign_in_with_passkey(&site, 71));
+    assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").status, 200);
     browser.go("/account");
-    browser.has("[data-act='end-session']:not([data-current])");
-    mark(&browser);
+    browser.wait_for_element("[data-act='end-session']:not([data-current])");
+    set_reload_marker(&browser);
     browser.click("[data-act='end-session']:not([data-current])");
-    browser.says(false);
-    is_marked(&browser);
-    assert_eq!(within(&site, &elsewhere, "GET", "/api/host/nodes", "").code(), "actor_required");
-    browser.picture("owners-session-ended");
+    browser.wait_for_message(false);
+    assert_not_reloaded(&browser);
+    assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").code(), "actor_required");
+    browser.screenshot("owners-session-ended");
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
 // spec: PG-105
 #[test]
-fn what_goes_wrong_is_said_beside_what_was_pressed_and_nothing_bad_is_handed_in() {
-    if !webdriver::is_there("what_goes_wrong_is_said_beside_what_was_pressed_and_nothing_bad_is_handed_in") {
+fn errors_appear_beside_the_button_and_block_submission() {
+    if !webdriver::is_available("errors_appear_beside_the_button_and_block_submission") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let browser = signed_in(&site, &world);
     let is_beside = |browser: &Browser, css: &str| {
@@ -381,7 +381,7 @@ fn what_goes_wrong_is_said_beside_what_was_pressed_and_nothing_bad_is_handed_in(
     browser.go("/keys");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
-    browser.until("a word on the account", |browser| browser.is("!document.getElementById('account-new').hidden"));
+    browser.until("a word on the account", |browser| browser.is_true("!document.getElementById('account-new').hidden"));
     browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
     let submit = "#keys-form button[type='submit']";
     for (key, why) in
@@ -389,15 +389,15 @@ fn what_goes_wrong_is_said_beside_what_was_pressed_and_nothing_bad_is_handed_in(
     {
         browser.run(&format!("document.getElementById('key-text').value = {}", value!(key)));
         browser.click(submit);
-        says_of_the_key(&browser, why);
+        wait_for_key_error(&browser, why);
         is_beside(&browser, submit);
     }
-    browser.picture("key-refused");
+    browser.screenshot("key-refused");
     let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();
     assert_eq!(drafts.drafts, []);
     // The message must stay when a refresh replaces the content.
     browser.go("/account");
-    browser.is_live();
+    browser.wait_until_live();
     let end = "[data-act='end-session']";
     browser.run(&format!(
         "const button = document.querySelector({end}); delete button.dataset.current; \
@@ -415,17 +415,17 @@ fn what_goes_wrong_is_said_beside_what_was_pressed_and_nothing_bad_is_handed_in(
 // spec: PG-200
 #[test]
 fn a_pasted_private_key_stays_in_no_field() {
-    if !webdriver::is_there("a_pasted_private_key_stays_in_no_field") {
+    if !webdriver::is_available("a_pasted_private_key_stays_in_no_field") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let browser = signed_in(&site, &world);
     browser.go("/keys");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
     browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
-    let held = "return document.getElementById('key-text').value";
+    let field_value = "return document.getElementById('key-text').value";
     for key in ["-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXk=", "PuTTY-User-Key-File-3: ssh-ed25519"] {
         // As after a paste, and as after a browser's autofill.
         for event in ["field.dispatchEvent(new Event('input', { bubbles: true }))", "field.form.requestSubmit()"] {
@@ -433,8 +433,8 @@ fn a_pasted_private_key_stays_in_no_field() {
                 "const field = document.getElementById('key-text'); field.value = {}; {event}",
                 value!(key)
             ));
-            browser.until("the field is empty", |browser| browser.run(held) == "");
-            says_of_the_key(&browser, "private");
+            browser.until("the field is empty", |browser| browser.run(field_value) == "");
+            wait_for_key_error(&browser, "private");
         }
     }
     browser.type_in("#key-label", "PRIVATE KEY");
@@ -445,13 +445,13 @@ fn a_pasted_private_key_stays_in_no_field() {
 
 // spec: PG-201
 #[test]
-fn on_a_phone_no_name_of_a_column_reaches_into_the_next_row() {
-    if !webdriver::is_there("on_a_phone_no_name_of_a_column_reaches_into_the_next_row") {
+fn phone_column_labels_do_not_overlap_rows() {
+    if !webdriver::is_available("phone_column_labels_do_not_overlap_rows") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let browser = signed_in(&site, &world);
-    browser.wide(360);
+    browser.set_width(360);
     browser.go("/account");
     let tall = "return [...document.querySelectorAll('.rows td[data-name]')].filter((cell) => cell.offsetHeight > 0) \
                 .map((cell) => [cell.dataset.name, cell.clientHeight - parseFloat(getComputedStyle(cell, '::before').height)])";
@@ -460,34 +460,34 @@ fn on_a_phone_no_name_of_a_column_reaches_into_the_next_row() {
     for cell in cells.as_array().unwrap() {
         assert!(cell[1].as_f64().is_some_and(|room| room >= -0.5), "{cell}");
     }
-    browser.picture("account-phone");
+    browser.screenshot("account-phone");
 }
 
 // spec: PG-34
 #[test]
-fn who_asks_to_become_an_owner_is_shown_with_what_the_operator_types() {
-    let (site, world) = owned();
-    add(&site, 71, &world.alice);
-    let alices = cookie(&enter(&site, 71));
-    let asked = Application::sign("carol".parse().unwrap(), site.ca.root().sha256(), site.at, &world.mallory.key);
+fn applicant_is_shown_with_the_approve_command() {
+    let (site, world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
+    let alices = cookie(&sign_in_with_passkey(&site, 71));
+    let application = Application::sign("carol".parse().unwrap(), site.ca.root().sha256(), site.at, &world.mallory.key);
     let apply = PeopleCall::Apply;
-    let body = json::to_string(&asked).unwrap();
+    let body = json::to_string(&application).unwrap();
     assert_eq!(site.send(&request(apply.method(), apply.path(), &[], &body)).status, 200);
     let key = world.mallory.key.public();
-    let typed = format!("owner approve {} --fingerprint HEX", lucia_proto::orders::owner::code(key));
-    let shown = within(&site, &alices, "GET", "/owners", "").body;
+    let typed = format!("owner approve {} --fingerprint HEX", lucia_proto::orders::owner::verification_code(key));
+    let shown = call_in_session(&site, &alices, "GET", "/owners", "").body;
     assert!(shown.contains(&typed) && shown.contains("carol"), "{shown}");
-    let first = key.fingerprint().rows()[0].split(' ').take(4).collect::<Vec<_>>().join(" ");
+    let first = key.fingerprint().display_rows()[0].split(' ').take(4).collect::<Vec<_>>().join(" ");
     assert!(shown.contains(&first) && !shown.contains(&key.fingerprint().to_string()), "{shown}");
 }
 
 // spec: PG-35
 #[test]
-fn orders_and_audit_are_shown_by_parts_and_nothing_else_is_asked_of_them() {
-    let (site, world) = owned();
-    add(&site, 71, &world.alice);
-    let alices = cookie(&enter(&site, 71));
-    let status = |path: &str| within(&site, &alices, "GET", path, "").status;
+fn orders_and_audit_accept_only_valid_paging_queries() {
+    let (site, world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
+    let alices = cookie(&sign_in_with_passkey(&site, 71));
+    let status = |path: &str| call_in_session(&site, &alices, "GET", path, "").status;
     for path in ["/audit?before=1", "/audit?before=99999999", "/audit", "/orders"] {
         assert_eq!(status(path), 200, "{path}");
     }
@@ -505,16 +505,16 @@ fn orders_and_audit_are_shown_by_parts_and_nothing_else_is_asked_of_them() {
 
 // spec: PG-90, PG-91
 #[test]
-fn an_order_for_a_node_that_is_removed_meanwhile_is_followed_to_its_end() {
-    if !webdriver::is_there("an_order_for_a_node_that_is_removed_meanwhile_is_followed_to_its_end") {
+fn order_for_a_removed_node_shows_its_end() {
+    if !webdriver::is_available("order_for_a_removed_node_shows_its_end") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
     let browser = signed_in(&site, &world);
     browser.go(&format!("/servers/{}", node.id()));
     browser.click("[data-act='draft'][data-kind='remove-identity']");
-    stands(&browser, BOX, DraftState::Drafted);
+    wait_for_state(&browser, BOX, DraftState::Drafted);
     // Keys for two nodes, one of which is removed before it receives the order.
     browser.go("/keys");
     browser.type_in("#account", "alice");
@@ -522,33 +522,33 @@ fn an_order_for_a_node_that_is_removed_meanwhile_is_followed_to_its_end() {
     browser.type_in("#key-text", KEY);
     browser.click(&format!("#choose input[value='{}']", node.id()));
     browser.click("#keys-form button[type='submit']");
-    stands(&browser, BOX, DraftState::Drafted);
-    mark(&browser);
-    assert_eq!(site.order("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
+    wait_for_state(&browser, BOX, DraftState::Drafted);
+    set_reload_marker(&browser);
+    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
     let name = &node.node.hostname;
-    stands(&browser, BOX, DraftState::NobodyLeft);
-    assert!(shown(&browser, "draft-state").contains(name.as_str()));
-    browser.picture("nobody-left");
-    is_marked(&browser);
+    wait_for_state(&browser, BOX, DraftState::NobodyLeft);
+    assert!(element_text(&browser, "draft-state").contains(name.as_str()));
+    browser.screenshot("nobody-left");
+    assert_not_reloaded(&browser);
     browser.click("#draft-link");
-    browser.has(&format!("#main table a[href='/servers/{}']", node.id()));
-    browser.picture("order-nobody-left");
+    browser.wait_for_element(&format!("#main table a[href='/servers/{}']", node.id()));
+    browser.screenshot("order-nobody-left");
     browser.click(&format!("main a[href='/servers/{}']", node.id()));
-    browser.has("[data-live=removed]");
-    browser.shows(&format!("lucia-enrollment-worker confirm-removals {name}"));
-    browser.picture("removed");
+    browser.wait_for_element("[data-live=removed]");
+    browser.wait_for_text(&format!("lucia-enrollment-worker confirm-removals {name}"));
+    browser.screenshot("removed");
     browser.go(&format!("/servers/{}", other.id()));
-    browser.shows("Last heartbeat");
+    browser.wait_for_text("Last heartbeat");
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
 // spec: PG-111
 #[test]
-fn the_open_document_of_what_is_no_more_becomes_by_itself_what_that_is_now() {
-    if !webdriver::is_there("the_open_document_of_what_is_no_more_becomes_by_itself_what_that_is_now") {
+fn open_page_follows_its_subject_through_changes() {
+    if !webdriver::is_available("open_page_follows_its_subject_through_changes") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let (comes, goes) = (Machine::new(7), Machine::new(9));
     let browser = signed_in(&site, &world);
@@ -556,18 +556,18 @@ fn the_open_document_of_what_is_no_more_becomes_by_itself_what_that_is_now() {
         |part: &str| browser.run(&format!("return document.querySelector('[data-live={part}]') !== null")) == true;
     let open = |path: &str, part: &str| {
         browser.go(path);
-        browser.is_live();
+        browser.wait_until_live();
         assert!(has(part), "{path} has {part}");
     };
     // A node is removed, and an open draft about it goes with it.
     open(&format!("/servers/{}", node.id()), "server");
     browser.click("[data-act='draft'][data-kind='remove-identity']");
-    stands(&browser, BOX, DraftState::Drafted);
-    assert_eq!(site.order("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
-    browser.has("[data-live=removed]");
-    browser.shows(node.node.hostname.as_str());
+    wait_for_state(&browser, BOX, DraftState::Drafted);
+    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
+    browser.wait_for_element("[data-live=removed]");
+    browser.wait_for_text(node.node.hostname.as_str());
     assert!(has("removed") && !has("server") && !has("actions"), "nothing of the node is left");
-    browser.picture("removed-open");
+    browser.screenshot("removed-open");
     // A machine that becomes a node is shown as one, with its name as the heading.
     assert_eq!(comes.discover(&site).status, 200);
     open(&format!("/devices/{}", comes.id()), "device");
@@ -576,8 +576,8 @@ fn the_open_document_of_what_is_no_more_becomes_by_itself_what_that_is_now() {
     assert_eq!(browser.run("return document.querySelector('h1').textContent"), comes.node.hostname.as_str());
     // A dismissed machine is shown as gone.
     assert_eq!(goes.discover(&site).status, 200);
-    assert_eq!(site.order("POST", &PeopleCall::Reject.path_for(goes.id()), "").status, 200);
+    assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(goes.id()), "").status, 200);
     open(&format!("/devices/{}", goes.id()), "device");
-    assert_eq!(site.order("POST", &PeopleCall::Dismiss.path_for(goes.id()), "").status, 200);
+    assert_eq!(site.operator_call("POST", &PeopleCall::Dismiss.path_for(goes.id()), "").status, 200);
     browser.until("the end of its document", |_| !has("device"));
 }

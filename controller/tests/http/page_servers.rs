@@ -10,10 +10,10 @@ use lucia_proto::orders::OrderPolicy;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::axe::{axe, findings_now};
+use crate::axe::{findings_now, load_axe};
 use crate::machine::Machine;
-use crate::owners::owned;
-use crate::sign_in::{add, cookie, enter};
+use crate::owners::site_with_owners;
+use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::webdriver::{self, Browser};
 
@@ -25,7 +25,7 @@ const DOWN: char = '\u{e015}';
 
 /// A heartbeat of a healthy node, with these members changed.
 fn beat(site: &Site, world: &OrderWorld, node: &Machine, more: Value) {
-    let mut beat = json!(node.beat());
+    let mut beat = json!(node.heartbeat_report());
     beat["features"] = json!(agent::features());
     beat["extensions"] =
         json!(agent::extensions("0.3.0", &OrderPolicy::allow_all()).with(agent::KERNEL, "6.12.57-amd64"));
@@ -38,7 +38,7 @@ fn beat(site: &Site, world: &OrderWorld, node: &Machine, more: Value) {
 
 fn label(site: &Site, node: &Machine, labels: Value) {
     let form = json!({"set": labels}).to_string();
-    assert_eq!(site.order("POST", &PeopleCall::SetLabels.path_for(node.id()), &form).status, 200);
+    assert_eq!(site.operator_call("POST", &PeopleCall::SetLabels.path_for(node.id()), &form).status, 200);
 }
 
 /// Four nodes with alice looking at the list: `web-9` has updates, `web-10` a full memory, and `mail` is offline.
@@ -52,12 +52,12 @@ struct ListSite {
 
 impl ListSite {
     fn new(test: &str) -> Option<Self> {
-        let axe = axe(test).filter(|_| webdriver::is_there(test))?;
-        let (site, world) = owned();
+        let axe = load_axe(test).filter(|_| webdriver::is_available(test))?;
+        let (site, world) = site_with_owners();
         let nodes =
             [(1, "db"), (2, "web-9"), (3, "web-10"), (4, "mail")].map(|(n, name)| Machine::named(&site, n, name));
         let [db, nine, ten, _] = &nodes;
-        site.later(Duration::from_secs(900));
+        site.advance_clock(Duration::from_secs(900));
         let updates = json!({"state": "Idle", "checkedAt": site.now(), "count": 12, "securityCount": 3,
             "restartRequired": false, "packages": []});
         beat(&site, &world, db, json!({"cpuPercent": 9, "osVersion": "Ubuntu 24.04"}));
@@ -65,17 +65,17 @@ impl ListSite {
         beat(&site, &world, ten, json!({"cpuPercent": 100, "memoryAvailableBytes": 10}));
         label(&site, nine, json!({"role": "web"}));
         label(&site, ten, json!({"role": "web2"}));
-        add(&site, 71, &world.alice);
+        add_passkey(&site, 71, &world.alice);
         let browser = Browser::new(&site);
-        browser.is_signed_in(&cookie(&enter(&site, 71)));
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
         browser.go("/");
-        browser.is_live();
+        browser.wait_until_live();
         Some(Self { browser, site, world, nodes, axe })
     }
 
     /// Waits until exactly these rows are shown, in this order.
     #[track_caller]
-    fn lists(&self, names: &[&str]) {
+    fn wait_for_rows(&self, names: &[&str]) {
         let shown =
             "return [...document.querySelectorAll('.nodes tbody tr:not([hidden]) a')].map((a) => a.textContent)";
         self.browser.until(&names.join(" "), |browser| browser.run(shown) == json!(names));
@@ -90,12 +90,12 @@ impl ListSite {
     }
 
     fn is_shown(&self, css: &str) -> bool {
-        self.browser.is(&format!("document.querySelector({}).offsetWidth", json!(css)))
+        self.browser.is_true(&format!("document.querySelector({}).offsetWidth", json!(css)))
     }
 
     #[track_caller]
-    fn is_clean(&self) {
-        assert!(self.browser.is("document.documentElement.scrollWidth <= innerWidth"));
+    fn assert_clean(&self) {
+        assert!(self.browser.is_true("document.documentElement.scrollWidth <= innerWidth"));
         assert_eq!(findings_now(&self.browser, &self.axe), json!([]));
         assert_eq!(self.browser.errors(), [""; 0]);
     }
@@ -103,20 +103,20 @@ impl ListSite {
 
 // spec: PG-501, PG-502
 #[test]
-fn the_list_is_sorted_and_filtered_and_stays_so_while_it_changes() {
-    let Some(list) = ListSite::new("the_list_is_sorted_and_filtered_and_stays_so_while_it_changes") else { return };
+fn list_sorting_and_filter_survive_live_updates() {
+    let Some(list) = ListSite::new("list_sorting_and_filter_survive_live_updates") else { return };
     let ListSite { browser, site, world, nodes: [db, _, _, mail], .. } = &list;
-    list.lists(&["mail", "web-10", "db", "web-9"]);
-    assert!(browser.is("document.title.startsWith('(2) ')"));
+    list.wait_for_rows(&["mail", "web-10", "db", "web-9"]);
+    assert!(browser.is_true("document.title.startsWith('(2) ')"));
     browser.click("thead .name button");
-    list.lists(&["db", "mail", "web-9", "web-10"]);
+    list.wait_for_rows(&["db", "mail", "web-9", "web-10"]);
     // Numbers sort as numbers, and a missing one is last in both directions.
     browser.click("thead .cpu button");
-    list.lists(&["web-10", "web-9", "db", "mail"]);
+    list.wait_for_rows(&["web-10", "web-9", "db", "mail"]);
     browser.click("thead .cpu[aria-sort=descending] button");
-    list.lists(&["db", "web-9", "web-10", "mail"]);
+    list.wait_for_rows(&["db", "web-9", "web-10", "mail"]);
     beat(site, world, db, json!({"cpuPercent": 90, "osVersion": "Ubuntu 24.04"}));
-    list.lists(&["web-9", "db", "web-10", "mail"]);
+    list.wait_for_rows(&["web-9", "db", "web-10", "mail"]);
 
     for (typed, names) in [
         ("WEB", &["web-9", "web-10"][..]),
@@ -126,34 +126,34 @@ fn the_list_is_sorted_and_filtered_and_stays_so_while_it_changes() {
         ("ubuntu offline", &[]),
     ] {
         browser.type_in("#fleet-filter", typed);
-        list.lists(names);
+        list.wait_for_rows(names);
         assert_eq!(list.is_shown("#no-match"), names.is_empty());
         list.press([ESCAPE]);
     }
     browser.click("[data-only=security]");
-    list.lists(&["web-9"]);
+    list.wait_for_rows(&["web-9"]);
     browser.click("[data-only=attention]");
-    list.lists(&["web-10", "mail"]);
+    list.wait_for_rows(&["web-10", "mail"]);
     browser.call("POST", "/refresh", &json!({}));
-    list.lists(&["web-10", "mail"]);
+    list.wait_for_rows(&["web-10", "mail"]);
     browser.run("window.here = true");
     beat(site, world, mail, json!({}));
-    list.lists(&["web-10"]);
-    assert!(browser.is("document.title.startsWith('(1) ')") && !list.is_shown("[data-only=offline]"));
+    list.wait_for_rows(&["web-10"]);
+    assert!(browser.is_true("document.title.startsWith('(1) ')") && !list.is_shown("[data-only=offline]"));
 
     // Nodes come and go, and labels change, without a reload.
     browser.click("[data-only='']");
     browser.type_in("#fleet-filter", "role=web");
     label(site, &Machine::named(site, 5, "web-11"), json!({"role": "web"}));
-    list.lists(&["web-9", "web-11"]);
-    assert_eq!(site.order("DELETE", &PeopleCall::Remove.path_for(list.nodes[1].id()), "").status, 200);
-    list.lists(&["web-11"]);
-    assert!(browser.is("window.here"));
-    list.is_clean();
+    list.wait_for_rows(&["web-9", "web-11"]);
+    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(list.nodes[1].id()), "").status, 200);
+    list.wait_for_rows(&["web-11"]);
+    assert!(browser.is_true("window.here"));
+    list.assert_clean();
 
     browser.go(&format!("/servers/{}", mail.id()));
-    browser.shows("Back after 15 min");
-    browser.shows("6.12.57-amd64");
+    browser.wait_for_text("Back after 15 min");
+    browser.wait_for_text("6.12.57-amd64");
 }
 
 // spec: PG-503, PG-504, PG-507, PG-508
@@ -161,13 +161,13 @@ fn the_list_is_sorted_and_filtered_and_stays_so_while_it_changes() {
 fn columns_selection_keys_and_phone_rows() {
     let Some(list) = ListSite::new("columns_selection_keys_and_phone_rows") else { return };
     let ListSite { browser, site, world, nodes: [db, nine, ten, _], .. } = &list;
-    browser.wide(1280);
+    browser.set_width(1280);
     let columns = || ["tbody .agent", "tbody .cpu"].map(|css| list.is_shown(css));
     assert_eq!(columns(), [false, true]);
     browser.click("#columns summary");
     browser.click("#columns [value=agent]");
     browser.click("#columns [value=cpu]");
-    list.is_clean();
+    list.assert_clean();
     browser.go("/");
     assert_eq!(columns(), [true, false]);
     browser.click("#columns summary");
@@ -177,58 +177,62 @@ fn columns_selection_keys_and_phone_rows() {
 
     // By keyboard alone: filter, go down the rows, and select.
     list.press("/web".chars().chain([DOWN, ' ', DOWN, 'x']));
-    browser.shows("2 selected");
+    browser.wait_for_text("2 selected");
     let target = || browser.run("return document.querySelector('#selection a').getAttribute('href').split('#')[1]");
     assert_eq!(target(), format!("nodes={},{}", ten.id(), nine.id()));
-    list.is_clean();
+    list.assert_clean();
     list.press("/db".chars());
-    browser.shows("2 selected (2 hidden");
+    browser.wait_for_text("2 selected (2 hidden");
     list.press([DOWN, ESCAPE]);
     assert!(!list.is_shown("#selection"));
     browser.click("#select-all");
     assert_eq!(target(), format!("nodes={}", db.id()));
 
     // A chart gives each of its values.
-    site.later(Duration::from_secs(30));
+    site.advance_clock(Duration::from_secs(30));
     beat(site, world, db, json!({"cpuPercent": 42}));
     list.press(['/', ENTER]);
-    browser.is_at(&format!("/servers/{}", db.id()));
-    let marks = |value: &str| browser.is(&format!("document.getElementById('marker').innerText.startsWith('{value}')"));
+    browser.wait_for_path(&format!("/servers/{}", db.id()));
+    let marks =
+        |value: &str| browser.is_true(&format!("document.getElementById('marker').innerText.startsWith('{value}')"));
     browser.run("document.querySelector('.charts svg').focus({ focusVisible: true })");
     assert!(marks("42 %"));
     list.press([LEFT]);
     assert!(marks("9 %"));
     browser.click(".charts [data-key=Memory] svg");
     assert!(marks("50 %"));
-    list.is_clean();
+    list.assert_clean();
 
     browser.go("/");
     for width in [2560, 1024, 800, 360] {
-        browser.wide(width);
-        assert!(browser.is("document.documentElement.scrollWidth <= document.documentElement.clientWidth"), "{width}");
+        browser.set_width(width);
+        assert!(
+            browser.is_true("document.documentElement.scrollWidth <= document.documentElement.clientWidth"),
+            "{width}"
+        );
     }
     let row = format!("[data-node='{}']", nine.id());
-    assert!(browser.is(&format!("document.querySelector({}).offsetHeight <= 40", json!(row))));
+    assert!(browser.is_true(&format!("document.querySelector({}).offsetHeight <= 40", json!(row))));
     assert!(list.is_shown(&format!("{row} .state")) && !list.is_shown(&format!("{row} .updates")));
     browser.click(&format!("{row} [aria-expanded=false]"));
-    browser.shows("12 (3 security)");
-    list.is_clean();
+    browser.wait_for_text("12 (3 security)");
+    list.assert_clean();
 }
 
 // spec: PG-509
 #[test]
-fn only_files_and_the_list_are_compressed_and_only_for_clients_that_ask() {
-    if !webdriver::is_there("only_files_and_the_list_are_compressed_and_only_for_clients_that_ask") {
+fn only_assets_and_list_are_compressed_on_request() {
+    if !webdriver::is_available("only_assets_and_list_are_compressed_on_request") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     for coding in ["identity", "br, gzip;q=0", "gzip; q=0.000", "x-gzip2"] {
         let answer = site.send(&request("GET", "/assets/lucia.css", &[("Accept-Encoding", coding)], ""));
         assert_eq!((answer.header("content-encoding"), answer.header("vary")), (None, Some("accept-encoding")));
     }
-    add(&site, 71, &world.alice);
+    add_passkey(&site, 71, &world.alice);
     let browser = Browser::new(&site);
-    browser.is_signed_in(&cookie(&enter(&site, 71)));
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
     browser.go("/");
     for (path, coding) in [("/", json!("gzip")), ("/assets/lucia.js", json!("gzip")), ("/orders", Value::Null)] {
         let fetch = format!("fetch('{path}').then((answer) => arguments[0](answer.headers.get('content-encoding')))");
@@ -254,10 +258,10 @@ fn busy_beat(site: &Site, world: &OrderWorld, node: &Machine, (number, round): (
 // spec: PG-511
 #[test]
 fn a_laptop_screen_shows_24_servers() {
-    if !webdriver::is_there("a_laptop_screen_shows_24_servers") {
+    if !webdriver::is_available("a_laptop_screen_shows_24_servers") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let roles = [("api", 6), ("cache", 3), ("ci", 4), ("db", 4), ("edge", 4), ("web", 9)];
     let names = roles.into_iter().flat_map(|(role, count)| (1..=count).map(move |n| (role, format!("{role}-{n}"))));
     let create = |((role, name), seed): ((&str, String), _)| {
@@ -267,25 +271,25 @@ fn a_laptop_screen_shows_24_servers() {
     };
     let nodes: Vec<Machine> = names.zip(1..).map(create).collect();
     for round in 0..12 {
-        site.later(Duration::from_secs(300));
+        site.advance_clock(Duration::from_secs(300));
         // One node goes offline.
         for (number, node) in (0..).zip(&nodes).filter(|(number, _)| *number != 19 || round < 8) {
             busy_beat(&site, &world, node, (number, round));
         }
     }
-    site.order("DELETE", PeopleCall::CloseWindow.path(), "");
-    site.worker_is_there();
-    add(&site, 71, &world.alice);
+    site.operator_call("DELETE", PeopleCall::CloseWindow.path(), "");
+    site.write_worker_status();
+    add_passkey(&site, 71, &world.alice);
     let browser = Browser::new(&site);
-    browser.is_signed_in(&cookie(&enter(&site, 71)));
-    browser.wide(1280);
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+    browser.set_width(1280);
     browser.go("/");
-    browser.is_live();
+    browser.wait_until_live();
     let on_screen = "return [...document.querySelectorAll('.nodes tbody tr:not([hidden])')]
         .map((row) => row.getBoundingClientRect()).filter((box) => box.height && box.bottom <= 800).length";
     browser.until("24 rows within 800 px", |browser| browser.run(on_screen).as_u64() >= Some(24));
     for (scheme, name) in [("light", "fleet"), ("dark", "fleet-dark")] {
-        browser.colours(scheme);
-        browser.picture(name);
+        browser.set_color_scheme(scheme);
+        browser.screenshot(name);
     }
 }

@@ -8,35 +8,35 @@ use lucia_people::audit::{AuditVia, AuditView};
 use lucia_people::calls::PeopleCall;
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use lucia_people::sign_in::SessionsView;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::SESSIONS_PER_OWNER_MAX;
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
 use lucia_proto::orders::{OrderId, OrderKind};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, TestOwner, key};
 use serde_json::json;
 
 use crate::machine::Machine;
-use crate::owners::{asked, call, challenge, owned, publish};
-use crate::site::{RawResponse, Site, Tls, answer, exchange, request};
+use crate::owners::{call, challenge, owner_request, publish_roster, site_with_owners};
+use crate::site::{RawResponse, Site, Tls, exchange, read_response, request};
 
-fn start(site: &Site, who: &TestOwner, key: &NodeKey, scope: ReadScope) -> RawResponse {
+fn start(site: &Site, who: &TestOwner, key: &PrivateKey, scope: ReadScope) -> RawResponse {
     let form = ReadOnlyForm { public_key_pem: key.public().to_pem(), scope };
     call(site, who, "POST", PeopleCall::StartReadOnly.path(), &json!(form).to_string())
 }
 
 /// `who`, signing with the key of a new session.
-pub(crate) fn started(site: &Site, who: &TestOwner, number: u8, scope: ReadScope) -> TestOwner {
+pub(crate) fn start_session(site: &Site, who: &TestOwner, number: u8, scope: ReadScope) -> TestOwner {
     let session = TestOwner { id: who.id.clone(), ..TestOwner::new(who.name, number) };
     let view: ReadOnlyView = start(site, who, &session.key, scope).read();
     assert_eq!((view.scope, view.expires_at.since(view.since)), (scope, Duration::from_secs(12 * 3600)));
     session
 }
 
-fn reads(site: &Site, session: &TestOwner) -> bool {
+fn can_read(site: &Site, session: &TestOwner) -> bool {
     let code = call(site, session, "GET", PeopleCall::Nodes.path(), "").code();
     assert!(code == "200" || code == "actor_required", "{code}");
     code == "200"
@@ -48,24 +48,24 @@ fn own_path(session: &TestOwner) -> String {
 
 // spec: OW-750, OW-751
 #[test]
-fn every_call_of_people_by_a_session_with_and_without_logs() {
+fn read_only_sessions_reach_only_their_scope() {
     const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Names Drafts InForce Draft Progress \
         Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit";
     const WITH_LOGS: &str = "JobResult Ask:exec-status Ask:logs Scripts Script";
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 7);
     let sessions = [(90, ReadScope::Fleet), (91, ReadScope::WithLogs)];
-    let sessions = sessions.map(|(number, scope)| started(&site, &world.alice, number, scope));
+    let sessions = sessions.map(|(number, scope)| start_session(&site, &world.alice, number, scope));
     let before = site.journal();
     let mut allowed = [Vec::new(), Vec::new()];
     // The other rows are open to anyone, and read no proof.
-    for row in PeopleCall::ALL.iter().filter(|row| row.person().is_some()) {
+    for row in PeopleCall::ALL.iter().filter(|row| row.member_access().is_some()) {
         let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", "1a2b-3c4d-5e6f");
         let mut bodies = vec![(format!("{row:?}"), if row.body_max() > 0 { "{}" } else { "" }.to_owned())];
         if *row == PeopleCall::Ask {
             let ask =
-                |kind: &AskKind| (format!("Ask:{}", kind.as_str()), json!({"kind": kind, "body": "{}"}).to_string());
-            bodies.extend(AskKind::ALL.iter().map(ask));
+                |kind: &QueryKind| (format!("Ask:{}", kind.as_str()), json!({"kind": kind, "body": "{}"}).to_string());
+            bodies.extend(QueryKind::ALL.iter().map(ask));
             bodies.push(("Ask:twice".to_owned(), r#"{"kind":"services","kind":"logs","body":"{}"}"#.to_owned()));
         }
         for (name, body) in bodies {
@@ -87,28 +87,31 @@ fn every_call_of_people_by_a_session_with_and_without_logs() {
 
 // spec: OW-752
 #[test]
-fn a_sessions_key_proves_one_request_of_its_owner_in_its_fleet_and_nothing_more() {
-    let (site, world) = owned();
+fn session_key_is_bound_to_owner_fleet_and_request() {
+    let (site, world) = site_with_owners();
     let _node = Machine::managed(&site, 7);
-    let session = started(&site, &world.alice, 90, ReadScope::Fleet);
+    let session = start_session(&site, &world.alice, 90, ReadScope::Fleet);
     let (fleet, path) = (site.ca.root().sha256(), PeopleCall::Nodes.path());
     let send = |site: &Site, proof: &OwnerProof| {
         site.send(&request("GET", path, &[(OWNER_PROOF_HEADER, &proof.to_header())], "")).code()
     };
     let sign = |request, key| OwnerProof::sign(&request, &challenge(&site), key).unwrap();
-    let right = || asked(fleet, &world.alice.id, "GET", path, "");
+    let right = || owner_request(fleet, &world.alice.id, "GET", path, "");
     let forger = key(95);
     for (name, proof) in [
-        ("another fleet", sign(asked(Digest::of(b"another root"), &world.alice.id, "GET", path, ""), &session.key)),
-        ("another owner", sign(asked(fleet, &world.bob.id, "GET", path, ""), &session.key)),
-        ("another path", sign(asked(fleet, &world.alice.id, "GET", "/api/host/audit", ""), &session.key)),
+        (
+            "another fleet",
+            sign(owner_request(Digest::of(b"another root"), &world.alice.id, "GET", path, ""), &session.key),
+        ),
+        ("another owner", sign(owner_request(fleet, &world.bob.id, "GET", path, ""), &session.key)),
+        ("another path", sign(owner_request(fleet, &world.alice.id, "GET", "/api/host/audit", ""), &session.key)),
         ("another key", OwnerProof { key: session.key.public().fingerprint(), ..sign(right(), &forger) }),
     ] {
         assert_eq!(send(&site, &proof), "actor_required", "{name}");
     }
     let proof = sign(right(), &session.key);
     assert_eq!([send(&site, &proof), send(&site, &proof)], ["200", "challenge_refused"]);
-    assert!(!reads(&owned().0, &session), "another controller with the same roster");
+    assert!(!can_read(&site_with_owners().0, &session), "another controller with the same roster");
 
     // It starts no session, wider or later, and its key cannot be registered again.
     for key in [&session.key, &forger] {
@@ -123,7 +126,7 @@ fn a_sessions_key_proves_one_request_of_its_owner_in_its_fleet_and_nothing_more(
     // Its signature under an order counts for nothing, whichever key hands it in.
     let draft = world.draft(OrderKind::Restart, |_| ());
     assert_eq!(call(&site, &world.alice, "POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
-    let signatures = PeopleCall::Sign.path_for(&OrderId::of(&draft.intent_json).code());
+    let signatures = PeopleCall::Sign.path_for(&OrderId::from_head_json(&draft.head_json).code());
     let hand_in =
         |by, signer: &TestOwner| call(&site, by, "POST", &signatures, &json!(signer.sign(&draft)).to_string()).code();
     assert_eq!(hand_in(&session, &session), "role_required");
@@ -134,73 +137,76 @@ fn a_sessions_key_proves_one_request_of_its_owner_in_its_fleet_and_nothing_more(
 
 // spec: OW-753
 #[test]
-fn a_session_ends_after_twelve_hours_and_with_its_owner_key_or_role() {
-    let (site, mut world) = owned();
+fn session_ends_on_expiry_or_roster_change() {
+    let (site, mut world) = site_with_owners();
     let [alice, bob, victor] = [(&world.alice, 90), (&world.bob, 91), (&world.victor, 92)]
-        .map(|(who, number)| started(&site, who, number, ReadScope::WithLogs));
+        .map(|(who, number)| start_session(&site, who, number, ReadScope::WithLogs));
     let all = world.roster.roster().owners.clone();
-    assert!([&alice, &bob, &victor].iter().all(|session| reads(&site, session)));
+    assert!([&alice, &bob, &victor].iter().all(|session| can_read(&site, session)));
     let laptop = TestOwner::new("alice", 96).entry(Role::Owner).keys.remove(0);
     world.change_roster(|roster| {
         roster.owners[0].keys.push(laptop);
         roster.owners[2].role = Role::Owner;
         roster.owners.remove(1);
     });
-    publish(&site, &world);
-    assert_eq!([&alice, &bob, &victor].map(|session| reads(&site, session)), [true, false, false]);
+    publish_roster(&site, &world);
+    assert_eq!([&alice, &bob, &victor].map(|session| can_read(&site, session)), [true, false, false]);
     world.change_roster(|roster| drop(roster.owners[0].keys.remove(0)));
-    publish(&site, &world);
-    assert!(!reads(&site, &alice), "she is still an owner, by another key");
+    publish_roster(&site, &world);
+    assert!(!can_read(&site, &alice), "she is still an owner, by another key");
     world.change_roster(|roster| roster.owners = all);
-    publish(&site, &world);
-    assert!([&alice, &bob, &victor].iter().all(|session| !reads(&site, session)), "none comes back");
+    publish_roster(&site, &world);
+    assert!([&alice, &bob, &victor].iter().all(|session| !can_read(&site, session)), "none comes back");
 
-    let session = started(&site, &world.alice, 93, ReadScope::Fleet);
-    site.later(Duration::from_secs(12 * 3600 - 60));
-    assert!(reads(&site, &session));
-    site.later(Duration::from_secs(60));
-    assert!(!reads(&site, &session));
+    let session = start_session(&site, &world.alice, 93, ReadScope::Fleet);
+    site.advance_clock(Duration::from_secs(12 * 3600 - 60));
+    assert!(can_read(&site, &session));
+    site.advance_clock(Duration::from_secs(60));
+    assert!(!can_read(&site, &session));
 }
 
 // spec: OW-754
 #[test]
 fn sessions_are_listed_audited_bounded_and_ended() {
-    let (site, world) = owned();
-    let bobs = started(&site, &world.bob, 89, ReadScope::Fleet);
-    let start = |number| started(&site, &world.alice, number, ReadScope::Fleet);
+    let (site, world) = site_with_owners();
+    let bobs = start_session(&site, &world.bob, 89, ReadScope::Fleet);
+    let start = |number| start_session(&site, &world.alice, number, ReadScope::Fleet);
     let own: Vec<_> = (90..).take(SESSIONS_PER_OWNER_MAX).map(start).collect();
-    assert!(reads(&site, &own[0]));
+    assert!(can_read(&site, &own[0]));
     let newest = start(120);
-    assert_eq!([&own[0], &own[1], &newest, &bobs].map(|session| reads(&site, session)), [true, false, true, true]);
+    assert_eq!([&own[0], &own[1], &newest, &bobs].map(|session| can_read(&site, session)), [true, false, true, true]);
     let list = PeopleCall::Sessions.path();
     assert_eq!(call(&site, &newest, "GET", list, "").read::<SessionsView>().read_only.len(), SESSIONS_PER_OWNER_MAX);
-    assert_eq!(site.order("GET", list, "").read::<SessionsView>().read_only.len(), SESSIONS_PER_OWNER_MAX + 1);
+    assert_eq!(site.operator_call("GET", list, "").read::<SessionsView>().read_only.len(), SESSIONS_PER_OWNER_MAX + 1);
 
     // A session ends only itself, an owner key only its owner's.
     assert_eq!(call(&site, &newest, "DELETE", &own_path(&own[0]), "").code(), "role_required");
     assert_eq!(call(&site, &newest, "DELETE", &own_path(&newest), "").status, 200);
-    let audit: AuditView = site.order("GET", PeopleCall::Audit.path(), "").read();
+    let audit: AuditView = site.operator_call("GET", PeopleCall::Audit.path(), "").read();
     let last: Vec<_> = audit.entries.iter().rev().take(2).map(|entry| (entry.action, entry.via)).collect();
-    assert_eq!(last, [(Act::SessionEnded, Some(AuditVia::Session)), (Act::SignedIn, Some(AuditVia::Key))]);
+    assert_eq!(
+        last,
+        [(AuditAction::SessionEnded, Some(AuditVia::Session)), (AuditAction::SignedIn, Some(AuditVia::Key))]
+    );
     assert_eq!(call(&site, &world.bob, "DELETE", &own_path(&own[0]), "").code(), "session_not_found");
-    assert_eq!([&own[0], &newest].map(|session| reads(&site, session)), [true, false]);
+    assert_eq!([&own[0], &newest].map(|session| can_read(&site, session)), [true, false]);
     assert_eq!(call(&site, &world.alice, "DELETE", list, "").status, 200);
-    assert_eq!([&own[0], &bobs].map(|session| reads(&site, session)), [false, true]);
-    assert_eq!(site.order("DELETE", &own_path(&bobs), "").status, 200);
-    assert!(!reads(&site, &bobs));
+    assert_eq!([&own[0], &bobs].map(|session| can_read(&site, session)), [false, true]);
+    assert_eq!(site.operator_call("DELETE", &own_path(&bobs), "").status, 200);
+    assert!(!can_read(&site, &bobs));
 }
 
 // spec: OW-755
 #[test]
-fn a_session_that_uses_up_its_calls_leaves_the_owner_keys_connection_its_own() {
+fn session_rate_limit_does_not_affect_the_owner_key() {
     // 32 calls at once for each caller.
-    let site = Site::with("connections = { max = 64, per-source = 8, reserved = 16 }\n", Timeouts::default());
+    let site = Site::with_settings("connections = { max = 64, per-source = 8, reserved = 16 }\n", Timeouts::default());
     let world = OrderWorld::new(site.at);
-    publish(&site, &world);
-    let session = started(&site, &world.alice, 90, ReadScope::Fleet);
+    publish_roster(&site, &world);
+    let session = start_session(&site, &world.alice, 90, ReadScope::Fleet);
     let [mut owner, mut thief] = [&world.alice, &session].map(|who| {
         let path = PeopleCall::Me.path();
-        let signed = asked(site.ca.root().sha256(), &who.id, "GET", path, "");
+        let signed = owner_request(site.ca.root().sha256(), &who.id, "GET", path, "");
         let proof = OwnerProof::sign(&signed, &challenge(&site), &who.key).unwrap().to_header();
         let mut stream = site.tls();
         let answer = exchange(&mut stream, &request("GET", path, &[(OWNER_PROOF_HEADER, &proof)], ""));
@@ -209,7 +215,7 @@ fn a_session_that_uses_up_its_calls_leaves_the_owner_keys_connection_its_own() {
     });
     let any_call = |stream: &mut Tls| {
         stream.write_all(&request("GET", PeopleCall::Challenge.path(), &[], "")).unwrap();
-        answer(stream).unwrap().status
+        read_response(stream).unwrap().status
     };
     assert!((0..1000).any(|_| any_call(&mut thief) == 429));
     for nth in 0..24 {

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lucia_people::calls::{PeopleCall, Who};
+use lucia_people::calls::{Access, PeopleCall};
 use lucia_people::owner_api::DraftView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
@@ -24,14 +24,14 @@ use lucia_proto::test_support::soak::{rounds, seed_or};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
-use crate::owners::{challenge, owned};
-use crate::site::{NAME, RawResponse, Scratch, Site, answer};
+use crate::owners::{challenge, site_with_owners};
+use crate::site::{NAME, RawResponse, Scratch, Site, read_response};
 
 /// Cases per phase and call. Together with the boundary cases, the run takes about a minute.
 const EXAMPLES: &str = "8";
 const SOAK_EXAMPLES: &str = "80";
 /// The run's timeout.
-const PATIENCE: Duration = Duration::from_secs(480);
+const TIMEOUT: Duration = Duration::from_secs(480);
 /// An owner's calls are rate-limited, so calls that come sooner go over the socket, which is not.
 const BETWEEN_PROOFS: Duration = Duration::from_millis(120);
 
@@ -41,7 +41,7 @@ fn program() -> PathBuf {
 }
 
 /// Whether it is installed. If not, records the test as skipped, which `make test` counts and CI treats as a failure.
-fn is_there(test: &str) -> bool {
+fn is_installed(test: &str) -> bool {
     if program().is_file() {
         return true;
     }
@@ -57,24 +57,24 @@ struct Forwarder<'a> {
     world: &'a OrderWorld,
     ids: Vec<String>,
     codes: Vec<String>,
-    turn: AtomicUsize,
+    call_count: AtomicUsize,
     proved: Mutex<Instant>,
     by_proof: AtomicUsize,
     by_socket: AtomicUsize,
     /// Calls that got no answer.
     silent: Mutex<Vec<String>>,
-    over: AtomicBool,
+    finished: AtomicBool,
 }
 
 /// A request as received.
-struct Came {
+struct ReceivedRequest {
     method: String,
     target: String,
     headers: Vec<(String, String)>,
     body: Vec<u8>,
 }
 
-fn read(stream: &mut TcpStream) -> Option<Came> {
+fn read_request(stream: &mut TcpStream) -> Option<ReceivedRequest> {
     let (mut bytes, mut buffer) = (Vec::new(), [0; 16 * 1024]);
     let mut more = |bytes: &mut Vec<u8>| match stream.read(&mut buffer) {
         Ok(count) if count > 0 => {
@@ -102,7 +102,7 @@ fn read(stream: &mut TcpStream) -> Option<Came> {
     while bytes.len() < end + length {
         more(&mut bytes)?;
     }
-    Some(Came { method, target, headers, body: bytes[end..end + length].to_vec() })
+    Some(ReceivedRequest { method, target, headers, body: bytes[end..end + length].to_vec() })
 }
 
 impl Forwarder<'_> {
@@ -110,30 +110,32 @@ impl Forwarder<'_> {
     fn run(&self, listener: &TcpListener) {
         std::thread::scope(|scope| {
             for stream in listener.incoming() {
-                if self.over.load(Ordering::SeqCst) {
+                if self.finished.load(Ordering::SeqCst) {
                     return;
                 }
                 let mut stream = stream.unwrap();
-                stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                 scope.spawn(move || {
                     // An answer to HEAD has no body to validate.
-                    let Some(came) = read(&mut stream).filter(|came| came.method != "HEAD") else { return };
-                    let answered = self.hand_on(&came);
+                    let Some(received) = read_request(&mut stream).filter(|received| received.method != "HEAD") else {
+                        return;
+                    };
+                    let answered = self.forward(&received);
                     if answered.is_none() {
-                        let body = String::from_utf8_lossy(&came.body).into_owned();
-                        let call = format!("{} {} {:?} {body:?}", came.method, came.target, came.headers);
+                        let body = String::from_utf8_lossy(&received.body).into_owned();
+                        let call = format!("{} {} {:?} {body:?}", received.method, received.target, received.headers);
                         self.silent.lock().unwrap().push(call);
                     }
-                    let _ = answered.map(|answered| stream.write_all(&written(&answered)));
+                    let _ = answered.map(|answered| stream.write_all(&serialize_response(&answered)));
                 });
             }
         });
     }
 
     /// Rewrites the target with a real id or code two times out of three, and without a long wait for events.
-    fn target(&self, came: &str) -> String {
-        let turn = self.turn.fetch_add(1, Ordering::SeqCst);
-        let (path, query) = came.split_once('?').map_or((came, None), |(path, query)| (path, Some(query)));
+    fn target(&self, received: &str) -> String {
+        let turn = self.call_count.fetch_add(1, Ordering::SeqCst);
+        let (path, query) = received.split_once('?').map_or((received, None), |(path, query)| (path, Some(query)));
         if let (true, Some(query)) = (path == PeopleCall::Events.path(), query) {
             let shorter = |part: &str| match part.strip_prefix("wait=").map(str::parse::<u8>) {
                 Some(Ok(2..=25)) => "wait=1".to_owned(),
@@ -147,36 +149,36 @@ impl Forwarder<'_> {
                 let Some((before, after)) = row.split_once(place) else { continue };
                 let inner = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
                 // A malformed one is forwarded unchanged, since it must be refused.
-                if inner.is_some_and(|inner| crate::described::fits(place, inner)) && !turn.is_multiple_of(3) {
+                if inner.is_some_and(|inner| crate::openapi::segment_matches(place, inner)) && !turn.is_multiple_of(3) {
                     let query = query.map_or(String::new(), |query| format!("?{query}"));
                     return format!("{before}{}{after}{query}", known[turn % known.len()]);
                 }
             }
         }
-        came.to_owned()
+        received.to_owned()
     }
 
-    fn hand_on(&self, came: &Came) -> Option<RawResponse> {
-        let target = self.target(&came.target);
+    fn forward(&self, received: &ReceivedRequest) -> Option<RawResponse> {
+        let target = self.target(&received.target);
         let path = target.split('?').next().unwrap_or_default();
-        let row = PeopleCall::ALL.iter().find(|row| row.path() == path && row.method() == came.method);
-        let met = row.is_some_and(|row| row.caller() == Who::Anyone);
-        let proof = if met { None } else { self.proof(came, &target) };
-        let bytes = request(came, &target, proof.as_deref());
+        let row = PeopleCall::ALL.iter().find(|row| row.path() == path && row.method() == received.method);
+        let met = row.is_some_and(|row| row.caller() == Access::RateLimited);
+        let proof = if met { None } else { self.proof(received, &target) };
+        let bytes = request(received, &target, proof.as_deref());
         if met || proof.is_some() {
             self.by_proof.fetch_add(1, Ordering::SeqCst);
             let mut stream = self.site.tls();
             let _ = stream.write_all(&bytes);
-            return answer(&mut stream);
+            return read_response(&mut stream);
         }
         self.by_socket.fetch_add(1, Ordering::SeqCst);
         let mut stream = self.site.operator();
         let _ = stream.write_all(&bytes);
-        answer(&mut stream)
+        read_response(&mut stream)
     }
 
     /// An owner's proof, if one may be made now and the target can be signed.
-    fn proof(&self, came: &Came, target: &str) -> Option<String> {
+    fn proof(&self, received: &ReceivedRequest, target: &str) -> Option<String> {
         let mut proved = self.proved.lock().unwrap();
         if proved.elapsed() < BETWEEN_PROOFS {
             return None;
@@ -184,9 +186,9 @@ impl Forwarder<'_> {
         let request = OwnerRequest {
             fleet: self.site.ca.root().sha256(),
             owner: self.world.alice.id.clone(),
-            method: Method::of_word(&came.method)?,
+            method: Method::from_name(&received.method)?,
             target: target.parse().ok()?,
-            body_sha256: Digest::of(&came.body),
+            body_sha256: Digest::of(&received.body),
         };
         *proved = Instant::now();
         Some(OwnerProof::sign(&request, &challenge(self.site), &self.world.alice.key).unwrap().to_header())
@@ -194,7 +196,7 @@ impl Forwarder<'_> {
 }
 
 /// Builds the forwarded request, with our own credentials and length.
-fn request(came: &Came, target: &str, proof: Option<&str>) -> Vec<u8> {
+fn request(received: &ReceivedRequest, target: &str, proof: Option<&str>) -> Vec<u8> {
     const OURS: &[&str] = &[
         "host",
         "connection",
@@ -205,20 +207,22 @@ fn request(came: &Came, target: &str, proof: Option<&str>) -> Vec<u8> {
         "accept-encoding",
         "x-lucia-owner-proof",
     ];
-    let mut head = format!("{} {target} HTTP/1.1\r\nHost: {NAME}\r\n", came.method);
-    for (name, value) in came.headers.iter().filter(|(name, _)| !OURS.contains(&name.to_ascii_lowercase().as_str())) {
+    let mut head = format!("{} {target} HTTP/1.1\r\nHost: {NAME}\r\n", received.method);
+    for (name, value) in received.headers.iter().filter(|(name, _)| !OURS.contains(&name.to_ascii_lowercase().as_str()))
+    {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     if let Some(proof) = proof {
         head.push_str(&format!("{OWNER_PROOF_HEADER}: {proof}\r\n"));
     }
-    if !came.body.is_empty() || came.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-length")) {
-        head.push_str(&format!("Content-Length: {}\r\n", came.body.len()));
+    if !received.body.is_empty() || received.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-length"))
+    {
+        head.push_str(&format!("Content-Length: {}\r\n", received.body.len()));
     }
-    [format!("{head}\r\n").as_bytes(), &came.body].concat()
+    [format!("{head}\r\n").as_bytes(), &received.body].concat()
 }
 
-fn written(answer: &RawResponse) -> Vec<u8> {
+fn serialize_response(answer: &RawResponse) -> Vec<u8> {
     let mut text = format!("HTTP/1.1 {} -\r\nConnection: close\r\n", answer.status);
     for (name, value) in answer.headers.iter().filter(|(name, _)| name != "connection") {
         text.push_str(&format!("{name}: {value}\r\n"));
@@ -229,11 +233,11 @@ fn written(answer: &RawResponse) -> Vec<u8> {
 #[expect(clippy::disallowed_methods, reason = "a test drives another program")]
 fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
     let url = format!("http://127.0.0.1:{port}");
-    let (said, settings) = (dir.path().join("said"), dir.path().join("settings.toml"));
+    let (output, settings) = (dir.path().join("said"), dir.path().join("settings.toml"));
     // An oversized body is refused before it is read.
     let refusals = r#"["400", "401", "403", "404", "405", "408", "409", "413", "415", "429", "431"]"#;
     std::fs::write(&settings, format!("[checks.negative_data_rejection]\nexpected-statuses = {refusals}\n")).unwrap();
-    let file = std::fs::File::create(&said).unwrap();
+    let file = std::fs::File::create(&output).unwrap();
     let mut child = Command::new(program())
         .arg("--config-file")
         .arg(settings)
@@ -253,7 +257,7 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         .stderr(file)
         .spawn()
         .unwrap();
-    let until = Instant::now() + PATIENCE * rounds(1, 10);
+    let until = Instant::now() + TIMEOUT * rounds(1, 10);
     let status = loop {
         if let Some(status) = child.try_wait().unwrap() {
             break status.code();
@@ -265,24 +269,24 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         }
         std::thread::park_timeout(Duration::from_millis(50));
     };
-    (status, std::fs::read_to_string(said).unwrap())
+    (status, std::fs::read_to_string(output).unwrap())
 }
 
 /// The code of an order about SSH keys that waits for a signature.
 fn drafted(site: &Site, world: &OrderWorld, node: &Machine) -> String {
-    let draft = world.draft(OrderKind::SshKey, |intent| intent.nodes = vec![node.id().clone()]);
+    let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
     let body = json::to_string(&draft).unwrap();
-    let _: DraftView = site.order("POST", PeopleCall::AddDraft.path(), &body).read();
-    OrderId::of(&draft.intent_json).code().to_string()
+    let _: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
+    OrderId::from_head_json(&draft.head_json).code().to_string()
 }
 
 // spec: AP-7
 #[test]
 fn schemathesis_finds_no_answer_that_is_not_described() {
-    if !is_there("schemathesis_finds_no_answer_that_is_not_described") {
+    if !is_installed("schemathesis_finds_no_answer_that_is_not_described") {
         return;
     }
-    let (site, world) = owned();
+    let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let waiting: Vec<Machine> = (10..14).map(Machine::new).collect();
     for machine in &waiting {
@@ -293,26 +297,26 @@ fn schemathesis_finds_no_answer_that_is_not_described() {
         codes: vec![drafted(&site, &world, &node)],
         site: &site,
         world: &world,
-        turn: AtomicUsize::new(0),
+        call_count: AtomicUsize::new(0),
         proved: Mutex::new(Instant::now()),
         by_proof: AtomicUsize::new(0),
         by_socket: AtomicUsize::new(0),
         silent: Mutex::default(),
-        over: AtomicBool::new(false),
+        finished: AtomicBool::new(false),
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let dir = Scratch::new();
-    let (status, said) = std::thread::scope(|scope| {
+    let (status, output) = std::thread::scope(|scope| {
         scope.spawn(|| forwarder.run(&listener));
         let ran = run(&dir, port);
-        forwarder.over.store(true, Ordering::SeqCst);
+        forwarder.finished.store(true, Ordering::SeqCst);
         drop(TcpStream::connect(("127.0.0.1", port)));
         ran
     });
-    println!("{said}");
-    assert_eq!(status, Some(0), "{said}");
-    assert_eq!(forwarder.silent.into_inner().unwrap(), Vec::<String>::new(), "{said}");
+    println!("{output}");
+    assert_eq!(status, Some(0), "{output}");
+    assert_eq!(forwarder.silent.into_inner().unwrap(), Vec::<String>::new(), "{output}");
     let (by_proof, by_socket) = (forwarder.by_proof.into_inner(), forwarder.by_socket.into_inner());
-    assert!(by_proof > 50 && by_socket > 500, "{by_proof} over TLS, {by_socket} over the socket\n{said}");
+    assert!(by_proof > 50 && by_socket > 500, "{by_proof} over TLS, {by_socket} over the socket\n{output}");
 }

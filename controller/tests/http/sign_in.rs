@@ -4,15 +4,15 @@ use std::io::Write as _;
 
 use lucia_people::audit::{AuditVia, AuditView};
 use lucia_people::calls::PeopleCall;
-use lucia_people::sign_in::{self, PasskeyAsked, PasskeyForm, PasskeysView, SessionsView, SignIn, SignedIn};
-use lucia_proto::base::acts::Act;
+use lucia_people::sign_in::{self, PasskeyForm, PasskeyReceipt, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::json;
 use lucia_proto::orders::owner::{CredentialId, PageOrigin};
 use lucia_proto::test_support::{TestOwner, assertion, key};
 
-use crate::owners::{call, challenge, owned, publish};
-use crate::site::{NAME, RawResponse, Site, answer, request};
+use crate::owners::{call, challenge, publish_roster, site_with_owners};
+use crate::site::{NAME, RawResponse, Site, read_response, request};
 use crate::slow::wait_until;
 
 /// The page of this site.
@@ -22,7 +22,7 @@ pub(crate) fn origin(site: &Site) -> PageOrigin {
 
 fn form(number: u8) -> PasskeyForm {
     PasskeyForm {
-        label: KeyLabel::fitted("<b>laptop</b>").unwrap(),
+        label: KeyLabel::truncated("<b>laptop</b>").unwrap(),
         credential_id: CredentialId::from_bytes(vec![number; 16]).unwrap(),
         public_key: key(number).public().der().to_vec(),
     }
@@ -33,15 +33,15 @@ fn post(site: &Site, row: PeopleCall, origin: &str, body: &str) -> RawResponse {
 }
 
 /// Submits the passkey with this number and has `who` confirm it.
-pub(crate) fn add(site: &Site, number: u8, who: &TestOwner) -> PasskeyAsked {
+pub(crate) fn add_passkey(site: &Site, number: u8, who: &TestOwner) -> PasskeyReceipt {
     let body = json::to_string(&form(number)).unwrap();
-    let asked: PasskeyAsked = post(site, PeopleCall::AskPasskey, origin(site).as_str(), &body).read();
-    let answer = call(site, who, "POST", &PeopleCall::ApprovePasskey.path_for(&asked.code), "");
+    let requested: PasskeyReceipt = post(site, PeopleCall::AskPasskey, origin(site).as_str(), &body).read();
+    let answer = call(site, who, "POST", &PeopleCall::ApprovePasskey.path_for(&requested.code), "");
     assert_eq!(answer.status, 200, "{answer:?}");
-    asked
+    requested
 }
 
-pub(crate) fn enter(site: &Site, number: u8) -> RawResponse {
+pub(crate) fn sign_in_with_passkey(site: &Site, number: u8) -> RawResponse {
     let challenge = challenge(site);
     let signed = sign_in::challenge(&challenge.challenge_id, &challenge.nonce);
     let sign_in = SignIn {
@@ -58,27 +58,27 @@ pub(crate) fn cookie(answer: &RawResponse) -> String {
 }
 
 /// A call in a session, as the page makes it.
-pub(crate) fn within(site: &Site, cookie: &str, method: &str, path: &str, body: &str) -> RawResponse {
+pub(crate) fn call_in_session(site: &Site, cookie: &str, method: &str, path: &str, body: &str) -> RawResponse {
     site.send(&request(method, path, &[("Cookie", cookie), ("Origin", origin(site).as_str())], body))
 }
 
 // spec: PG-7, PG-8, AU-42
 #[test]
-fn a_session_may_what_its_owner_may_but_nothing_that_takes_the_key() {
-    let (site, mut world) = owned();
-    add(&site, 71, &world.alice);
-    let viewer = add(&site, 72, &world.victor);
-    let answer = enter(&site, 71);
+fn session_has_owner_rights_except_key_only_calls() {
+    let (site, mut world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
+    let viewer = add_passkey(&site, 72, &world.victor);
+    let answer = sign_in_with_passkey(&site, 71);
     let begun: SignedIn = answer.read();
     assert_eq!(begun.name.as_str(), "alice");
     let set = answer.header("set-cookie").unwrap();
     assert!(set.starts_with("__Host-lucia-session=") && set.ends_with("; Path=/; Secure; HttpOnly; SameSite=Strict"));
-    let (alices, victors) = (cookie(&answer), cookie(&enter(&site, 72)));
+    let (alices, victors) = (cookie(&answer), cookie(&sign_in_with_passkey(&site, 72)));
     // Reads and changes follow the same table as with a proof.
-    assert_eq!(within(&site, &alices, "GET", "/api/host/nodes", "").status, 200);
-    assert_eq!(within(&site, &victors, "GET", "/api/host/nodes", "").status, 200);
+    assert_eq!(call_in_session(&site, &alices, "GET", "/api/host/nodes", "").status, 200);
+    assert_eq!(call_in_session(&site, &victors, "GET", "/api/host/nodes", "").status, 200);
     let window = ("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
-    assert_eq!(within(&site, &victors, window.0, window.1, window.2).code(), "role_required");
+    assert_eq!(call_in_session(&site, &victors, window.0, window.1, window.2).code(), "role_required");
     let before = site.journal();
     for headers in [
         vec![("Cookie", alices.as_str())],
@@ -90,17 +90,17 @@ fn a_session_may_what_its_owner_may_but_nothing_that_takes_the_key() {
         assert_eq!(answer.code(), "actor_required", "{headers:?}");
     }
     assert_eq!(site.journal(), before);
-    assert_eq!(within(&site, &alices, window.0, window.1, window.2).status, 200);
+    assert_eq!(call_in_session(&site, &alices, window.0, window.1, window.2).status, 200);
     let audit: AuditView = call(&site, &world.victor, "GET", "/api/host/audit?after=0", "").read();
     let last = audit.entries.last().unwrap();
-    assert_eq!((last.action, last.via), (Act::WindowOpened, Some(AuditVia::Session)));
+    assert_eq!((last.action, last.via), (AuditAction::WindowOpened, Some(AuditVia::Session)));
     assert!(String::from_utf8(site.journal()).unwrap().contains("owner:alice"));
     // A session cannot confirm any passkey, not even its own.
     let body = json::to_string(&form(73)).unwrap();
-    let asked: PasskeyAsked = post(&site, PeopleCall::AskPasskey, origin(&site).as_str(), &body).read();
-    let approve = PeopleCall::ApprovePasskey.path_for(&asked.code);
-    assert_eq!(within(&site, &alices, "POST", &approve, "").code(), "actor_required");
-    assert_eq!(enter(&site, 73).code(), "actor_required");
+    let requested: PasskeyReceipt = post(&site, PeopleCall::AskPasskey, origin(&site).as_str(), &body).read();
+    let approve = PeopleCall::ApprovePasskey.path_for(&requested.code);
+    assert_eq!(call_in_session(&site, &alices, "POST", &approve, "").code(), "actor_required");
+    assert_eq!(sign_in_with_passkey(&site, 73).code(), "actor_required");
     // It cannot remove a node or decide about a clone. That takes the key.
     for (row, command) in [
         (PeopleCall::Remove, "luciactl nodes remove NODE"),
@@ -113,60 +113,64 @@ fn a_session_may_what_its_owner_may_but_nothing_that_takes_the_key() {
         } else {
             String::new()
         };
-        let refused = within(&site, &alices, row.method(), &path, &body);
+        let refused = call_in_session(&site, &alices, row.method(), &path, &body);
         assert_eq!(refused.code(), "owners_sign", "{row:?}");
         assert!(refused.body.contains(command), "{refused:?}");
-        assert_eq!(within(&site, &victors, row.method(), &path, &body).code(), "role_required", "{row:?}");
+        assert_eq!(call_in_session(&site, &victors, row.method(), &path, &body).code(), "role_required", "{row:?}");
         assert_eq!(call(&site, &world.alice, row.method(), &path, &body).code(), "unknown_node", "{row:?}");
     }
     // Nor can it replace a node with a machine, which would remove that node.
     let approve = PeopleCall::Approve.path_for(&"01".repeat(16));
     let form = format!(r#"{{"hostname":"n1","diskId":"d1","confirmation":"ERASE","replaces":"{}"}}"#, "02".repeat(16));
-    let refused = within(&site, &alices, "POST", &approve, &form);
+    let refused = call_in_session(&site, &alices, "POST", &approve, &form);
     assert_eq!(refused.code(), "owners_sign");
     assert!(refused.body.contains("--replaces NODE"), "{refused:?}");
     assert_eq!(call(&site, &world.alice, "POST", &approve, &form).code(), "device_not_found");
     let form = form.replace(r#","replaces""#, r#","replaced""#);
-    assert_eq!(within(&site, &alices, "POST", &approve, &form).code(), "invalid_body", "nothing unknown is let by");
+    assert_eq!(
+        call_in_session(&site, &alices, "POST", &approve, &form).code(),
+        "invalid_body",
+        "nothing unknown is let by"
+    );
     // Requests from another origin are refused.
     assert_eq!(post(&site, PeopleCall::AskPasskey, "https://evil.test", &body).code(), "actor_required");
     // Listing and removing one's own sessions and passkeys.
-    let sessions: SessionsView = within(&site, &alices, "GET", "/api/host/sessions", "").read();
+    let sessions: SessionsView = call_in_session(&site, &alices, "GET", "/api/host/sessions", "").read();
     assert_eq!(sessions.sessions.len(), 1);
-    let passkeys: PasskeysView = within(&site, &victors, "GET", "/api/host/passkeys", "").read();
+    let passkeys: PasskeysView = call_in_session(&site, &victors, "GET", "/api/host/passkeys", "").read();
     assert_eq!(passkeys.passkeys.len(), 1);
     assert_eq!(passkeys.passkeys[0].code, viewer.code);
-    let removed = within(&site, &victors, "DELETE", &PeopleCall::RemovePasskey.path_for(&viewer.code), "");
+    let removed = call_in_session(&site, &victors, "DELETE", &PeopleCall::RemovePasskey.path_for(&viewer.code), "");
     assert_eq!(removed.read::<PasskeysView>().passkeys, []);
-    assert_eq!(within(&site, &victors, "GET", "/api/host/nodes", "").code(), "actor_required");
-    let ended = within(&site, &alices, "DELETE", "/api/host/sessions", "");
+    assert_eq!(call_in_session(&site, &victors, "GET", "/api/host/nodes", "").code(), "actor_required");
+    let ended = call_in_session(&site, &alices, "DELETE", "/api/host/sessions", "");
     assert_eq!(ended.read::<SessionsView>().sessions, []);
     assert!(ended.header("set-cookie").unwrap().ends_with("Max-Age=0"));
-    assert_eq!(within(&site, &alices, "GET", "/api/host/nodes", "").code(), "actor_required");
+    assert_eq!(call_in_session(&site, &alices, "GET", "/api/host/nodes", "").code(), "actor_required");
     // A person who leaves the roster is signed out at the next call.
-    let alices = cookie(&enter(&site, 71));
+    let alices = cookie(&sign_in_with_passkey(&site, 71));
     world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "alice"));
-    publish(&site, &world);
-    assert_eq!(within(&site, &alices, "GET", "/api/host/nodes", "").code(), "actor_required");
-    assert_eq!(enter(&site, 71).code(), "actor_required");
+    publish_roster(&site, &world);
+    assert_eq!(call_in_session(&site, &alices, "GET", "/api/host/nodes", "").code(), "actor_required");
+    assert_eq!(sign_in_with_passkey(&site, 71).code(), "actor_required");
 }
 
 // spec: CO-23
 #[test]
-fn changes_in_a_session_are_counted_and_looks_are_not() {
-    let (site, world) = owned();
-    add(&site, 71, &world.alice);
-    let alices = cookie(&enter(&site, 71));
+fn session_changes_are_rate_limited_reads_are_not() {
+    let (site, world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
+    let alices = cookie(&sign_in_with_passkey(&site, 71));
     let end = PeopleCall::EndSession.path_for(&"1a2b-3c4d-5e6f");
     wait_until("a change too many", || {
         // Connected first and sent at once, so that a slow machine exceeds the rate too.
         let change = request("DELETE", &end, &[("Cookie", &alices), ("Origin", origin(&site).as_str())], "");
         let mut streams: Vec<_> = (0..80).map(|_| site.tls()).collect();
         streams.iter_mut().for_each(|stream| stream.write_all(&change).and_then(|()| stream.flush()).unwrap());
-        let codes: Vec<_> = streams.iter_mut().filter_map(answer).map(|answer| answer.code()).collect();
+        let codes: Vec<_> = streams.iter_mut().filter_map(read_response).map(|answer| answer.code()).collect();
         codes.iter().any(|code| code == "too_many_requests")
     });
     for _ in 0..40 {
-        assert_eq!(within(&site, &alices, "GET", "/api/host/sessions", "").status, 200);
+        assert_eq!(call_in_session(&site, &alices, "GET", "/api/host/sessions", "").status, 200);
     }
 }

@@ -2,36 +2,36 @@
 
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::Challenge;
-use lucia_proto::node::report::{HeaderProof, PROOF_HEADER, Proof, Purpose, Question};
+use lucia_proto::node::report::{BareReport, HeaderProof, PROOF_HEADER, Proof, Purpose};
 
-use crate::machine::{Machine, next};
+use crate::machine::{Machine, next_challenge};
 use crate::site::{RawResponse, Site, exchange};
 
-fn seen(answer: &RawResponse) -> (u16, String) {
+fn status_and_code(answer: &RawResponse) -> (u16, String) {
     (answer.status, answer.code())
 }
 
 // spec: HT-18
 #[test]
-fn each_answer_carries_the_next_challenge_and_a_node_needs_no_other() {
+fn each_response_includes_the_next_challenge() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let mut stream = site.tls();
     let mut challenge = node.challenge(&site);
     for _ in 0..5 {
-        let proof = Proof::sign(&node.beat(), &challenge, &node.node.key).unwrap();
+        let proof = Proof::sign(&node.heartbeat_report(), &challenge, &node.node.key).unwrap();
         let answer = exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
-        let next = next(&answer);
+        let next = next_challenge(&answer);
         assert!(next.server_time.since(site.now()).as_secs() <= 1);
         challenge = next.challenge();
     }
     // A refused challenge also brings the next one, over the same connection.
     let other = Machine::new(2).challenge(&site);
-    let proof = Proof::sign(&node.beat(), &other, &node.node.key).unwrap();
+    let proof = Proof::sign(&node.heartbeat_report(), &other, &node.node.key).unwrap();
     let answer = exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap();
-    assert_eq!(seen(&answer), (401, "challenge_refused".to_owned()));
-    let proof = Proof::sign(&node.beat(), &next(&answer).challenge(), &node.node.key).unwrap();
+    assert_eq!(status_and_code(&answer), (401, "challenge_refused".to_owned()));
+    let proof = Proof::sign(&node.heartbeat_report(), &next_challenge(&answer).challenge(), &node.node.key).unwrap();
     assert_eq!(exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap().status, 200);
 }
 
@@ -39,27 +39,27 @@ fn each_answer_carries_the_next_challenge_and_a_node_needs_no_other() {
 #[test]
 fn the_challenge_after_a_discovery_serves_the_next_call() {
     let (site, machine) = (Site::new(), Machine::new(1));
-    assert_eq!(site.order("POST", "/api/host/onboarding/window", r#"{"minutes":60}"#).status, 200);
-    let report = Question { node_id: machine.id().clone(), purpose: Purpose::DeviceState };
-    let proof = Proof::sign(&report, &next(&machine.discover(&site)).challenge(), &machine.node.key).unwrap();
+    assert_eq!(site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":60}"#).status, 200);
+    let report = BareReport { node_id: machine.id().clone(), purpose: Purpose::MachineState };
+    let proof = Proof::sign(&report, &next_challenge(&machine.discover(&site)).challenge(), &machine.node.key).unwrap();
     let header = HeaderProof { certificate_pem: None, proof }.to_header();
-    let path = Endpoint::DeviceState.path_for(machine.id());
+    let path = Endpoint::MachineState.path_for(machine.id());
     assert_eq!(site.send(&crate::site::request("GET", &path, &[(PROOF_HEADER, &header)], "")).status, 200);
 
     // An agent may spend it on another discovery. It then signs once more, over the challenge in the refusal.
-    let refused = machine.discover_over(&site, &next(&machine.discover(&site)).challenge());
-    assert_eq!(seen(&refused), (401, "challenge_refused".to_owned()));
-    assert_eq!(machine.discover_over(&site, &next(&refused).challenge()).status, 200);
+    let refused = machine.discover_over(&site, &next_challenge(&machine.discover(&site)).challenge());
+    assert_eq!(status_and_code(&refused), (401, "challenge_refused".to_owned()));
+    assert_eq!(machine.discover_over(&site, &next_challenge(&refused).challenge()).status, 200);
 }
 
 // spec: HT-21
 #[test]
-fn s_2_a_signature_that_is_none_is_refused_and_uses_up_nothing() {
+fn s_2_invalid_signature_does_not_consume_the_challenge() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let before = site.journal();
     let challenge = node.challenge(&site);
-    let good = Proof::sign(&node.beat(), &challenge, &node.node.key).unwrap();
+    let good = Proof::sign(&node.heartbeat_report(), &challenge, &node.node.key).unwrap();
     let zeros = format!("{}==", "A".repeat(86));
     for (what, signature, status) in [
         ("r = s = 0", zeros, 403),
@@ -80,37 +80,37 @@ fn s_2_a_signature_that_is_none_is_refused_and_uses_up_nothing() {
 
 // spec: HT-26
 #[test]
-fn s_3_and_s_4_a_challenge_is_used_once_for_its_own_node() {
+fn s_3_s_4_challenge_is_single_use_per_node() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
-    let proof = node.sign(&site, &node.beat());
+    let proof = node.sign(&site, &node.heartbeat_report());
     assert_eq!(node.node_call(&site, Endpoint::Heartbeat, proof.clone()).status, 200);
     let again = node.node_call(&site, Endpoint::Heartbeat, proof);
-    assert_eq!(seen(&again), (401, "challenge_refused".to_owned()));
+    assert_eq!(status_and_code(&again), (401, "challenge_refused".to_owned()));
     let boot: Challenge = site.send(&crate::site::request("GET", "/api/boot/challenge", &[], "")).read();
     let another = Site::new();
     for challenge in [boot, Machine::new(2).challenge(&site), node.challenge(&another)] {
-        let proof = Proof::sign(&node.beat(), &challenge, &node.node.key).unwrap();
+        let proof = Proof::sign(&node.heartbeat_report(), &challenge, &node.node.key).unwrap();
         let answer = node.node_call(&site, Endpoint::Heartbeat, proof);
-        assert_eq!(seen(&answer), (401, "challenge_refused".to_owned()));
+        assert_eq!(status_and_code(&answer), (401, "challenge_refused".to_owned()));
     }
 }
 
 // spec: HT-22
 #[test]
-fn s_8_a_signature_for_one_purpose_is_worth_nothing_at_another() {
+fn s_8_signature_is_bound_to_its_purpose() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let other = Machine::new(2);
     let before = site.journal();
     // For another call, for another node, and with other bytes than those signed.
     let renewal = node.sign(&site, &node.enroll_request(Purpose::Renew));
-    let question = node.sign(&site, &Question { node_id: node.id().clone(), purpose: Purpose::DeviceState });
-    let foreign = Proof::sign(&other.beat(), &node.challenge(&site), &node.node.key).unwrap();
-    let mut swapped = node.sign(&site, &node.beat());
+    let question = node.sign(&site, &BareReport { node_id: node.id().clone(), purpose: Purpose::MachineState });
+    let foreign = Proof::sign(&other.heartbeat_report(), &node.challenge(&site), &node.node.key).unwrap();
+    let mut swapped = node.sign(&site, &node.heartbeat_report());
     swapped.report_json = swapped.report_json.replace("512", "511");
     let spaced = Proof { report_json: format!("{} ", swapped.report_json), ..swapped.clone() };
-    let by_other = Proof::sign(&node.beat(), &node.challenge(&site), &other.node.key).unwrap();
+    let by_other = Proof::sign(&node.heartbeat_report(), &node.challenge(&site), &other.node.key).unwrap();
     for (what, proof) in [
         ("purpose renew", renewal),
         ("purpose device-state", question),

@@ -29,7 +29,7 @@ use crate::slow::wait_until;
 /// The controller's name.
 pub(crate) const NAME: &str = "controller.test";
 /// The read timeout of all tests. Reaching it is a failure, never an intended pause.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A controller that runs until it is dropped.
 pub(crate) struct Site {
@@ -40,28 +40,28 @@ pub(crate) struct Site {
     pub(crate) address: SocketAddr,
     pub(crate) metrics: Option<SocketAddr>,
     root: CertificateDer<'static>,
-    clock: Arc<Shifted>,
+    clock: Arc<ShiftedClock>,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The system's clocks, which a test can move forward by some seconds.
 #[derive(Default)]
-struct Shifted(AtomicU64);
+struct ShiftedClock(AtomicU64);
 
-impl Shifted {
-    fn by(&self) -> Duration {
+impl ShiftedClock {
+    fn offset(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed))
     }
 }
 
-impl Clock for Shifted {
+impl Clock for ShiftedClock {
     fn now(&self) -> UnixTime {
-        SystemClock.now().plus(self.by())
+        SystemClock.now().plus(self.offset())
     }
 
     fn since_boot(&self) -> Duration {
-        SystemClock.since_boot() + self.by()
+        SystemClock.since_boot() + self.offset()
     }
 }
 
@@ -86,21 +86,21 @@ impl Drop for Scratch {
 
 impl Site {
     pub(crate) fn new() -> Self {
-        Self::with("", Timeouts::default())
+        Self::with_settings("", Timeouts::default())
     }
 
     /// A controller without a certificate: the worker has not signed one yet.
     pub(crate) fn uncertified() -> Self {
         let dir = Scratch::new();
-        let root = endpoint(dir.path());
+        let root = install_certificate(dir.path());
         std::fs::remove_dir_all(dir.path().join("state")).unwrap();
         Self::start(dir, root, "", Timeouts::default())
     }
 
     /// A controller with more settings and other deadlines.
-    pub(crate) fn with(more: &str, timeouts: Timeouts) -> Self {
+    pub(crate) fn with_settings(more: &str, timeouts: Timeouts) -> Self {
         let dir = Scratch::new();
-        let root = endpoint(dir.path());
+        let root = install_certificate(dir.path());
         Self::start(dir, root, more, timeouts)
     }
 
@@ -110,21 +110,21 @@ impl Site {
         std::fs::write(dir.path().join("root.pem"), ca.root_pem()).unwrap();
         let text = settings(dir.path(), more);
         let config = Config::parse(&text).unwrap();
-        let (told, tell) = mpsc::channel();
-        let clock = Arc::new(Shifted::default());
+        let (sender, receiver) = mpsc::channel();
+        let clock = Arc::new(ShiftedClock::default());
         let its = Arc::clone(&clock);
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
             runtime.block_on(async move {
                 let app = App::open(&config, its, timeouts).await.unwrap();
-                told.send((app.address().unwrap(), app.metrics_address(), app.stopper())).unwrap();
+                sender.send((app.address().unwrap(), app.metrics_address(), app.stop_handle())).unwrap();
                 app.serve(&Notifier::from_environment()).await.unwrap();
             });
         });
-        let (address, metrics, stop) = tell.recv_timeout(PATIENCE).unwrap();
+        let (address, metrics, stop) = receiver.recv_timeout(TIMEOUT).unwrap();
         let address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), address.port());
         let site = Self { dir, ca, at: now, address, metrics, root, clock, stop, thread: Some(thread) };
-        site.worker_is_there();
+        site.write_worker_status();
         site
     }
 
@@ -133,7 +133,7 @@ impl Site {
     }
 
     /// Advances time for the controller and its callers.
-    pub(crate) fn later(&self, by: Duration) {
+    pub(crate) fn advance_clock(&self, by: Duration) {
         self.clock.0.fetch_add(by.as_secs(), Ordering::Relaxed);
     }
 
@@ -147,13 +147,13 @@ impl Site {
     }
 
     /// The worker writes its status.
-    pub(crate) fn worker_is_there(&self) {
+    pub(crate) fn write_worker_status(&self) {
         let status = WorkerStatus { schema_version: Version, ready: true, checked_at: self.now() };
-        self.put("nodes/enrollment-responses/enrollment-worker.json", &status.to_bytes().unwrap());
+        self.put_file("nodes/enrollment-responses/enrollment-worker.json", &status.to_bytes().unwrap());
     }
 
     /// A file in the state directory, as the worker's rename leaves it.
-    pub(crate) fn put(&self, path: &str, bytes: &[u8]) {
+    pub(crate) fn put_file(&self, path: &str, bytes: &[u8]) {
         let beside = self.dir.path().join("put");
         std::fs::write(&beside, bytes).unwrap();
         std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o640)).unwrap();
@@ -161,16 +161,16 @@ impl Site {
     }
 
     /// Opens a connection without TLS, with timeouts.
-    pub(crate) fn plain(&self) -> io::Result<TcpStream> {
+    pub(crate) fn connect_plain(&self) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(self.address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(stream)
     }
 
     /// A TLS connection for `name`.
     pub(crate) fn dial(&self, name: &str) -> io::Result<Tls> {
-        let stream = self.plain()?;
+        let stream = self.connect_plain()?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.root.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -194,12 +194,12 @@ impl Site {
     }
 
     /// Returns the served certificate without verifying it, or `None` before the first one.
-    pub(crate) fn presented(&self) -> Option<Vec<u8>> {
+    pub(crate) fn served_certificate(&self) -> Option<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address).ok()?;
         // Before the first certificate nothing answers, and the test retries.
         stream.set_read_timeout(Some(Duration::from_millis(500))).ok()?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let shown = Arc::new(Shown::default());
+        let shown = Arc::new(RecordingVerifier::default());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -219,7 +219,7 @@ impl Site {
     /// The operator's socket.
     pub(crate) fn operator(&self) -> UnixStream {
         let stream = UnixStream::connect(self.dir.path().join("socket")).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
@@ -229,7 +229,7 @@ impl Site {
     }
 
     /// One request over the operator's socket.
-    pub(crate) fn order(&self, method: &str, path: &str, body: &str) -> RawResponse {
+    pub(crate) fn operator_call(&self, method: &str, path: &str, body: &str) -> RawResponse {
         exchange(&mut self.operator(), &request(method, path, &[], body)).expect("an answer")
     }
 
@@ -243,7 +243,7 @@ impl Site {
     }
 
     /// Signals it to stop, without waiting.
-    pub(crate) fn stopping(&self) {
+    pub(crate) fn request_stop(&self) {
         self.stop.send(true).unwrap();
     }
 }
@@ -253,7 +253,7 @@ impl Drop for Site {
         let _ = self.stop.send(true);
         if let Some(thread) = self.thread.take() {
             // A controller that does not stop dies with the process, so that a failed test does not also hang.
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + TIMEOUT;
             while !thread.is_finished() && Instant::now() < until {
                 std::thread::park_timeout(Duration::from_millis(1));
             }
@@ -292,9 +292,9 @@ impl Tls {
 
 /// Records the certificate and always rejects it.
 #[derive(Debug, Default)]
-struct Shown(OnceLock<Vec<u8>>);
+struct RecordingVerifier(OnceLock<Vec<u8>>);
 
-impl ServerCertVerifier for Shown {
+impl ServerCertVerifier for RecordingVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -342,7 +342,7 @@ pub(crate) fn settings(dir: &Path, more: &str) -> String {
 }
 
 /// Installs a key and a self-signed certificate for the endpoint.
-fn endpoint(dir: &Path) -> CertificateDer<'static> {
+fn install_certificate(dir: &Path) -> CertificateDer<'static> {
     let pem = key(210).to_pem().unwrap();
     let pair = rcgen::KeyPair::from_pem(&pem).unwrap();
     let certificate = rcgen::CertificateParams::new([NAME.to_owned()]).unwrap().self_signed(&pair).unwrap();
@@ -402,19 +402,19 @@ pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
 pub(crate) fn exchange(stream: &mut (impl Read + Write), request: &[u8]) -> Option<RawResponse> {
     // The peer may have answered and closed before reading everything.
     let _ = stream.write_all(request).and_then(|()| stream.flush());
-    let answer = answer(stream)?;
-    crate::described::hold(request, &answer);
+    let answer = read_response(stream)?;
+    crate::openapi::assert_conforms(request, &answer);
     Some(answer)
 }
 
 /// Reads one answer. Returns `None` if the connection ends first.
-pub(crate) fn answer(stream: &mut impl Read) -> Option<RawResponse> {
+pub(crate) fn read_response(stream: &mut impl Read) -> Option<RawResponse> {
     let mut bytes = Vec::new();
     let end = loop {
         if let Some(at) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
             break at + 4;
         }
-        more(stream, &mut bytes)?;
+        read_more(stream, &mut bytes)?;
     };
     let head = String::from_utf8(bytes[..end].to_vec()).unwrap();
     let mut lines = head.split("\r\n");
@@ -426,12 +426,12 @@ pub(crate) fn answer(stream: &mut impl Read) -> Option<RawResponse> {
     let length =
         headers.iter().find(|(name, _)| name == "content-length").map_or(0, |(_, value)| value.parse().unwrap());
     while bytes.len() < end + length {
-        more(stream, &mut bytes)?;
+        read_more(stream, &mut bytes)?;
     }
     Some(RawResponse { status, headers, body: String::from_utf8(bytes[end..end + length].to_vec()).unwrap() })
 }
 
-fn more(stream: &mut impl Read, bytes: &mut Vec<u8>) -> Option<()> {
+fn read_more(stream: &mut impl Read, bytes: &mut Vec<u8>) -> Option<()> {
     let mut buffer = [0; 16 * 1024];
     match stream.read(&mut buffer) {
         Ok(0) => None,
@@ -445,7 +445,7 @@ fn more(stream: &mut impl Read, bytes: &mut Vec<u8>) -> Option<()> {
 }
 
 /// Whether the peer has closed the connection, or closes it now.
-pub(crate) fn closed(stream: &mut impl Read) -> bool {
+pub(crate) fn is_closed(stream: &mut impl Read) -> bool {
     matches!(stream.read(&mut [0; 1024]), Ok(0))
 }
 

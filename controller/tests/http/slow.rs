@@ -8,7 +8,7 @@ use lucia_controller::http::Timeouts;
 use lucia_people::host_api::EventsView;
 use tokio::time::Instant;
 
-use crate::site::{Site, Tls, answer, closed, exchange, request, until_closed};
+use crate::site::{Site, Tls, exchange, is_closed, read_response, request, until_closed};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -22,13 +22,13 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn quick() -> Timeouts {
+fn short_timeouts() -> Timeouts {
     let millis = Duration::from_millis;
     Timeouts { handshake: millis(300), head: millis(400), request: millis(600), idle: millis(1500), drain: millis(800) }
 }
 
 /// How long the peer takes to close the connection.
-fn ends_after(stream: &mut impl std::io::Read) -> Duration {
+fn time_until_closed(stream: &mut impl std::io::Read) -> Duration {
     let start = Instant::now();
     until_closed(stream);
     start.elapsed()
@@ -36,19 +36,19 @@ fn ends_after(stream: &mut impl std::io::Read) -> Duration {
 
 // spec: HT-6
 #[test]
-fn h_1_who_is_slow_is_let_go() {
-    let limits = quick();
+fn h_1_slow_clients_are_disconnected() {
+    let limits = short_timeouts();
     let slack = Duration::from_secs(5);
-    let site = Site::with("", limits);
+    let site = Site::with_settings("", limits);
     let before = site.journal();
     let path = format!("/api/nodes/{ID}/heartbeat");
 
-    let mut silent = site.plain().unwrap();
-    let took = ends_after(&mut silent);
+    let mut silent = site.connect_plain().unwrap();
+    let took = time_until_closed(&mut silent);
     assert!(took >= limits.handshake / 2 && took < slack, "no handshake: {took:?}");
 
     let mut no_request = site.tls();
-    let took = ends_after(&mut no_request);
+    let took = time_until_closed(&mut no_request);
     assert!(took >= limits.head / 2 && took < slack, "no request: {took:?}");
 
     // Trickling bytes does not extend the head timeout.
@@ -68,15 +68,15 @@ fn h_1_who_is_slow_is_let_go() {
     body.write_all(&request("POST", &path, &[("Content-Type", "application/json"), ("Content-Length", "100")], ""))
         .unwrap();
     body.write_all(b"{").unwrap();
-    let late = answer(&mut body).unwrap();
+    let late = read_response(&mut body).unwrap();
     assert_eq!((late.status, late.code().as_str()), (408, "request_timeout"));
-    assert!(closed(&mut body));
+    assert!(is_closed(&mut body));
 
     // The idle timeout is longer than the head timeout.
     let mut idle = site.tls();
     let one = request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "");
     assert_eq!(exchange(&mut idle, &one).unwrap().status, 200);
-    let took = ends_after(&mut idle);
+    let took = time_until_closed(&mut idle);
     assert!(took > limits.head && took < slack, "idle: {took:?}");
     assert_eq!(site.journal(), before);
     assert_eq!(site.send(&one).status, 200);
@@ -84,32 +84,32 @@ fn h_1_who_is_slow_is_let_go() {
 
 // spec: HT-16
 #[test]
-fn a_long_poll_outlives_the_deadlines_and_ends_with_an_event_or_the_stop() {
-    let mut site = Site::with("", quick());
-    let last = site.order("GET", "/api/host/events", "").read::<EventsView>().last_sequence;
+fn long_poll_outlives_deadlines_until_event_or_stop() {
+    let mut site = Site::with_settings("", short_timeouts());
+    let last = site.operator_call("GET", "/api/host/events", "").read::<EventsView>().last_sequence;
     let mut waiting = site.operator();
     waiting.write_all(&request("GET", &format!("/api/host/events?after={last}&wait=25"), &[], "")).unwrap();
-    waiting.set_read_timeout(Some(quick().idle * 2)).unwrap();
+    waiting.set_read_timeout(Some(short_timeouts().idle * 2)).unwrap();
     let silent = waiting.read(&mut [0; 1]).unwrap_err();
     assert!(matches!(silent.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut), "{silent}");
     waiting.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    site.order("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
-    let view: EventsView = answer(&mut waiting).unwrap().read();
+    site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
+    let view: EventsView = read_response(&mut waiting).unwrap().read();
     assert_eq!(view.events.iter().map(|event| event.sequence).collect::<Vec<_>>(), [last + 1]);
 
     let mut waiting = site.operator();
     waiting.write_all(&request("GET", &format!("/api/host/events?after={}&wait=25", last + 1), &[], "")).unwrap();
     // The call is known to be in progress once a later call on the same listener has been answered.
-    assert_eq!(site.order("GET", "/api/host/nodes", "").status, 200);
-    site.stopping();
+    assert_eq!(site.operator_call("GET", "/api/host/nodes", "").status, 200);
+    site.request_stop();
     // The stop ends the wait with a complete, empty answer. A dropped connection would have none.
-    let view: EventsView = answer(&mut waiting).expect("an answer at the stop").read();
+    let view: EventsView = read_response(&mut waiting).expect("an answer at the stop").read();
     assert_eq!((view.events.len(), view.last_sequence), (0, last + 1));
     site.stop();
 }
 
 /// A call whose body has not come yet.
-fn begun(site: &Site) -> Tls {
+fn begin_call(site: &Site) -> Tls {
     let mut stream = site.tls();
     let path = format!("/api/nodes/{ID}/heartbeat");
     let length = [("Content-Type", "application/json"), ("Content-Length", "2")];
@@ -119,31 +119,31 @@ fn begun(site: &Site) -> Tls {
 
 // spec: HT-17
 #[test]
-fn a_stop_answers_the_call_in_progress_and_takes_no_other() {
+fn stop_finishes_current_calls_and_refuses_new_ones() {
     // Only the stop may end these calls, however busy this machine is.
     let patient = Duration::from_secs(20);
     let limits = Timeouts { handshake: patient, head: patient, request: patient, idle: patient, drain: patient };
-    let mut site = Site::with("", limits);
-    let mut calls: Vec<_> = (0..40).map(|_| begun(&site)).collect();
+    let mut site = Site::with_settings("", limits);
+    let mut calls: Vec<_> = (0..40).map(|_| begin_call(&site)).collect();
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200);
-    site.stopping();
+    site.request_stop();
     wait_until("the port closes", || TcpStream::connect(site.address).is_err());
     // One after the other, so that the last of them has waited for a while.
     for stream in &mut calls {
         stream.write_all(b"{}").unwrap();
-        let answer = answer(stream).expect("the answer to a call in progress");
+        let answer = read_response(stream).expect("the answer to a call in progress");
         assert_eq!((answer.status, answer.header("connection")), (400, Some("close")));
-        assert!(closed(stream));
+        assert!(is_closed(stream));
     }
     site.stop();
 }
 
 // spec: HT-17
 #[test]
-fn a_call_that_never_ends_holds_up_a_stop_for_the_time_to_drain_and_no_longer() {
-    let mut site = Site::with("", Timeouts { request: Duration::from_secs(3600), ..quick() });
-    let mut stream = begun(&site);
+fn stuck_call_delays_stop_only_until_drain_timeout() {
+    let mut site = Site::with_settings("", Timeouts { request: Duration::from_secs(3600), ..short_timeouts() });
+    let mut stream = begin_call(&site);
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200);
     site.stop();
-    assert!(answer(&mut stream).is_none());
+    assert!(read_response(&mut stream).is_none());
 }

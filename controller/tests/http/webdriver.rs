@@ -10,21 +10,21 @@ use serde_json::{Value, json};
 use crate::site::{NAME, Scratch, Site};
 
 /// Whether there is a browser. If not, records `test` as skipped, which `make test` counts and CI treats as a failure.
-pub(crate) fn is_there(test: &str) -> bool {
-    let Err(missing) = lucia_browser::is_there() else { return true };
+pub(crate) fn is_available(test: &str) -> bool {
+    let Err(missing) = lucia_browser::check_installed() else { return true };
     skip(test, &missing.to_string());
     false
 }
 
 /// Records that `test` is skipped, and why.
 pub(crate) fn skip(test: &str, why: &str) {
-    let notes = target().join("test-skips");
+    let notes = target_dir().join("test-skips");
     std::fs::create_dir_all(&notes).unwrap();
     std::fs::write(notes.join(test), format!("{test}: {why}\n")).unwrap();
 }
 
 /// The workspace's own build directory.
-pub(crate) fn target() -> PathBuf {
+pub(crate) fn target_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target")
 }
 
@@ -43,152 +43,152 @@ impl Browser {
             format!("--host-resolver-rules=MAP {NAME} 127.0.0.1"),
             format!("--ignore-certificate-errors-spki-list={}", base64(known.as_bytes())),
         ];
-        let browser = lucia_browser::Browser::new(&lucia_browser::Wanted {
+        let browser = lucia_browser::Browser::new(&lucia_browser::BrowserOptions {
             origin: &format!("https://{NAME}:{}", site.address.port()),
             home: home.path(),
             arguments: &arguments,
             network: false,
         });
-        Self { browser: done(browser), _home: home }
+        Self { browser: unwrap_step(browser), _home: home }
     }
 
     /// Adds a virtual authenticator whose user consents and is verified.
     #[track_caller]
-    pub(crate) fn plug_in(&self) {
-        done(self.browser.plug_in());
+    pub(crate) fn add_authenticator(&self) {
+        unwrap_step(self.browser.add_authenticator());
     }
 
     /// Goes to a document of the site.
     #[track_caller]
     pub(crate) fn go(&self, path: &str) {
-        done(self.browser.go(path));
+        unwrap_step(self.browser.navigate(path));
     }
 
     /// The path of the document that is shown.
     #[track_caller]
     pub(crate) fn path(&self) -> String {
-        done(self.browser.path())
+        unwrap_step(self.browser.path())
     }
 
     /// Runs a script and returns its result.
     #[track_caller]
     pub(crate) fn run(&self, script: &str) -> Value {
-        done(self.browser.run(script))
+        unwrap_step(self.browser.run(script))
     }
 
     /// Runs a script and returns what it passes to the callback in its last argument.
     #[track_caller]
     pub(crate) fn run_async(&self, script: &str) -> Value {
-        done(self.browser.run_async(script))
+        unwrap_step(self.browser.run_async(script))
     }
 
     /// Runs a script in every later document, before the document's own.
     #[track_caller]
     pub(crate) fn with_each_document(&self, script: &str) {
-        done(self.browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": script})));
+        unwrap_step(self.browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": script})));
     }
 
     /// Sets a session cookie, given as `name=value`.
     #[track_caller]
-    pub(crate) fn is_signed_in(&self, cookie: &str) {
-        done(self.browser.keep_cookie(cookie));
+    pub(crate) fn set_session_cookie(&self, cookie: &str) {
+        unwrap_step(self.browser.set_cookie(cookie));
     }
 
     /// Clicks as a person does.
     #[track_caller]
     pub(crate) fn click(&self, css: &str) {
-        done(self.browser.click(css));
+        unwrap_step(self.browser.click(css));
     }
 
     /// Types as a person does.
     #[track_caller]
     pub(crate) fn type_in(&self, css: &str, text: &str) {
-        done(self.browser.type_in(css, text));
+        unwrap_step(self.browser.type_in(css, text));
     }
 
     /// Sends a WebDriver command that has no wrapper here.
     #[track_caller]
     pub(crate) fn call(&self, method: &str, command: &str, body: &Value) -> Value {
-        done(self.browser.call(method, command, body))
+        unwrap_step(self.browser.call(method, command, body))
     }
 
     /// Waits until a condition holds, or fails with the page's content.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
-        done(self.browser.until(what, |_| Ok(condition(self))));
+        unwrap_step(self.browser.wait_until(what, |_| Ok(condition(self))));
     }
 
     /// Waits until this text is shown.
     #[track_caller]
-    pub(crate) fn shows(&self, text: &str) {
-        done(self.browser.shows(text));
+    pub(crate) fn wait_for_text(&self, text: &str) {
+        unwrap_step(self.browser.wait_for_text(text));
     }
 
     /// Whether a script returns true.
     #[track_caller]
-    pub(crate) fn is(&self, script: &str) -> bool {
+    pub(crate) fn is_true(&self, script: &str) -> bool {
         self.run(&format!("return Boolean({script})")) == true
     }
 
     /// Waits until `css` matches something.
     #[track_caller]
-    pub(crate) fn has(&self, css: &str) {
-        self.until(css, |browser| browser.is(&format!("document.querySelector({})", json!(css))));
+    pub(crate) fn wait_for_element(&self, css: &str) {
+        self.until(css, |browser| browser.is_true(&format!("document.querySelector({})", json!(css))));
     }
 
     /// Waits until the document receives live updates.
     #[track_caller]
-    pub(crate) fn is_live(&self) {
+    pub(crate) fn wait_until_live(&self) {
         let live =
             "document.getElementById('live').textContent && !document.getElementById('main').classList.contains('old')";
-        self.until("a document that is live", |browser| browser.is(live));
+        self.until("a document that is live", |browser| browser.is_true(live));
     }
 
     /// Waits for the page's success or error message, and returns it.
     #[track_caller]
-    pub(crate) fn says(&self, is_bad: bool) -> String {
+    pub(crate) fn wait_for_message(&self, is_bad: bool) -> String {
         let role = if is_bad { "alert" } else { "status" };
-        let said =
+        let script =
             format!("const said = document.getElementById('said'); return said.role === '{role}' && said.textContent");
-        self.until(role, |browser| browser.run(&said).as_str().is_some_and(|text| !text.is_empty()));
+        self.until(role, |browser| browser.run(&script).as_str().is_some_and(|text| !text.is_empty()));
         self.run("return document.getElementById('said').textContent").as_str().unwrap_or_default().to_owned()
     }
 
     /// Waits until the document of this path is shown.
     #[track_caller]
-    pub(crate) fn is_at(&self, path: &str) {
-        done(self.browser.is_at(path));
+    pub(crate) fn wait_for_path(&self, path: &str) {
+        unwrap_step(self.browser.wait_for_path(path));
     }
 
     /// Returns the console's errors since the last call.
     #[track_caller]
     pub(crate) fn errors(&self) -> Vec<String> {
-        done(self.browser.errors())
+        unwrap_step(self.browser.errors())
     }
 
     /// Saves a screenshot in `target/page`.
     #[track_caller]
-    pub(crate) fn picture(&self, name: &str) {
-        let dir = target().join("page");
+    pub(crate) fn screenshot(&self, name: &str) {
+        let dir = target_dir().join("page");
         std::fs::create_dir_all(&dir).unwrap();
-        done(self.browser.picture(&dir.join(format!("{name}.png"))));
+        unwrap_step(self.browser.screenshot(&dir.join(format!("{name}.png"))));
     }
 
     /// Sets the window's width.
     #[track_caller]
-    pub(crate) fn wide(&self, width: u32) {
-        done(self.browser.wide(width));
+    pub(crate) fn set_width(&self, width: u32) {
+        unwrap_step(self.browser.set_width(width));
     }
 
     /// Sets the preferred colour scheme, light or dark.
     #[track_caller]
-    pub(crate) fn colours(&self, scheme: &str) {
-        done(self.browser.colours(scheme));
+    pub(crate) fn set_color_scheme(&self, scheme: &str) {
+        unwrap_step(self.browser.set_color_scheme(scheme));
     }
 }
 
 #[track_caller]
-fn done<T>(result: Result<T, lucia_browser::BrowserError>) -> T {
+fn unwrap_step<T>(result: Result<T, lucia_browser::BrowserError>) -> T {
     result.unwrap_or_else(|error| panic!("{error}: {:?}", std::error::Error::source(&error)))
 }
 

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use lucia_proto::base::text::chain;
+use lucia_proto::base::text::error_chain;
 
 /// General failure.
 pub const FAILED: u8 = 1;
@@ -24,29 +24,29 @@ pub struct Exit {
 
 impl Exit {
     /// Fails with this code and message.
-    pub fn said(code: u8, message: impl Into<String>) -> Self {
+    pub fn new(code: u8, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
     /// Fails with this code, and the error and its causes as the message.
     #[must_use]
-    pub fn with(code: u8, error: &dyn Error) -> Self {
-        Self { code, message: chain(error) }
+    pub fn from_error(code: u8, error: &dyn Error) -> Self {
+        Self { code, message: error_chain(error) }
     }
 
     /// Fails with a plain message.
-    pub fn refused(message: impl Into<String>) -> Self {
-        Self::said(FAILED, message)
+    pub fn failed(message: impl Into<String>) -> Self {
+        Self::new(FAILED, message)
     }
 
     /// Fails with a usage error.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::said(USAGE, message)
+        Self::new(USAGE, message)
     }
 
     /// Fails with a configuration error.
     pub fn config(error: impl Error) -> Self {
-        Self::with(CONFIG, &error)
+        Self::from_error(CONFIG, &error)
     }
 
     /// Fails without a message.
@@ -58,7 +58,7 @@ impl Exit {
 
 impl<E: Error> From<E> for Exit {
     fn from(error: E) -> Self {
-        Self::with(FAILED, &error)
+        Self::from_error(FAILED, &error)
     }
 }
 
@@ -73,7 +73,7 @@ pub fn report(program: &str, exit: &Exit) -> ExitCode {
 
 /// Prints the argument parser's output: help or version, which are not errors, or a usage error.
 #[must_use]
-pub fn unparsed(error: &clap::Error) -> ExitCode {
+pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     // A closed pipe must not change the exit code.
     let _ = error.print();
     if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS }

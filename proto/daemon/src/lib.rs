@@ -5,9 +5,9 @@
 #![warn(missing_docs)]
 
 pub mod clock;
+pub mod dial;
 pub mod exit;
 pub mod log;
 pub mod notify;
 pub mod process;
-pub mod reach;
 pub mod tls;

@@ -18,22 +18,22 @@ pub enum LogFormat {
     Json,
 }
 
-/// Starts logging in the configured format. Programs without that setting, and without JSON support, use [`text`].
-pub fn start(format: LogFormat, level: Level) {
+/// Starts logging in the configured format. Programs without that setting, and without JSON support, use [`init_text`].
+pub fn init(format: LogFormat, level: Level) {
     match format {
-        LogFormat::Text => text(level),
-        LogFormat::Json => json(level),
+        LogFormat::Text => init_text(level),
+        LogFormat::Json => init_json(level),
     }
 }
 
 /// Starts logging one line of text per entry.
-pub fn text(level: Level) {
+pub fn init_text(level: Level) {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false);
     let log = log.with_max_level(level).with_target(false).with_ansi(false).without_time();
     let _ = set_global_default(log.finish());
 }
 
-fn json(level: Level) {
+fn init_json(level: Level) {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false);
     let log = log.with_max_level(level).with_target(false).with_ansi(false).json().flatten_event(true);
     let _ = set_global_default(log.finish());

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The sd_notify socket, if systemd provided one.
 #[derive(Debug)]
 pub struct Notifier {
-    to: Option<(UnixDatagram, SocketAddr)>,
+    target: Option<(UnixDatagram, SocketAddr)>,
     watchdog: Option<Duration>,
 }
 
@@ -21,18 +21,18 @@ impl Notifier {
             .and_then(|text| text.to_str().and_then(|text| text.parse().ok()))
             .filter(|micros| *micros > 0)
             .map(Duration::from_micros);
-        Self { to: std::env::var_os("NOTIFY_SOCKET").and_then(connect), watchdog }
+        Self { target: std::env::var_os("NOTIFY_SOCKET").and_then(connect), watchdog }
     }
 
     /// Returns a notifier that sends nothing.
     #[must_use]
-    pub const fn silent() -> Self {
-        Self { to: None, watchdog: None }
+    pub const fn disabled() -> Self {
+        Self { target: None, watchdog: None }
     }
 
-    /// Returns how often [`Notifier::alive`] is due: twice per watchdog period. `None` without a watchdog.
+    /// Returns how often [`Notifier::ping_watchdog`] is due: twice per watchdog period. `None` without a watchdog.
     #[must_use]
-    pub fn watchdog(&self) -> Option<Duration> {
+    pub fn watchdog_interval(&self) -> Option<Duration> {
         self.watchdog.map(|longest| longest / 2)
     }
 
@@ -42,13 +42,13 @@ impl Notifier {
     }
 
     /// Reports progress to the watchdog.
-    pub fn alive(&self) {
+    pub fn ping_watchdog(&self) {
         self.send("WATCHDOG=1");
     }
 
     /// Sets the line shown by `systemctl status`.
     pub fn status(&self, text: &str) {
-        self.send(&format!("STATUS={}", lucia_proto::base::text::shown(text)));
+        self.send(&format!("STATUS={}", lucia_proto::base::text::escape(text)));
     }
 
     /// Reports that the daemon is shutting down as requested.
@@ -57,7 +57,7 @@ impl Notifier {
     }
 
     fn send(&self, text: &str) {
-        if let Some((socket, address)) = &self.to {
+        if let Some((socket, address)) = &self.target {
             // A failed send is no reason to stop; the watchdog covers that case.
             let _ = socket.send_to_addr(text.as_bytes(), address);
         }
@@ -81,11 +81,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_hears_each_word() {
+    fn notifications_reach_the_systemd_socket() {
         let path = std::env::temp_dir().join(format!("lucia-notify-{}", std::process::id()));
         let _ = std::fs::remove_file(&path);
         let systemd = UnixDatagram::bind(&path).unwrap();
-        let notify = Notifier { to: connect(path.clone().into_os_string()), watchdog: None };
+        let notify = Notifier { target: connect(path.clone().into_os_string()), watchdog: None };
         notify.ready();
         notify.status("1 heartbeat\naccepted");
         let mut buf = [0; 128];
@@ -94,7 +94,7 @@ mod tests {
             assert_eq!(std::str::from_utf8(&buf[..len]).unwrap(), want);
         }
         std::fs::remove_file(path).unwrap();
-        Notifier::silent().ready();
+        Notifier::disabled().ready();
         assert!(connect("relative".into()).is_none());
     }
 }

@@ -6,7 +6,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// The kernel refused to protect this process.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what}, so a key in memory could end up in a core dump; no key was read")]
-pub struct Unprotected {
+pub struct HardeningError {
     /// What was refused.
     what: &'static str,
     source: nix::Error,
@@ -17,8 +17,8 @@ pub struct Unprotected {
 /// # Errors
 /// Fails if the kernel refuses. The agent then reads no key; the other programs, whose units also forbid core dumps,
 /// continue.
-pub fn protect() -> Result<(), Unprotected> {
-    prctl::set_dumpable(false).map_err(|source| Unprotected { what: "make the process undumpable", source })?;
+pub fn harden() -> Result<(), HardeningError> {
+    prctl::set_dumpable(false).map_err(|source| HardeningError { what: "make the process undumpable", source })?;
     // An undumpable process leaves no core whatever its limit; the limit still applies if that is undone. In our unit
     // it is already 0 (LimitCORE=) and the call itself is not allowed.
     if getrlimit(Resource::RLIMIT_CORE).is_ok_and(|limits| limits == (0, 0)) {
@@ -26,7 +26,7 @@ pub fn protect() -> Result<(), Unprotected> {
     }
     match setrlimit(Resource::RLIMIT_CORE, 0, 0) {
         Ok(()) | Err(nix::Error::EPERM) => Ok(()),
-        Err(source) => Err(Unprotected { what: "set the core file limit to 0", source }),
+        Err(source) => Err(HardeningError { what: "set the core file limit to 0", source }),
     }
 }
 
@@ -37,7 +37,7 @@ mod tests {
     // spec: AG-2, SD-242
     #[test]
     fn a_protected_process_leaves_no_core_file() {
-        protect().unwrap();
+        harden().unwrap();
         assert_eq!(getrlimit(Resource::RLIMIT_CORE).unwrap(), (0, 0));
         assert!(!prctl::get_dumpable().unwrap());
     }

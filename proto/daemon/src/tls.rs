@@ -17,18 +17,18 @@ pub use fetch::{FetchRootError, fetch_root};
 ///
 /// # Errors
 /// Fails if rustls rejects the root.
-pub fn trusting(root: &Root) -> Result<ClientConfig, rustls::Error> {
+pub fn client_config(root: &Root) -> Result<ClientConfig, rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(root.der().to_vec()))?;
-    trusting_these(roots)
+    client_config_with_roots(roots)
 }
 
-/// Like [`trusting`], for HTTP/1.1.
+/// Like [`client_config`], for HTTP/1.1.
 ///
 /// # Errors
-/// As [`trusting`].
-pub fn trusting_for_http(root: &Root) -> Result<ClientConfig, rustls::Error> {
-    let mut config = trusting(root)?;
+/// As [`client_config`].
+pub fn http_client_config(root: &Root) -> Result<ClientConfig, rustls::Error> {
+    let mut config = client_config(root)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -37,7 +37,7 @@ pub fn trusting_for_http(root: &Root) -> Result<ClientConfig, rustls::Error> {
 ///
 /// # Errors
 /// Passes on rustls errors, which cannot occur in our builds.
-pub fn trusting_these(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
+pub fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])?
@@ -49,7 +49,7 @@ pub fn trusting_these(roots: RootCertStore) -> Result<ClientConfig, rustls::Erro
 
 /// Why a TLS connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum TlsFailure {
     /// The certificate is for another name or from an untrusted authority.
     Certificate,
     /// The certificate is expired or not yet valid.
@@ -62,16 +62,16 @@ pub enum Failure {
 
 /// Classifies an error from a TLS stream.
 #[must_use]
-pub fn failure(error: &io::Error) -> Failure {
+pub fn classify_error(error: &io::Error) -> TlsFailure {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
-        )) => Failure::Time,
-        Some(rustls::Error::InvalidCertificate(_)) => Failure::Certificate,
-        Some(_) => Failure::Protocol,
-        None => Failure::Connection,
+        )) => TlsFailure::Time,
+        Some(rustls::Error::InvalidCertificate(_)) => TlsFailure::Certificate,
+        Some(_) => TlsFailure::Protocol,
+        None => TlsFailure::Connection,
     }
 }

@@ -12,8 +12,8 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod};
 
-use crate::crash_point::{Crashed, Stop, step, write_step};
-use crate::replace::{is_full, stopped};
+use crate::crash_point::{Crashed, StepError, step, write_step};
+use crate::replace::{is_full, write_error};
 use crate::{FileName, FileRules, Owner, PrivateDir, ReadError, WriteError};
 
 /// Bytes read at a time while searching for the last newline.
@@ -25,7 +25,7 @@ pub struct AppendFile {
     file: File,
     path: PathBuf,
     /// Bytes up to and including the last `\n`.
-    whole: u64,
+    complete_len: u64,
     /// Bytes after it.
     torn: u64,
     /// Set after a failure that leaves the disk's contents uncertain; all later appends fail.
@@ -52,7 +52,7 @@ pub enum AppendError {
     },
     /// The file could not be created.
     #[error("cannot create {path}")]
-    NotMade {
+    NotCreated {
         /// The file.
         path: PathBuf,
         /// The cause and how to fix it.
@@ -133,7 +133,7 @@ impl AppendFile {
     /// and not be more permissive.
     ///
     /// # Errors
-    /// [`AppendError::Unusable`], [`AppendError::NotMade`], [`AppendError::Failed`].
+    /// [`AppendError::Unusable`], [`AppendError::NotCreated`], [`AppendError::Failed`].
     pub fn open(dir: &PrivateDir, name: &FileName, mode: u32) -> Result<Self, AppendError> {
         let path = dir.path_of(name);
         let rules = FileRules { mode, owner: Owner::Us };
@@ -143,29 +143,32 @@ impl AppendFile {
         let file = match open()? {
             Some(file) => file,
             None => {
-                make(dir, name, mode, &path)?;
+                create_empty(dir, name, mode, &path)?;
                 let gone = || AppendError::Failed { doing: "open", path: path.clone(), source: Errno::ENOENT.into() };
                 open()?.ok_or_else(gone)?
             }
         };
         // Always sync: the process that created the file may have died before syncing the directory.
         dir.sync_entries("append/dir-sync", &path)
-            .map_err(|source| AppendError::NotMade { path: path.clone(), source })?;
-        let (whole, torn) =
-            measure(&file).map_err(|source| AppendError::Failed { doing: "read", path: path.clone(), source })?;
-        Ok(Self { file, path, whole, torn, stopped: false })
+            .map_err(|source| AppendError::NotCreated { path: path.clone(), source })?;
+        let (whole, torn) = complete_and_torn_len(&file).map_err(|source| AppendError::Failed {
+            doing: "read",
+            path: path.clone(),
+            source,
+        })?;
+        Ok(Self { file, path, complete_len: whole, torn, stopped: false })
     }
 
     /// Returns the length of all complete lines, in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.whole
+        self.complete_len
     }
 
     /// Returns whether there is no complete line.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.whole == 0
+        self.complete_len == 0
     }
 
     /// Returns the number of bytes that a crash left after the last complete line; normally 0.
@@ -179,11 +182,11 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::Failed`], after which all appends fail.
     pub fn truncate_torn_tail(&mut self) -> Result<u64, AppendError> {
-        self.going()?;
+        self.check_not_stopped()?;
         if self.torn > 0 {
-            let whole = self.whole;
-            self.act("append/cut", "cut", |file| file.set_len(whole))?;
-            self.act("append/cut-sync", "sync", File::sync_all)?;
+            let whole = self.complete_len;
+            self.run_step("append/cut", "cut", |file| file.set_len(whole))?;
+            self.run_step("append/cut-sync", "sync", File::sync_all)?;
         }
         Ok(std::mem::take(&mut self.torn))
     }
@@ -194,22 +197,22 @@ impl AppendFile {
     /// [`AppendError::Full`] and [`AppendError::Failed`] leave no partial write behind; [`AppendError::Torn`],
     /// [`AppendError::NotALine`] and [`AppendError::Stopped`] write nothing.
     pub fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
-        self.going()?;
+        self.check_not_stopped()?;
         if self.torn > 0 {
-            return Err(AppendError::Torn { path: self.path.clone(), whole: self.whole });
+            return Err(AppendError::Torn { path: self.path.clone(), whole: self.complete_len });
         }
         if lines.last() != Some(&b'\n') {
             return Err(AppendError::NotALine { path: self.path.clone() });
         }
         if let Err(stop) = write_step("append/write", "append/half-written", &self.path, &mut self.file, lines) {
             // Roll back the partial write; if that fails too, the next open sees a torn line.
-            self.stopped = matches!(stop, Stop::Failed(_)) && self.file.set_len(self.whole).is_err();
+            self.stopped = matches!(stop, StepError::Failed(_)) && self.file.set_len(self.complete_len).is_err();
             return Err(match stop {
-                Stop::Failed(source) if is_full(&source) => AppendError::Full { path: self.path.clone(), source },
-                stop => self.stop("append to", stop),
+                StepError::Failed(source) if is_full(&source) => AppendError::Full { path: self.path.clone(), source },
+                stop => self.step_error("append to", stop),
             });
         }
-        self.whole += u64::try_from(lines.len()).unwrap_or(u64::MAX);
+        self.complete_len += u64::try_from(lines.len()).unwrap_or(u64::MAX);
         Ok(())
     }
 
@@ -218,9 +221,9 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::Failed`], after which all appends fail because the disk's contents are uncertain.
     pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.going()?;
-        self.act("append/sync", "sync", File::sync_data)?;
-        self.act("append/done", "finish", |_| Ok(()))
+        self.check_not_stopped()?;
+        self.run_step("append/sync", "sync", File::sync_data)?;
+        self.run_step("append/done", "finish", |_| Ok(()))
     }
 
     /// Reads up to `max` bytes of complete lines from `offset`; empty at the end. Continue at `offset` plus their
@@ -229,9 +232,11 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::LineTooLong`] if not even one line fits, [`AppendError::Failed`] if the read fails.
     pub fn read_from(&self, offset: u64, max: usize) -> Result<Vec<u8>, AppendError> {
-        let left = usize::try_from(self.whole.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let left = usize::try_from(self.complete_len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; left.min(max)];
-        self.file.read_exact_at(&mut bytes, offset).map_err(|source| self.stop("read", Stop::Failed(source)))?;
+        self.file
+            .read_exact_at(&mut bytes, offset)
+            .map_err(|source| self.step_error("read", StepError::Failed(source)))?;
         let lines = bytes.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
         if lines == 0 && left > 0 {
             return Err(AppendError::LineTooLong { path: self.path.clone(), offset, max });
@@ -253,12 +258,12 @@ impl AppendFile {
         }
     }
 
-    fn going(&self) -> Result<(), AppendError> {
+    fn check_not_stopped(&self) -> Result<(), AppendError> {
         if self.stopped { Err(AppendError::Stopped { path: self.path.clone() }) } else { Ok(()) }
     }
 
     /// Runs a step whose failure leaves the disk's contents uncertain.
-    fn act(
+    fn run_step(
         &mut self,
         name: &'static str,
         doing: &'static str,
@@ -266,15 +271,15 @@ impl AppendFile {
     ) -> Result<(), AppendError> {
         step(name, &self.path, || act(&self.file)).map_err(|stop| {
             self.stopped = true;
-            self.stop(doing, stop)
+            self.step_error(doing, stop)
         })
     }
 
-    fn stop(&self, doing: &'static str, stop: Stop) -> AppendError {
+    fn step_error(&self, doing: &'static str, stop: StepError) -> AppendError {
         let path = self.path.clone();
         match stop {
-            Stop::Crashed(crashed) => AppendError::Crashed { path, crashed },
-            Stop::Failed(source) => AppendError::Failed { doing, path, source },
+            StepError::Crashed(crashed) => AppendError::Crashed { path, crashed },
+            StepError::Failed(source) => AppendError::Failed { doing, path, source },
         }
     }
 }
@@ -288,17 +293,17 @@ impl Drop for AppendLock {
 
 /// Creates the file empty. An empty file is valid, so no pending file is needed; if another process wins the race, we
 /// open its file.
-fn make(dir: &PrivateDir, name: &FileName, mode: u32, path: &Path) -> Result<(), AppendError> {
+fn create_empty(dir: &PrivateDir, name: &FileName, mode: u32, path: &Path) -> Result<(), AppendError> {
     step("append/make", path, || {
-        let Some(file) = dir.make_empty(name)? else { return Ok(()) };
+        let Some(file) = dir.create_empty(name)? else { return Ok(()) };
         fchmod(&file, Mode::from_bits_truncate(mode))?;
         file.sync_all()
     })
-    .map_err(|stop| AppendError::NotMade { path: path.to_owned(), source: stopped("create", path, stop) })
+    .map_err(|stop| AppendError::NotCreated { path: path.to_owned(), source: write_error("create", path, stop) })
 }
 
 /// Returns the number of bytes up to the last newline, and after it.
-fn measure(file: &File) -> io::Result<(u64, u64)> {
+fn complete_and_torn_len(file: &File) -> io::Result<(u64, u64)> {
     let size = file.metadata()?.len();
     let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
     let mut end = size;

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 #[cfg(any(test, feature = "test-support"))]
-pub use armed::{Armed, Fate, ask_at, crash_at, fail_at, hold_at, record};
+pub use armed::{Armed, StepFate, crash_at, decide_with, fail_at, hold_at, record};
 
 /// A test stopped the program here. Never seen outside tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,9 +29,9 @@ pub struct Crashed {
 /// [`Crashed`], only under `test-support` and only when a test armed it.
 pub fn crash_point(step: &'static str, dir: &Path) -> Result<(), Crashed> {
     match check(step, dir) {
-        Err(Stop::Crashed(crashed)) => Err(crashed),
+        Err(StepError::Crashed(crashed)) => Err(crashed),
         // There is no I/O here, so an injected I/O error is ignored.
-        Ok(()) | Err(Stop::Failed(_)) => Ok(()),
+        Ok(()) | Err(StepError::Failed(_)) => Ok(()),
     }
 }
 
@@ -44,16 +44,16 @@ macro_rules! crash_point {
     };
 }
 
-pub(crate) enum Stop {
+pub(crate) enum StepError {
     #[cfg_attr(not(any(test, feature = "test-support")), expect(dead_code, reason = "only a test stops the program"))]
     Crashed(Crashed),
     Failed(io::Error),
 }
 
 /// Runs one durable step, unless a test makes it crash or fail.
-pub(crate) fn step<T>(name: &'static str, path: &Path, act: impl FnOnce() -> io::Result<T>) -> Result<T, Stop> {
+pub(crate) fn step<T>(name: &'static str, path: &Path, act: impl FnOnce() -> io::Result<T>) -> Result<T, StepError> {
     check(name, path)?;
-    act().map_err(Stop::Failed)
+    act().map_err(StepError::Failed)
 }
 
 /// Writes all of `bytes`. A plan that stops at `half` leaves the first half written, as a full disk would.
@@ -63,19 +63,19 @@ pub(crate) fn write_step(
     path: &Path,
     file: &mut File,
     bytes: &[u8],
-) -> Result<(), Stop> {
+) -> Result<(), StepError> {
     check(name, path)?;
     if let Err(stop) = check(half, path) {
         let (first, _) = bytes.split_at(bytes.len() / 2);
-        file.write_all(first).map_err(Stop::Failed)?;
+        file.write_all(first).map_err(StepError::Failed)?;
         return Err(stop);
     }
-    file.write_all(bytes).map_err(Stop::Failed)
+    file.write_all(bytes).map_err(StepError::Failed)
 }
 
 #[cfg(not(any(test, feature = "test-support")))]
 #[inline]
-fn check(_step: &'static str, _path: &Path) -> Result<(), Stop> {
+fn check(_step: &'static str, _path: &Path) -> Result<(), StepError> {
     Ok(())
 }
 
@@ -89,10 +89,10 @@ mod armed {
     use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
     use std::time::Duration;
 
-    use super::{Crashed, Stop};
+    use super::{Crashed, StepError};
 
     /// Longest wait for a step, or in a held step.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
     static PLANS: Mutex<Plans> = Mutex::new(Plans { next: 0, armed: Vec::new() });
 
@@ -107,14 +107,14 @@ mod armed {
     struct Plan {
         id: u64,
         under: PathBuf,
-        want: Want,
+        want: PlanAction,
         hits: Vec<&'static str>,
         dead: Option<Crashed>,
     }
 
     /// What happens to a step.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Fate {
+    pub enum StepFate {
         /// The step runs.
         Live,
         /// The program is dead: the step does not run.
@@ -123,11 +123,11 @@ mod armed {
         Fail(i32),
     }
 
-    type Ask = Box<dyn FnMut(&'static str, &Path) -> Fate + Send>;
+    type StepCallback = Box<dyn FnMut(&'static str, &Path) -> StepFate + Send>;
 
-    enum Want {
+    enum PlanAction {
         Record,
-        Ask(Ask),
+        Callback(StepCallback),
         CrashAt(usize),
         FailAt { step: &'static str, nth: usize, errno: i32 },
         HoldAt { step: &'static str },
@@ -142,37 +142,37 @@ mod armed {
 
     /// Records the steps under `dir`, in order.
     pub fn record(dir: &Path) -> Armed {
-        arm(dir, Want::Record)
+        arm(dir, PlanAction::Record)
     }
 
     /// Crashes the program at the `nth` step (from 0) under `dir`, and at every later step.
     pub fn crash_at(dir: &Path, nth: usize) -> Armed {
-        arm(dir, Want::CrashAt(nth))
+        arm(dir, PlanAction::CrashAt(nth))
     }
 
     /// Fails the `nth` step (from 0) of this name under `dir` with `errno`, as a full or failing disk would.
     pub fn fail_at(dir: &Path, step: &'static str, nth: usize, errno: i32) -> Armed {
-        arm(dir, Want::FailAt { step, nth, errno })
+        arm(dir, PlanAction::FailAt { step, nth, errno })
     }
 
-    /// Calls `ask` for each step under `dir`, including steps of programs that already crashed: the callback must track
+    /// Calls `callback` for each step under `dir`, including steps of programs that already crashed: the callback must track
     /// which are dead and which restarted. It must not arm or end a plan.
-    pub fn ask_at(dir: &Path, ask: impl FnMut(&'static str, &Path) -> Fate + Send + 'static) -> Armed {
-        arm(dir, Want::Ask(Box::new(ask)))
+    pub fn decide_with(dir: &Path, callback: impl FnMut(&'static str, &Path) -> StepFate + Send + 'static) -> Armed {
+        arm(dir, PlanAction::Callback(Box::new(callback)))
     }
 
     /// Blocks each step of this name under `dir` until the plan ends, as a slow disk would.
     pub fn hold_at(dir: &Path, step: &'static str) -> Armed {
-        arm(dir, Want::HoldAt { step })
+        arm(dir, PlanAction::HoldAt { step })
     }
 
     impl Armed {
         /// Waits until a step of this name is reached. After a minute it ends the plan, to release any held steps, and
         /// fails the test.
         #[track_caller]
-        pub fn reached(&self, step: &'static str) {
+        pub fn wait_until_reached(&self, step: &'static str) {
             assert!(
-                self.is_reached(step, PATIENCE),
+                self.is_reached(step, WAIT_TIMEOUT),
                 "{step:?} was not reached within a minute; {:?} were",
                 self.steps()
             );
@@ -184,7 +184,11 @@ mod armed {
             let waited = CHANGED.wait_timeout_while(plans(), patience, is_open);
             let (mut plans, waited) = waited.unwrap_or_else(PoisonError::into_inner);
             if waited.timed_out() {
-                plans.armed.iter_mut().filter(|plan| plan.id == self.id).for_each(|plan| plan.want = Want::Record);
+                plans
+                    .armed
+                    .iter_mut()
+                    .filter(|plan| plan.id == self.id)
+                    .for_each(|plan| plan.want = PlanAction::Record);
                 CHANGED.notify_all();
             }
             !waited.timed_out()
@@ -210,7 +214,7 @@ mod armed {
         }
     }
 
-    pub(super) fn check(step: &'static str, path: &Path) -> Result<(), Stop> {
+    pub(super) fn check(step: &'static str, path: &Path) -> Result<(), StepError> {
         let mut plans = plans();
         plans
             .armed
@@ -218,46 +222,50 @@ mod armed {
             .filter(|plan| path.starts_with(&plan.under))
             .try_for_each(|plan| plan.reach(step, path))?;
         CHANGED.notify_all();
-        let held =
-            |plan: &Plan| path.starts_with(&plan.under) && matches!(plan.want, Want::HoldAt { step: at } if at == step);
-        let waited = CHANGED.wait_timeout_while(plans, PATIENCE, |plans| plans.armed.iter().any(held));
+        let is_blocked = |plan: &Plan| {
+            path.starts_with(&plan.under) && matches!(plan.want, PlanAction::HoldAt { step: at } if at == step)
+        };
+        let waited = CHANGED.wait_timeout_while(plans, WAIT_TIMEOUT, |plans| plans.armed.iter().any(is_blocked));
         let (_plans, waited) = waited.unwrap_or_else(PoisonError::into_inner);
         if waited.timed_out() {
-            return Err(Stop::Failed(io::Error::new(io::ErrorKind::TimedOut, "held for a minute and never released")));
+            return Err(StepError::Failed(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "held for a minute and never released",
+            )));
         }
         Ok(())
     }
 
     impl Plan {
-        fn reach(&mut self, step: &'static str, path: &Path) -> Result<(), Stop> {
+        fn reach(&mut self, step: &'static str, path: &Path) -> Result<(), StepError> {
             if let Some(crashed) = self.dead {
-                return Err(Stop::Crashed(crashed));
+                return Err(StepError::Crashed(crashed));
             }
-            if let Want::Ask(ask) = &mut self.want {
-                return match ask(step, path) {
-                    Fate::Live => Ok(()),
-                    Fate::Die => Err(Stop::Crashed(Crashed { step })),
-                    Fate::Fail(errno) => Err(Stop::Failed(io::Error::from_raw_os_error(errno))),
+            if let PlanAction::Callback(callback) = &mut self.want {
+                return match callback(step, path) {
+                    StepFate::Live => Ok(()),
+                    StepFate::Die => Err(StepError::Crashed(Crashed { step })),
+                    StepFate::Fail(errno) => Err(StepError::Failed(io::Error::from_raw_os_error(errno))),
                 };
             }
             let before = self.hits.len();
             let same_before = self.hits.iter().filter(|hit| **hit == step).count();
             self.hits.push(step);
             match self.want {
-                Want::CrashAt(nth) if nth == before => {
+                PlanAction::CrashAt(nth) if nth == before => {
                     let crashed = Crashed { step };
                     self.dead = Some(crashed);
-                    Err(Stop::Crashed(crashed))
+                    Err(StepError::Crashed(crashed))
                 }
-                Want::FailAt { step: wanted, nth, errno } if wanted == step && nth == same_before => {
-                    Err(Stop::Failed(io::Error::from_raw_os_error(errno)))
+                PlanAction::FailAt { step: wanted, nth, errno } if wanted == step && nth == same_before => {
+                    Err(StepError::Failed(io::Error::from_raw_os_error(errno)))
                 }
                 _ => Ok(()),
             }
         }
     }
 
-    fn arm(dir: &Path, want: Want) -> Armed {
+    fn arm(dir: &Path, want: PlanAction) -> Armed {
         let mut plans = plans();
         let id = plans.next;
         plans.next += 1;
@@ -290,13 +298,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_asks_lets_the_dead_live_again() {
+    fn callback_plan_can_revive_a_crashed_program() {
         let ours = Path::new("/durable-test/d");
         let mut left = 2;
-        let plan = ask_at(ours, move |step, path| {
+        let plan = decide_with(ours, move |step, path| {
             assert_eq!(path, Path::new("/durable-test/d/x"));
             left -= 1;
-            if step == "two" && left >= 0 { Fate::Die } else { Fate::Live }
+            if step == "two" && left >= 0 { StepFate::Die } else { StepFate::Live }
         });
         let at = |step| crash_point(step, &ours.join("x"));
         assert_eq!([at("one"), at("two"), at("two")], [Ok(()), Err(Crashed { step: "two" }), Ok(())]);
@@ -305,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_never_comes_ends_the_wait_and_the_plan() {
+    fn unreached_step_times_out_and_ends_the_plan() {
         let ours = Path::new("/durable-test/e");
         let plan = hold_at(ours, "two");
         assert_eq!(crash_point("one", ours), Ok(()));
@@ -317,12 +325,12 @@ mod tests {
     }
 
     #[test]
-    fn a_held_step_waits_until_the_plan_ends() {
+    fn blocked_step_waits_until_the_plan_ends() {
         let ours = Path::new("/durable-test/c");
         let plan = hold_at(ours, "two");
         std::thread::scope(|scope| {
             let waits = scope.spawn(|| crash_point("one", ours).and_then(|()| crash_point("two", ours)));
-            plan.reached("two");
+            plan.wait_until_reached("two");
             assert!(!waits.is_finished());
             drop(plan);
             assert_eq!(waits.join().unwrap(), Ok(()));

@@ -14,10 +14,10 @@ pub struct FileName(String);
 
 /// The text is not a valid file name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("file name {name:?} is invalid; {cure}")]
+#[error("file name {name:?} is invalid; {hint}")]
 pub struct BadName {
     name: String,
-    cure: &'static str,
+    hint: &'static str,
 }
 
 impl FileName {
@@ -60,14 +60,14 @@ impl FileName {
 
     fn checked(text: &str, dots_fit: bool) -> Result<Self, BadName> {
         let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
-        let cure = match text.len() {
+        let hint = match text.len() {
             0 => "give it at least one character",
             len if len > MAX_LEN => "use at most 246 bytes",
             _ if !is_plain => "use printable ASCII without spaces or slashes",
             _ if !dots_fit => "a name must start with a dot if, and only if, the file is hidden",
             _ => return Ok(Self(text.to_owned())),
         };
-        Err(BadName { name: text.chars().take(80).collect(), cure })
+        Err(BadName { name: text.chars().take(80).collect(), hint })
     }
 }
 

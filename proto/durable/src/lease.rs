@@ -20,9 +20,9 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
-use crate::crash_point::{Crashed, Stop, step};
+use crate::crash_point::{Crashed, StepError, step};
 use crate::read::read_capped;
-use crate::replace::{stopped, sync};
+use crate::replace::{sync, write_error};
 use crate::{FileName, FileRules, PrivateDir, ReadError, WriteError};
 
 /// The first line until [`Lease::confirm`].
@@ -44,7 +44,7 @@ pub struct Lease {
     path: PathBuf,
     name: FileName,
     marker: Vec<u8>,
-    holder: String,
+    process: String,
     found: Marker,
 }
 
@@ -65,14 +65,14 @@ pub enum Marker {
 pub enum LeaseError {
     /// Another process holds the lease.
     #[error(
-        "{path} is held by {holder}, and only one process may write here; stop that process, or use another \
+        "{path} is held by {process}, and only one process may write here; stop that process, or use another \
          directory"
     )]
-    Held {
+    InUse {
         /// The lease file.
         path: PathBuf,
         /// How that process describes itself; printable ASCII only.
-        holder: String,
+        process: String,
     },
     /// The lease was lost: the file was removed, and another process may hold a new one.
     #[error(
@@ -135,25 +135,25 @@ pub enum LeaseError {
 }
 
 impl Lease {
-    /// Takes the lease without blocking, or reports who holds it. `holder` is shown to the next process that is
+    /// Takes the lease without blocking, or reports who holds it. `process` is shown to the next process that is
     /// refused, such as `pid 7 lucia-controller on host h`; anything but printable ASCII in it becomes `?`.
     ///
     /// # Errors
-    /// [`LeaseError::Held`], [`LeaseError::Foreign`] when the file is not ours, and the others.
-    pub fn take(dir: &PrivateDir, name: &FileName, marker: &[u8], holder: &str) -> Result<Self, LeaseError> {
+    /// [`LeaseError::InUse`], [`LeaseError::Foreign`] when the file is not ours, and the others.
+    pub fn take(dir: &PrivateDir, name: &FileName, marker: &[u8], process: &str) -> Result<Self, LeaseError> {
         let path = dir.path_of(name);
         check_marker(marker, &path)?;
         let mut made = false;
         for _ in 0..TRIES {
             let Some(file) = open(dir, name, OFlag::O_RDWR)? else {
-                made = make(dir, name, &path)?;
+                made = create_empty(dir, name, &path)?;
                 continue;
             };
-            if let Some(mut lease) = Self::take_file(dir, name, file, marker, holder)? {
+            if let Some(mut lease) = Self::take_file(dir, name, file, marker, process)? {
                 if made && lease.found == Marker::Starting {
                     lease.found = Marker::Absent;
                 }
-                lease.sign(dir)?;
+                lease.write_process_line(dir)?;
                 return Ok(lease);
             }
         }
@@ -167,7 +167,7 @@ impl Lease {
         name: &FileName,
         file: File,
         marker: &[u8],
-        holder: &str,
+        process: &str,
     ) -> Result<Option<Self>, LeaseError> {
         let path = dir.path_of(name);
         let lock = file.try_lock();
@@ -176,26 +176,26 @@ impl Lease {
         }
         let bytes = read(&file, &path)?;
         if lock.is_err() {
-            return Err(LeaseError::Held { path, holder: named_holder(&bytes) });
+            return Err(LeaseError::InUse { path, process: parse_process(&bytes) });
         }
         if !is_current(dir, name, &file, &path)? {
             return Ok(None);
         }
-        let found = standing(&bytes, marker, &path)?;
-        let holder = plain(holder.as_bytes());
-        Ok(Some(Self { file, path, name: name.clone(), marker: marker.to_owned(), holder, found }))
+        let found = parse_marker(&bytes, marker, &path)?;
+        let process = printable_line(process.as_bytes());
+        Ok(Some(Self { file, path, name: name.clone(), marker: marker.to_owned(), process, found }))
     }
 
     /// Reads the marker without taking the lease, for `doctor` and for checks before the first start.
     ///
     /// # Errors
     /// [`LeaseError::Foreign`], [`LeaseError::Unusable`], [`LeaseError::BadMarker`].
-    pub fn look(dir: &PrivateDir, name: &FileName, marker: &[u8]) -> Result<Marker, LeaseError> {
+    pub fn read_marker(dir: &PrivateDir, name: &FileName, marker: &[u8]) -> Result<Marker, LeaseError> {
         let path = dir.path_of(name);
         check_marker(marker, &path)?;
         match open(dir, name, OFlag::O_RDONLY)? {
             None => Ok(Marker::Absent),
-            Some(file) => standing(&read(&file, &path)?, marker, &path),
+            Some(file) => parse_marker(&read(&file, &path)?, marker, &path),
         }
     }
 
@@ -205,20 +205,20 @@ impl Lease {
     ///
     /// # Errors
     /// [`LeaseError::Unusable`], [`LeaseError::Failed`].
-    pub fn holder(
+    pub fn current_process(
         dir: &PrivateDir,
         name: &FileName,
         lives: impl FnOnce(&str) -> bool,
     ) -> Result<Option<String>, LeaseError> {
         let path = dir.path_of(name);
         let Some(file) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(None) };
-        let holder = named_holder(&read(&file, &path)?);
-        if !lives(&holder) {
+        let process = parse_process(&read(&file, &path)?);
+        if !lives(&process) {
             return Ok(None);
         }
         match file.try_lock_shared() {
             Ok(()) => Ok(None),
-            Err(TryLockError::WouldBlock) => Ok(Some(holder)),
+            Err(TryLockError::WouldBlock) => Ok(Some(process)),
             Err(TryLockError::Error(source)) => Err(LeaseError::Failed { doing: "inspect", path, source }),
         }
     }
@@ -263,15 +263,16 @@ impl Lease {
         if self.marker_present() {
             return Ok(());
         }
-        let bytes = [self.marker.as_slice(), b"\n", self.holder.as_bytes(), b"\n"].concat();
+        let bytes = [self.marker.as_slice(), b"\n", self.process.as_bytes(), b"\n"].concat();
         let path = self.path.clone();
         let not_written = |source| LeaseError::NotWritten { path: path.clone(), source };
-        let _one = dir.one_writer();
+        let _one = dir.lock_writer();
         let staged = dir.stage(&self.name, &bytes, 0o600).and_then(|file| {
             sync(&file, &path)?;
             // Lock before the rename, so that the lease is never free.
-            step("lease/lock", &path, || Ok(file.try_lock()?)).map_err(|stop| stopped("lock", &path, stop))?;
-            step("lease/rename", &path, || dir.rename(&self.name)).map_err(|stop| stopped("rename", &path, stop))?;
+            step("lease/lock", &path, || Ok(file.try_lock()?)).map_err(|stop| write_error("lock", &path, stop))?;
+            step("lease/rename", &path, || dir.rename(&self.name))
+                .map_err(|stop| write_error("rename", &path, stop))?;
             Ok(file)
         });
         self.file = staged.inspect_err(|err| dir.discard(&self.name, err)).map_err(not_written)?;
@@ -281,28 +282,28 @@ impl Lease {
     }
 
     /// Writes the second line, and the first unless it is already the marker.
-    fn sign(&self, dir: &PrivateDir) -> Result<(), LeaseError> {
-        let holder = format!("{}\n", self.holder);
+    fn write_process_line(&self, dir: &PrivateDir) -> Result<(), LeaseError> {
+        let process = format!("{}\n", self.process);
         let first = if self.marker_present() { self.marker.as_slice() } else { STARTING };
         let after = u64::try_from(first.len() + 1).unwrap_or(MAX_FILE);
-        self.act("lease/sign", || {
+        self.run_step("lease/sign", || {
             if !self.marker_present() {
                 self.file.write_all_at(&[STARTING, b"\n"].concat(), 0)?;
             }
             // The first line is untouched, so a crash here loses only the name.
             self.file.set_len(after)?;
-            self.file.write_all_at(holder.as_bytes(), after)
+            self.file.write_all_at(process.as_bytes(), after)
         })?;
         if self.marker_present() {
             return Ok(());
         }
         // Sync before any state is written: state without a lease file would look copied from elsewhere.
-        self.act("lease/sync", || self.file.sync_all())?;
-        self.act("lease/made-sync", || dir.fd().sync_all())
+        self.run_step("lease/sync", || self.file.sync_all())?;
+        self.run_step("lease/made-sync", || dir.fd().sync_all())
     }
 
-    fn act(&self, name: &'static str, act: impl FnOnce() -> io::Result<()>) -> Result<(), LeaseError> {
-        step(name, &self.path, act).map_err(|stop| failed("sign", &self.path, stop))
+    fn run_step(&self, name: &'static str, act: impl FnOnce() -> io::Result<()>) -> Result<(), LeaseError> {
+        step(name, &self.path, act).map_err(|stop| step_error("sign", &self.path, stop))
     }
 }
 
@@ -315,17 +316,17 @@ impl Drop for Lease {
 
 /// Creates an empty lease file and returns whether we created it. Uses no pending file, since two programs may start at
 /// once.
-fn make(dir: &PrivateDir, name: &FileName, path: &Path) -> Result<bool, LeaseError> {
-    step("lease/make", path, || dir.make_empty(name))
+fn create_empty(dir: &PrivateDir, name: &FileName, path: &Path) -> Result<bool, LeaseError> {
+    step("lease/make", path, || dir.create_empty(name))
         .map(|made| made.is_some())
-        .map_err(|stop| failed("make", path, stop))
+        .map_err(|stop| step_error("make", path, stop))
 }
 
-fn failed(doing: &'static str, path: &Path, stop: Stop) -> LeaseError {
+fn step_error(doing: &'static str, path: &Path, stop: StepError) -> LeaseError {
     let path = path.to_owned();
     match stop {
-        Stop::Crashed(crashed) => LeaseError::Crashed { path, crashed },
-        Stop::Failed(source) => LeaseError::Failed { doing, path, source },
+        StepError::Crashed(crashed) => LeaseError::Crashed { path, crashed },
+        StepError::Failed(source) => LeaseError::Failed { doing, path, source },
     }
 }
 
@@ -342,11 +343,11 @@ fn read(file: &File, path: &Path) -> Result<Vec<u8>, LeaseError> {
 fn is_current(dir: &PrivateDir, name: &FileName, file: &File, path: &Path) -> Result<bool, LeaseError> {
     let failed = |source| LeaseError::Failed { doing: "check", path: path.to_owned(), source };
     let id = |file: &File| file.metadata().map(|facts| (facts.dev(), facts.ino())).map_err(failed);
-    let Some(there) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(false) };
-    Ok(id(file)? == id(&there)?)
+    let Some(current) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(false) };
+    Ok(id(file)? == id(&current)?)
 }
 
-fn standing(bytes: &[u8], marker: &[u8], path: &Path) -> Result<Marker, LeaseError> {
+fn parse_marker(bytes: &[u8], marker: &[u8], path: &Path) -> Result<Marker, LeaseError> {
     let line = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
     let ended = line.len() < bytes.len();
     if ended && line == marker {
@@ -355,13 +356,13 @@ fn standing(bytes: &[u8], marker: &[u8], path: &Path) -> Result<Marker, LeaseErr
         // A file truncated by a crash during creation (zero-filled on some file systems) counts as a first start.
         Ok(Marker::Starting)
     } else {
-        Err(LeaseError::Foreign { path: path.to_owned(), found: plain(line) })
+        Err(LeaseError::Foreign { path: path.to_owned(), found: printable_line(line) })
     }
 }
 
-fn named_holder(bytes: &[u8]) -> String {
+fn parse_process(bytes: &[u8]) -> String {
     match bytes.split(|b| *b == b'\n').nth(1) {
-        Some(line) if !line.is_empty() => plain(line),
+        Some(line) if !line.is_empty() => printable_line(line),
         _ => "a process that has not identified itself yet".to_owned(),
     }
 }
@@ -376,7 +377,7 @@ fn check_marker(marker: &[u8], path: &Path) -> Result<(), LeaseError> {
 }
 
 /// Returns one line that is safe to write and to show.
-fn plain(bytes: &[u8]) -> String {
+fn printable_line(bytes: &[u8]) -> String {
     bytes.iter().take(MAX_LINE).map(|b| if matches!(b, b' '..=b'~') { char::from(*b) } else { '?' }).collect()
 }
 

@@ -15,7 +15,7 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstatat, mkdirat};
 use nix::unistd::{Gid, fchown};
 
-use crate::crash_point::{Crashed, Stop, step};
+use crate::crash_point::{Crashed, StepError, step};
 use crate::{DirRules, FileName, RuleBreach};
 
 /// An open directory whose type, owner, group and mode were checked.
@@ -99,7 +99,7 @@ impl PrivateDir {
     /// [`DirError::Missing`]; [`DirError::Refused`] for a link, the wrong type, owner or group, or a more permissive
     /// mode.
     pub fn open(path: &Path, rules: DirRules) -> Result<Self, DirError> {
-        Self::open_at(AT_FDCWD, path, path, |facts| rules.check(facts))
+        Self::open_at(AT_FDCWD, path, path, |metadata| rules.check(metadata))
     }
 
     /// Creates the directory if missing, sets exactly the mode and group of the rules, and opens it.
@@ -122,7 +122,7 @@ impl PrivateDir {
     /// # Errors
     /// As [`PrivateDir::open`].
     pub fn subdir(&self, name: &FileName, rules: DirRules) -> Result<Self, DirError> {
-        Self::open_at(&self.fd, Path::new(name.as_str()), &self.path_of(name), |facts| rules.check(facts))
+        Self::open_at(&self.fd, Path::new(name.as_str()), &self.path_of(name), |metadata| rules.check(metadata))
     }
 
     /// Creates and opens a directory inside this one; see [`PrivateDir::create`].
@@ -160,7 +160,7 @@ impl PrivateDir {
     /// [`DirError::Failed`] when the system cannot list it.
     pub fn list(&self, max: usize) -> Result<Listing, DirError> {
         let mut listing = Listing { names: Vec::new(), ignored: 0, complete: true };
-        listing.complete = self.each_entry(max, |entry| match entry.map(FileName::new) {
+        listing.complete = self.for_each_entry(max, |entry| match entry.map(FileName::new) {
             Some(Ok(name)) => listing.names.push(name),
             _ => listing.ignored += 1,
         })?;
@@ -173,7 +173,7 @@ impl PrivateDir {
     /// # Errors
     /// [`DirError::Failed`] when the system cannot tell.
     pub fn exists(&self, name: &FileName) -> Result<bool, DirError> {
-        match self.look(name) {
+        match self.stat(name) {
             Ok(_) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
             Err(errno) => Err(failed("inspect", &self.path_of(name), errno)),
@@ -181,7 +181,7 @@ impl PrivateDir {
     }
 
     /// Stats a name without following links.
-    pub(crate) fn look(&self, name: &FileName) -> Result<FileStat, Errno> {
+    pub(crate) fn stat(&self, name: &FileName) -> Result<FileStat, Errno> {
         fstatat(&self.fd, name.as_str(), AtFlags::AT_SYMLINK_NOFOLLOW)
     }
 
@@ -192,7 +192,7 @@ impl PrivateDir {
     }
 
     /// Creates an empty file with mode 0600. Returns `None` if another process created it first.
-    pub(crate) fn make_empty(&self, name: &FileName) -> io::Result<Option<File>> {
+    pub(crate) fn create_empty(&self, name: &FileName) -> io::Result<Option<File>> {
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
         match self.open_file(name.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR) {
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(None),
@@ -204,18 +204,18 @@ impl PrivateDir {
         &self.fd
     }
 
-    pub(crate) fn may_write(&self) -> io::Result<()> {
+    pub(crate) fn check_guard(&self) -> io::Result<()> {
         self.guard.as_ref().map_or(Ok(()), |guard| guard.0())
     }
 
     /// Held while a pending file exists, so that two threads never write into the same one.
-    pub(crate) fn one_writer(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_writer(&self) -> MutexGuard<'_, ()> {
         // The lock guards no data; after a panic the next writer removes the leftover file anyway.
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `see` for at most `max` entries (`None` if not UTF-8) and returns whether that was all of them.
-    pub(crate) fn each_entry(&self, max: usize, mut see: impl FnMut(Option<&str>)) -> Result<bool, DirError> {
+    pub(crate) fn for_each_entry(&self, max: usize, mut see: impl FnMut(Option<&str>)) -> Result<bool, DirError> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut dir =
             Dir::openat(&self.fd, ".", flags, Mode::empty()).map_err(|errno| failed("list", &self.path, errno))?;
@@ -252,8 +252,8 @@ impl PrivateDir {
             }
             Err(errno) => return Err(failed("open", path, errno)),
         };
-        let facts = fd.metadata().map_err(|err| failed("open", path, err))?;
-        check(&facts).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
+        let metadata = fd.metadata().map_err(|err| failed("open", path, err))?;
+        check(&metadata).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
         Ok(Self { fd, path: path.to_owned(), writing: Mutex::new(()), guard: None })
     }
 
@@ -265,8 +265,8 @@ impl PrivateDir {
         sync_parent: impl FnOnce() -> io::Result<()>,
     ) -> Result<Self, DirError> {
         let stopped = |stop| match stop {
-            Stop::Crashed(crashed) => DirError::Crashed { path: path.to_owned(), crashed },
-            Stop::Failed(source) => failed("make", path, source),
+            StepError::Crashed(crashed) => DirError::Crashed { path: path.to_owned(), crashed },
+            StepError::Failed(source) => failed("make", path, source),
         };
         // Start with 0700, to keep others out until the group is right.
         step("dir/make", path, || match mkdirat(at, relative, Mode::S_IRWXU) {
@@ -275,9 +275,9 @@ impl PrivateDir {
             Err(errno) => Err(errno.into()),
         })
         .map_err(stopped)?;
-        let dir = Self::open_at(at, relative, path, |facts| rules.check_before(facts))?;
-        let facts = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
-        if rules.check_exact(&facts).is_err() {
+        let dir = Self::open_at(at, relative, path, |metadata| rules.check_before(metadata))?;
+        let metadata = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
+        if rules.check_exact(&metadata).is_err() {
             if let Some(group) = rules.group {
                 step("dir/group", path, || Ok(fchown(&dir.fd, None, Some(Gid::from_raw(group)))?)).map_err(stopped)?;
             }
@@ -287,8 +287,8 @@ impl PrivateDir {
         }
         step("dir/sync", path, || dir.fd.sync_all()).map_err(stopped)?;
         step("dir/parent-sync", path, sync_parent).map_err(stopped)?;
-        let facts = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
-        rules.check_exact(&facts).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
+        let metadata = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
+        rules.check_exact(&metadata).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
         Ok(dir)
     }
 }

@@ -154,7 +154,7 @@ impl PrivateDir {
         let failed = |source: io::Error| ReadError::Failed { path: path(), source };
         let refused = |breach| ReadError::Refused { path: path(), breach };
         // Stat first, because merely opening a device can have side effects. This check can only reject.
-        match self.look(name) {
+        match self.stat(name) {
             Ok(stat) => check_regular(stat.st_mode).map_err(refused)?,
             Err(Errno::ENOENT) => return Ok(None),
             Err(errno) => return Err(failed(errno.into())),

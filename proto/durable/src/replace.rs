@@ -18,7 +18,7 @@ use nix::fcntl::{OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::crash_point::{Crashed, Stop, step, write_step};
+use crate::crash_point::{Crashed, StepError, step, write_step};
 use crate::{DirError, FileName, PrivateDir};
 
 /// How many pending files of one batch are open at once; well under the smallest usual limit of 1024 descriptors.
@@ -51,7 +51,7 @@ pub enum WriteError {
     },
     /// The new contents are in place, but the directory could not be synced: a power cut may restore the old ones.
     #[error("{path} was written but may not survive a power cut; check its disk (dmesg), then restart this program")]
-    Unsure {
+    NotDurable {
         /// The file, or the directory if there were several.
         path: PathBuf,
         /// The underlying error.
@@ -59,19 +59,19 @@ pub enum WriteError {
     },
     /// [`PrivateDir::create_new`] found an existing entry and left it unchanged.
     #[error("{path} already exists and was not overwritten; to replace it, move it away first")]
-    AlreadyThere {
+    AlreadyExists {
         /// The file.
         path: PathBuf,
     },
     /// One batch names a file twice; nothing was written.
     #[error("{path} appears twice in one batch, so nothing was written; this is a bug, please report it")]
-    Twice {
+    DuplicateName {
         /// The file.
         path: PathBuf,
     },
     /// The directory's guard failed; nothing was written.
     #[error("{path} was not written: this program no longer holds the lease on its directory")]
-    NotHeld {
+    LeaseLost {
         /// The file, or the directory if there were several.
         path: PathBuf,
         /// The guard's error.
@@ -92,7 +92,7 @@ impl WriteError {
     /// Returns whether the write was obstructed or not permitted. The disk did not fail, the old file is unchanged, and
     /// other files can still be written.
     #[must_use]
-    pub fn is_in_the_way(&self) -> bool {
+    pub fn is_obstructed(&self) -> bool {
         let Self::Failed { source, .. } = self else { return false };
         let ways = [
             Errno::EISDIR,
@@ -113,22 +113,22 @@ impl WriteError {
 impl PrivateDir {
     /// Atomically replaces this name with `bytes`, with exactly this mode (such as 0o600).
     ///
-    /// On `Ok` the new contents survive a power cut. After any error except [`WriteError::Unsure`], the old file is
+    /// On `Ok` the new contents survive a power cut. After any error except [`WriteError::NotDurable`], the old file is
     /// unchanged.
     ///
     /// # Errors
-    /// Any [`WriteError`] except `AlreadyThere` and `Twice`.
+    /// Any [`WriteError`] except `AlreadyExists` and `Twice`.
     pub fn replace(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
-        let _one = self.one_writer();
+        let _one = self.lock_writer();
         let path = self.path_of(name);
-        self.held(&path)?;
+        self.check_lease(&path)?;
         let staged = self.stage(name, bytes, mode).and_then(|file| {
             sync(&file, &path)?;
-            step("replace/rename", &path, || self.rename(name)).map_err(|stop| stopped("rename", &path, stop))
+            step("replace/rename", &path, || self.rename(name)).map_err(|stop| write_error("rename", &path, stop))
         });
         staged.inspect_err(|err| self.discard(name, err))?;
         self.sync_entries("replace/dir-sync", &path)?;
-        done("replace/done", &path)
+        finish_step("replace/done", &path)
     }
 
     /// Replaces several files in one batch: writes and syncs all pending files, renames them all, then syncs the
@@ -138,64 +138,64 @@ impl PrivateDir {
     /// nothing; a failed rename leaves the earlier files new, so the caller should retry the whole batch.
     ///
     /// # Errors
-    /// As [`PrivateDir::replace`], and [`WriteError::Twice`].
+    /// As [`PrivateDir::replace`], and [`WriteError::DuplicateName`].
     pub fn replace_all<B: AsRef<[u8]>>(&self, files: &[(FileName, B)], mode: u32) -> Result<(), WriteError> {
         let mut names = BTreeSet::new();
         if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name)) {
-            return Err(WriteError::Twice { path: self.path_of(name) });
+            return Err(WriteError::DuplicateName { path: self.path_of(name) });
         }
         if files.is_empty() {
             return Ok(());
         }
-        let _one = self.one_writer();
-        self.held(self.path())?;
+        let _one = self.lock_writer();
+        self.check_lease(self.path())?;
         let staged = files
             .chunks(OPEN_AT_ONCE)
             .try_for_each(|chunk| self.stage_chunk(chunk, mode))
             .and_then(|()| files.chunks(OPEN_AT_ONCE).try_for_each(|chunk| self.rename_chunk(chunk)));
         staged.inspect_err(|err| files.iter().for_each(|(name, _)| self.discard(name, err)))?;
         self.sync_entries("replace/dir-sync", self.path())?;
-        done("replace/done", self.path())
+        finish_step("replace/done", self.path())
     }
 
     /// Writes a file that must not exist yet, such as a key. Never overwrites, even in a race.
     ///
     /// # Errors
-    /// [`WriteError::AlreadyThere`] if the name exists; otherwise as [`PrivateDir::replace`].
+    /// [`WriteError::AlreadyExists`] if the name exists; otherwise as [`PrivateDir::replace`].
     pub fn create_new(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
-        let _one = self.one_writer();
+        let _one = self.lock_writer();
         let path = self.path_of(name);
-        self.held(&path)?;
-        if self.look(name).is_ok() {
-            return Err(WriteError::AlreadyThere { path });
+        self.check_lease(&path)?;
+        if self.stat(name).is_ok() {
+            return Err(WriteError::AlreadyExists { path });
         }
         let staged = self.stage(name, bytes, mode).and_then(|file| {
             sync(&file, &path)?;
             step("create/rename", &path, || self.rename_if_free(name)).map_err(|stop| match stop {
-                Stop::Failed(err) if err.kind() == io::ErrorKind::AlreadyExists => {
-                    WriteError::AlreadyThere { path: path.clone() }
+                StepError::Failed(err) if err.kind() == io::ErrorKind::AlreadyExists => {
+                    WriteError::AlreadyExists { path: path.clone() }
                 }
-                stop => stopped("rename", &path, stop),
+                stop => write_error("rename", &path, stop),
             })
         });
         staged.inspect_err(|err| self.discard(name, err))?;
         self.sync_entries("create/dir-sync", &path)?;
-        done("create/done", &path)
+        finish_step("create/done", &path)
     }
 
     /// Removes a file or link and returns whether it existed. On `Ok` the removal survives a power cut.
     ///
     /// # Errors
-    /// [`WriteError::Failed`] if it still exists, [`WriteError::Unsure`] if it may reappear.
+    /// [`WriteError::Failed`] if it still exists, [`WriteError::NotDurable`] if it may reappear.
     pub fn remove(&self, name: &FileName) -> Result<bool, WriteError> {
         let path = self.path_of(name);
-        self.held(&path)?;
-        let was_there = step("remove/unlink", &path, || self.unlink(name.as_str()))
-            .map_err(|stop| stopped("remove", &path, stop))?;
+        self.check_lease(&path)?;
+        let existed = step("remove/unlink", &path, || self.unlink(name.as_str()))
+            .map_err(|stop| write_error("remove", &path, stop))?;
         // Sync even if it was already gone: an earlier removal may have died before its own sync.
         self.sync_entries("remove/dir-sync", &path)?;
-        done("remove/done", &path)?;
-        Ok(was_there)
+        finish_step("remove/done", &path)?;
+        Ok(existed)
     }
 
     /// Removes pending files left by a crash, examining at most `max` entries, and returns how many. Call this at
@@ -204,37 +204,37 @@ impl PrivateDir {
     /// # Errors
     /// [`WriteError::Failed`] when one cannot be removed.
     pub fn remove_leftovers(&self, max: usize) -> Result<usize, WriteError> {
-        let _one = self.one_writer();
+        let _one = self.lock_writer();
         let mut leftovers = Vec::new();
-        self.each_entry(max, |entry| {
+        self.for_each_entry(max, |entry| {
             leftovers.extend(entry.filter(|entry| FileName::is_pending(entry)).map(str::to_owned));
         })
-        .map_err(|err| stopped("list", self.path(), Stop::Failed(source_of(err))))?;
+        .map_err(|err| write_error("list", self.path(), StepError::Failed(source_of(err))))?;
         for entry in &leftovers {
             let path = self.path().join(entry);
-            step("leftover/unlink", &path, || self.unlink(entry)).map_err(|stop| stopped("remove", &path, stop))?;
+            step("leftover/unlink", &path, || self.unlink(entry)).map_err(|stop| write_error("remove", &path, stop))?;
         }
         Ok(leftovers.len())
     }
 
-    fn held(&self, path: &Path) -> Result<(), WriteError> {
-        self.may_write().map_err(|source| WriteError::NotHeld { path: path.to_owned(), source })
+    fn check_lease(&self, path: &Path) -> Result<(), WriteError> {
+        self.check_guard().map_err(|source| WriteError::LeaseLost { path: path.to_owned(), source })
     }
 
-    /// Writes the pending file of `name`, not yet synced. The caller holds [`PrivateDir::one_writer`].
+    /// Writes the pending file of `name`, not yet synced. The caller holds [`PrivateDir::lock_writer`].
     pub(crate) fn stage(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<File, WriteError> {
         let path = self.path_of(name);
         let pending = name.pending();
-        step("replace/clear", &path, || self.unlink(&pending)).map_err(|stop| stopped("clear", &path, stop))?;
+        step("replace/clear", &path, || self.unlink(&pending)).map_err(|stop| write_error("clear", &path, stop))?;
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
         let mut file = step("replace/create", &path, || self.open_file(&pending, flags, Mode::S_IRUSR | Mode::S_IWUSR))
-            .map_err(|stop| stopped("create", &path, stop))?;
+            .map_err(|stop| write_error("create", &path, stop))?;
         write_step("replace/write", "replace/half-written", &path, &mut file, bytes)
-            .map_err(|stop| stopped("write", &path, stop))?;
+            .map_err(|stop| write_error("write", &path, stop))?;
         // Set the mode last and on the descriptor, so that the umask does not apply and a partial file is never
         // readable.
         step("replace/mode", &path, || Ok(fchmod(&file, Mode::from_bits_truncate(mode))?))
-            .map_err(|stop| stopped("set the mode of", &path, stop))?;
+            .map_err(|stop| write_error("set the mode of", &path, stop))?;
         Ok(file)
     }
 
@@ -255,7 +255,7 @@ impl PrivateDir {
         let formers: Vec<OwnedFd> = formers.collect();
         let renamed = chunk.iter().try_for_each(|(name, _)| {
             let path = self.path_of(name);
-            step("replace/rename", &path, || self.rename(name)).map_err(|stop| stopped("rename", &path, stop))
+            step("replace/rename", &path, || self.rename(name)).map_err(|stop| write_error("rename", &path, stop))
         });
         close_together(formers);
         renamed
@@ -275,8 +275,8 @@ impl PrivateDir {
     /// Makes a rename or removal durable. On error the outcome is uncertain.
     pub(crate) fn sync_entries(&self, name: &'static str, path: &Path) -> Result<(), WriteError> {
         step(name, path, || self.fd().sync_all()).map_err(|stop| match stop {
-            Stop::Failed(source) => WriteError::Unsure { path: path.to_owned(), source },
-            stop @ Stop::Crashed(_) => stopped("sync", path, stop),
+            StepError::Failed(source) => WriteError::NotDurable { path: path.to_owned(), source },
+            stop @ StepError::Crashed(_) => write_error("sync", path, stop),
         })
     }
 
@@ -298,7 +298,7 @@ impl PrivateDir {
 }
 
 pub(crate) fn sync(file: &File, path: &Path) -> Result<(), WriteError> {
-    step("replace/sync", path, || file.sync_all()).map_err(|stop| stopped("sync", path, stop))
+    step("replace/sync", path, || file.sync_all()).map_err(|stop| write_error("sync", path, stop))
 }
 
 /// Syncs files from several threads, so that the file system's journal commits many at once instead of one per sync
@@ -336,16 +336,16 @@ fn close_together(files: Vec<OwnedFd>) {
     });
 }
 
-fn done(name: &'static str, path: &Path) -> Result<(), WriteError> {
-    step(name, path, || Ok(())).map_err(|stop| stopped("finish", path, stop))
+fn finish_step(name: &'static str, path: &Path) -> Result<(), WriteError> {
+    step(name, path, || Ok(())).map_err(|stop| write_error("finish", path, stop))
 }
 
-pub(crate) fn stopped(doing: &'static str, path: &Path, stop: Stop) -> WriteError {
+pub(crate) fn write_error(doing: &'static str, path: &Path, stop: StepError) -> WriteError {
     let path = path.to_owned();
     match stop {
-        Stop::Crashed(crashed) => WriteError::Crashed { path, crashed },
-        Stop::Failed(source) if is_full(&source) => WriteError::Full { path, source },
-        Stop::Failed(source) => WriteError::Failed { doing, path, source },
+        StepError::Crashed(crashed) => WriteError::Crashed { path, crashed },
+        StepError::Failed(source) if is_full(&source) => WriteError::Full { path, source },
+        StepError::Failed(source) => WriteError::Failed { doing, path, source },
     }
 }
 

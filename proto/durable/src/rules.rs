@@ -137,39 +137,39 @@ impl Owner {
 }
 
 impl DirRules {
-    pub(crate) fn check(&self, facts: &Metadata) -> Result<(), RuleBreach> {
-        check_kind("directory", SFlag::S_IFDIR, facts.mode())?;
-        self.owner.check(facts.uid())?;
-        check_mode(self.mode, facts.mode())?;
+    pub(crate) fn check(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
+        check_kind("directory", SFlag::S_IFDIR, metadata.mode())?;
+        self.owner.check(metadata.uid())?;
+        check_mode(self.mode, metadata.mode())?;
         match self.group {
-            Some(want) if facts.gid() != want => Err(RuleBreach::Group { want, got: facts.gid() }),
+            Some(want) if metadata.gid() != want => Err(RuleBreach::Group { want, got: metadata.gid() }),
             _ => Ok(()),
         }
     }
 
     /// Like [`DirRules::check`], for a directory that `create` is about to adjust: ignores the group and allows the
     /// setgid bit, which a new directory inherits from its parent and which grants no access.
-    pub(crate) fn check_before(&self, facts: &Metadata) -> Result<(), RuleBreach> {
-        Self { mode: self.mode | SETGID, group: None, ..*self }.check(facts)
+    pub(crate) fn check_before(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
+        Self { mode: self.mode | SETGID, group: None, ..*self }.check(metadata)
     }
 
     /// Checks for an exact match, not merely a mode that is at least as strict.
-    pub(crate) fn check_exact(&self, facts: &Metadata) -> Result<(), RuleBreach> {
-        self.check(facts)?;
-        let got = facts.mode() & PERMISSIONS;
+    pub(crate) fn check_exact(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
+        self.check(metadata)?;
+        let got = metadata.mode() & PERMISSIONS;
         if got == self.mode { Ok(()) } else { Err(RuleBreach::Mode { want: self.mode, got }) }
     }
 }
 
 impl FileRules {
-    pub(crate) fn check(&self, facts: &Metadata) -> Result<(), RuleBreach> {
-        check_regular(facts.mode())?;
+    pub(crate) fn check(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
+        check_regular(metadata.mode())?;
         // Zero links is fine: the file was replaced after we opened it and is the complete old version.
-        if facts.nlink() > 1 {
-            return Err(RuleBreach::Links { links: facts.nlink() });
+        if metadata.nlink() > 1 {
+            return Err(RuleBreach::Links { links: metadata.nlink() });
         }
-        self.owner.check(facts.uid())?;
-        check_mode(self.mode, facts.mode())
+        self.owner.check(metadata.uid())?;
+        check_mode(self.mode, metadata.mode())
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
 
     // spec: DU-240
     #[test]
-    fn whose_it_is_may_be_roots_only_where_that_is_said_and_no_cure_names_the_caller() {
+    fn owner_rules_allow_root_only_when_specified() {
         let us = nix::unistd::geteuid().as_raw();
         let (one, other) = (us + 1000, us + 2000);
         assert_eq!(Owner::RootOr(one).check(0), Ok(()));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_word() {
+    fn each_file_type_has_a_distinct_name() {
         let kinds = [0o100_000, 0o040_000, 0o120_000, 0o010_000, 0o140_000, 0o020_000, 0o060_000, 0];
         let words = kinds.map(|bits| kind_name(SFlag::from_bits_truncate(bits)));
         assert_eq!(words.iter().collect::<std::collections::BTreeSet<_>>().len(), kinds.len(), "{words:?}");

@@ -50,10 +50,10 @@ impl Section {
 ///
 /// # Errors
 /// Fails if a page cannot be written.
-pub fn run(command: Command, into: Option<&Path>) -> io::Result<()> {
+pub fn run_man_command(command: Command, into: Option<&Path>) -> io::Result<()> {
     match into {
-        Some(directory) => lay(command, Section::Daemons, directory),
-        None => io::stdout().write_all(&whole(command, Section::Daemons)?),
+        Some(directory) => write_pages(command, Section::Daemons, directory),
+        None => io::stdout().write_all(&render_main_page(command, Section::Daemons)?),
     }
 }
 
@@ -61,36 +61,39 @@ pub fn run(command: Command, into: Option<&Path>) -> io::Result<()> {
 ///
 /// # Errors
 /// Only those of an in-memory writer.
-pub fn whole(command: Command, section: Section) -> io::Result<Vec<u8>> {
-    page(&built(command), section)
+pub fn render_main_page(command: Command, section: Section) -> io::Result<Vec<u8>> {
+    render_page(&build_command(command), section)
 }
 
 /// Writes the main page and one page per subcommand to a directory.
 ///
 /// # Errors
 /// Fails if a page cannot be written.
-pub fn lay(command: Command, section: Section, directory: &Path) -> io::Result<()> {
-    lay_built(&built(command), section, directory)
+pub fn write_pages(command: Command, section: Section, directory: &Path) -> io::Result<()> {
+    write_pages_recursively(&build_command(command), section, directory)
 }
 
-fn built(command: Command) -> Command {
+fn build_command(command: Command) -> Command {
     let mut command = command.disable_help_subcommand(true);
     command.build();
     command
 }
 
-fn lay_built(command: &Command, section: Section, directory: &Path) -> io::Result<()> {
+fn write_pages_recursively(command: &Command, section: Section, directory: &Path) -> io::Result<()> {
     for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
-        lay_built(verb, section, directory)?;
+        write_pages_recursively(verb, section, directory)?;
     }
-    std::fs::write(directory.join(format!("{}.{}", page_name(command), section.number())), page(command, section)?)
+    std::fs::write(
+        directory.join(format!("{}.{}", page_name(command), section.number())),
+        render_page(command, section)?,
+    )
 }
 
 fn page_name(command: &Command) -> &str {
     command.get_display_name().unwrap_or_else(|| command.get_name())
 }
 
-fn page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
+fn render_page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
     let man = Man::new(command.clone()).section(section.number());
     let mut out = Vec::new();
     // clap_mangen drops the empty date, which moves the source into its place in the footer.
@@ -108,7 +111,7 @@ fn page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
         man.render_subcommands_section(&mut out)?;
     }
     let after = command.get_after_long_help().or_else(|| command.get_after_help());
-    sections(&after.map(ToString::to_string).unwrap_or_default()).to_writer(&mut out)?;
+    render_sections(&after.map(ToString::to_string).unwrap_or_default()).to_writer(&mut out)?;
     see_also(command, section).to_writer(&mut out)?;
     Ok(out)
 }
@@ -143,13 +146,13 @@ fn synopsis(command: &Command) -> Roff {
         let (before, after) = brackets(arg.is_required_set());
         line.extend([roman(before), bold(name)]);
         if arg.get_num_args().is_some_and(|range| range.takes_values()) {
-            line.extend([roman(" "), italic(values(arg))]);
+            line.extend([roman(" "), italic(value_names(arg))]);
         }
         line.push(roman(after));
     }
     for arg in positional {
         let (before, after) = brackets(arg.is_required_set());
-        line.extend([roman(before), italic(values(arg)), roman(after)]);
+        line.extend([roman(before), italic(value_names(arg)), roman(after)]);
     }
     if command.has_subcommands() {
         let (before, after) = brackets(command.is_subcommand_required_set());
@@ -165,20 +168,20 @@ fn is_help(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Help | ArgAction::HelpShort | ArgAction::HelpLong | ArgAction::Version)
 }
 
-fn values(arg: &Arg) -> String {
+fn value_names(arg: &Arg) -> String {
     arg.get_value_names().map_or_else(|| arg.get_id().to_string(), |names| names.join(" "))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum BlockKind {
     Nothing,
     Lines,
     Prose,
 }
 
-fn sections(text: &str) -> Roff {
+fn render_sections(text: &str) -> Roff {
     let mut roff = Roff::default();
-    let (mut part, mut is_after_gap) = (Part::Nothing, true);
+    let (mut part, mut is_after_gap) = (BlockKind::Nothing, true);
     for line in text.lines() {
         if line.is_empty() {
             is_after_gap = true;
@@ -187,36 +190,36 @@ fn sections(text: &str) -> Roff {
         let at_margin = is_after_gap && !line.starts_with(' ');
         let title = line.strip_suffix(':').filter(|title| at_margin && title.len() <= TITLE_MAX);
         let next = match part {
-            _ if title.is_some() || line.starts_with(' ') => Part::Lines,
-            Part::Lines if !is_after_gap => Part::Lines,
-            Part::Nothing | Part::Lines | Part::Prose => Part::Prose,
+            _ if title.is_some() || line.starts_with(' ') => BlockKind::Lines,
+            BlockKind::Lines if !is_after_gap => BlockKind::Lines,
+            BlockKind::Nothing | BlockKind::Lines | BlockKind::Prose => BlockKind::Prose,
         };
         let begins = title.is_some() || part != next;
-        if begins && part == Part::Lines {
+        if begins && part == BlockKind::Lines {
             roff.control("fi", []);
         }
         if begins {
-            roff.control("SH", [title.map_or_else(|| "NOTES".to_owned(), name).as_str()]);
+            roff.control("SH", [title.map_or_else(|| "NOTES".to_owned(), section_name).as_str()]);
         }
         match next {
-            Part::Lines if begins => _ = roff.control("nf", []),
-            Part::Lines if is_after_gap => _ = roff.text([roman("")]),
-            Part::Prose if is_after_gap && !begins => _ = roff.control("PP", []),
-            Part::Nothing | Part::Lines | Part::Prose => (),
+            BlockKind::Lines if begins => _ = roff.control("nf", []),
+            BlockKind::Lines if is_after_gap => _ = roff.text([roman("")]),
+            BlockKind::Prose if is_after_gap && !begins => _ = roff.control("PP", []),
+            BlockKind::Nothing | BlockKind::Lines | BlockKind::Prose => (),
         }
         if title.is_none() {
             roff.text([roman(line.strip_prefix("  ").unwrap_or(line))]);
         }
         (part, is_after_gap) = (next, false);
     }
-    if part == Part::Lines {
+    if part == BlockKind::Lines {
         roff.control("fi", []);
     }
     roff
 }
 
 /// Returns the conventional name of a section.
-fn name(title: &str) -> String {
+fn section_name(title: &str) -> String {
     match title {
         "Example" => "EXAMPLES".to_owned(),
         "Exit codes" => "EXIT STATUS".to_owned(),
@@ -240,8 +243,8 @@ mod tests {
 
     // spec: SD-93
     #[test]
-    fn what_stands_under_a_title_of_the_help_is_a_section_and_its_lines_stay_lines() {
-        let text = String::from_utf8(page(&command(), Section::Daemons).unwrap()).unwrap();
+    fn help_titles_become_sections_with_line_breaks_preserved() {
+        let text = String::from_utf8(render_page(&command(), Section::Daemons).unwrap()).unwrap();
         assert!(text.contains(".TH prog 8"), "{text}");
         assert!(text.contains(".SH \"FIRST THINGS\"\n.nf\nprog run\nthen:\n"), "{text}");
         // A line that starts with a dot or an apostrophe is text, not a roff request.
@@ -252,8 +255,8 @@ mod tests {
 
     // spec: LC-708
     #[test]
-    fn every_page_has_a_footer_and_refers_to_related_pages() {
-        let text = |command: &Command| String::from_utf8(page(command, Section::Daemons).unwrap()).unwrap();
+    fn every_page_has_footer_and_see_also() {
+        let text = |command: &Command| String::from_utf8(render_page(command, Section::Daemons).unwrap()).unwrap();
         let (main, verb) = (text(&command()), text(command().find_subcommand("run").unwrap()));
         let related = |page: &str| page.split(".SH \"SEE ALSO\"\n").nth(1).unwrap().to_owned();
         assert!(verb.starts_with(".TH prog-run 8 \"\" \"Lucia Nodes "), "{verb}");
@@ -263,10 +266,10 @@ mod tests {
 
     // spec: SD-93
     #[test]
-    fn there_is_a_page_for_each_verb_that_is_shown() {
+    fn each_visible_subcommand_has_a_page() {
         let dir = std::env::temp_dir().join(format!("lucia-manual-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        lay_built(&command(), Section::Daemons, &dir).unwrap();
+        write_pages_recursively(&command(), Section::Daemons, &dir).unwrap();
         let mut names: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         assert_eq!(names, ["prog-run.8", "prog.8"]);

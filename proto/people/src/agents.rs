@@ -4,7 +4,7 @@
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::{self, AgentVersion, Carries};
+use lucia_proto::node::agent::{self, AgentVersion, SupportedKinds};
 use lucia_proto::node::feature::FeatureName;
 use lucia_proto::node::heartbeat::HeartbeatFields;
 use lucia_proto::orders::{OrderKind, Rule};
@@ -59,7 +59,8 @@ pub struct AgentKind {
     /// The name of the kind.
     pub kind: FeatureName,
     /// Whether the agent supports it. The controller delivers only supported kinds.
-    pub carried: bool,
+    #[serde(rename = "carried")]
+    pub supported: bool,
     /// The rule for it in the node's policy file; absent if not reported.
     pub rule: Option<Rule>,
 }
@@ -68,7 +69,7 @@ pub struct AgentKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// The agent does not know the kind.
-    NotCarried,
+    Unsupported,
     /// The machine's policy forbids it.
     Forbidden,
     /// The machine's policy requires two owners.
@@ -79,12 +80,13 @@ impl AgentLine {
     /// Builds the entry from a node's last heartbeat. Rules are absent if the node reported no policy.
     #[must_use]
     pub fn new(node_id: NodeId, hostname: Hostname, heartbeat: &HeartbeatFields) -> Self {
-        let (carries, rules) = (Carries::of(&heartbeat.features), agent::rules(&heartbeat.extensions));
+        let (supported, rules) =
+            (SupportedKinds::from_features(&heartbeat.features), agent::rules(&heartbeat.extensions));
         let kind = |kind: OrderKind| {
             let rule = rules.as_ref().map(|rules| rules.rule(kind));
-            Some(AgentKind { kind: kind.as_str().parse().ok()?, carried: carries.has(kind), rule })
+            Some(AgentKind { kind: kind.as_str().parse().ok()?, supported: supported.contains(kind), rule })
         };
-        let kinds = agent::carried().filter_map(kind).collect();
+        let kinds = agent::node_kinds().filter_map(kind).collect();
         Self { node_id, hostname, version: agent::version(&heartbeat.extensions), kinds }
     }
 
@@ -92,8 +94,8 @@ impl AgentLine {
     #[must_use]
     pub fn obstacle(&self, kind: OrderKind) -> Option<Obstacle> {
         let known = self.kinds.iter().find(|known| known.kind.as_str() == kind.as_str())?;
-        match (known.carried, known.rule) {
-            (false, _) => Some(Obstacle::NotCarried),
+        match (known.supported, known.rule) {
+            (false, _) => Some(Obstacle::Unsupported),
             (true, Some(Rule::Forbid)) => Some(Obstacle::Forbidden),
             (true, Some(Rule::TwoOwners)) => Some(Obstacle::TwoOwners),
             (true, Some(Rule::Allow) | None) => None,
@@ -102,25 +104,25 @@ impl AgentLine {
 
     /// Returns the version for display.
     #[must_use]
-    pub fn version_words(&self) -> String {
+    pub fn describe_version(&self) -> String {
         self.version.as_ref().map_or_else(|| "unknown".to_owned(), |version| format!("{version}"))
     }
 
     /// Returns one line per obstacle, each with its fix.
     #[must_use]
-    pub fn obstacles(&self) -> Vec<String> {
-        let line = |kind: OrderKind| Some(self.obstacle(kind)?.words(kind));
-        agent::carried().filter_map(line).collect()
+    pub fn describe_obstacles(&self) -> Vec<String> {
+        let line = |kind: OrderKind| Some(self.obstacle(kind)?.describe(kind));
+        agent::node_kinds().filter_map(line).collect()
     }
 }
 
 impl Obstacle {
     /// Describes the obstacle and its fix.
     #[must_use]
-    pub fn words(self, kind: OrderKind) -> String {
+    pub fn describe(self, kind: OrderKind) -> String {
         let kind = kind.as_str();
         match self {
-            Self::NotCarried => format!("{kind}: not supported by this agent; update lucia-node-agent on the node"),
+            Self::Unsupported => format!("{kind}: not supported by this agent; update lucia-node-agent on the node"),
             Self::Forbidden => {
                 format!(
                     "{kind}: forbidden by the node's policy; to allow it, run on the node: lucia-node-agent policy \

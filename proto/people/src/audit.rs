@@ -14,7 +14,7 @@ use crate::jobs::AuditedJob;
 use crate::scripts::AuditedScript;
 use crate::token::TokenName;
 pub use error::AuditError;
-use lucia_proto::base::acts::{Act, in_audit};
+use lucia_proto::base::actions::{AuditAction, in_audit};
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;
@@ -24,7 +24,7 @@ use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{AUDIT_LINE_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::owner::{OwnerId, OwnerName};
 use lucia_proto::orders::{OrderCode, OrderId};
 
@@ -142,16 +142,18 @@ pub struct AuditEntry {
     pub via: Option<AuditVia>,
     /// What was done.
     #[serde(with = "in_audit")]
-    #[cfg_attr(feature = "test-support", schemars(with = "Act"))]
-    pub action: Act,
+    #[cfg_attr(feature = "test-support", schemars(with = "AuditAction"))]
+    pub action: AuditAction,
     /// The machine or node concerned.
     pub node: Option<NodeId>,
     /// The order concerned.
-    pub intent: Option<OrderId>,
+    #[serde(rename = "intent")]
+    pub order_id: Option<OrderId>,
     /// Why the controller refused it; absent on success.
     pub refused: Option<Code>,
     /// Why the node or worker refused the order; absent on success.
-    pub intent_refused: Option<OrderCode>,
+    #[serde(rename = "intentRefused")]
+    pub order_refused: Option<OrderCode>,
     /// The name of the API token concerned.
     pub token: Option<TokenName>,
     /// How a job ended.
@@ -159,7 +161,7 @@ pub struct AuditEntry {
     /// The saved script concerned.
     pub script: Option<AuditedScript>,
     /// The query that was sent to a node.
-    pub ask: Option<AskKind>,
+    pub ask: Option<QueryKind>,
     /// The log that was requested.
     pub log: Option<Text<1, 255>>,
     /// The number of calls, if this line summarizes several. Code and address are those of the last call.
@@ -171,7 +173,7 @@ pub struct AuditEntry {
 impl AuditEntry {
     /// Creates an entry with only the required fields. The log assigns its sequence number and its place in the chain.
     #[must_use]
-    pub const fn new(at: UnixTime, actor: AuditActor, action: Act) -> Self {
+    pub const fn new(at: UnixTime, actor: AuditActor, action: AuditAction) -> Self {
         Self {
             sequence: 0,
             at,
@@ -180,9 +182,9 @@ impl AuditEntry {
             via: None,
             action,
             node: None,
-            intent: None,
+            order_id: None,
             refused: None,
-            intent_refused: None,
+            order_refused: None,
             token: None,
             job: None,
             script: None,
@@ -219,7 +221,7 @@ pub struct AuditView {
 ///
 /// # Errors
 /// [`AuditError::TooLong`]. The chain is left unchanged.
-pub fn add(chain: &mut AuditChain, entry: AuditEntry) -> Result<String, AuditError> {
+pub fn append_entry(chain: &mut AuditChain, entry: AuditEntry) -> Result<String, AuditError> {
     let sequence = chain.entries.saturating_add(1);
     let entry = AuditEntry { sequence, prev: chain.head, ..entry };
     let line = entry.to_line().map_err(|_| AuditError::TooLong)?;
@@ -234,7 +236,7 @@ pub fn add(chain: &mut AuditChain, entry: AuditEntry) -> Result<String, AuditErr
 ///
 /// # Errors
 /// If the line does not continue the chain. The chain is left unchanged.
-pub fn follow(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntry, AuditError> {
+pub fn verify_next_line(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntry, AuditError> {
     let number = chain.entries.saturating_add(1);
     if line.last() != Some(&b'\n') {
         return Err(AuditError::Cut { number: chain.entries });
@@ -260,7 +262,7 @@ pub fn follow(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntry, AuditEr
 pub fn verify(lines: &[u8], anchor: Option<&AuditChain>) -> Result<AuditChain, AuditError> {
     let mut chain = AuditChain::default();
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
-        follow(&mut chain, line)?;
+        verify_next_line(&mut chain, line)?;
         if let Some(anchor) = anchor
             && anchor.entries == chain.entries
             && anchor.head != chain.head

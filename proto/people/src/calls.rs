@@ -1,16 +1,16 @@
 //! The calls that people make: the operator over the controller's Unix socket, which needs no credentials, and roster
 //! members over TLS. Routes, roles, token scopes and the API description are all derived from this table.
 
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{
     AUDIT_PER_ANSWER_MAX, BODY_MAX, HOST_BODY_MAX, JSON_DEPTH_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, SIGN_IN_MAX,
-    SIGNED_INTENT_MAX,
+    SIGNED_ORDER_MAX,
 };
 use lucia_proto::calls;
-use lucia_proto::calls::{Delivery, Query};
+use lucia_proto::calls::{Delivery, QueryParam};
 use lucia_proto::node::challenge;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{self, application};
@@ -24,27 +24,27 @@ use crate::{agents, audit, history, host_api, jobs, labels, owner_api, scripts, 
 
 /// Who may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Access {
     /// Anyone who can reach the port, a few times a minute. The response reveals nothing.
-    Anyone,
+    RateLimited,
     /// Anyone who can reach the port or the socket. The response is public and the same everywhere.
-    Everybody,
+    Public,
     /// A roster member, authenticated by a proof or a page session, or the operator.
-    Person(Person),
+    Member(MemberAccess),
 }
 
 /// What a call requires of a roster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Person {
+pub struct MemberAccess {
     /// The minimum role.
     pub role: Role,
     /// What the call requires beyond a session.
-    pub takes: Takes,
+    pub credential: RequiredCredential,
     /// The token scope that allows the call; `None` if the call changes something, never ends, or concerns the caller's
     /// own data.
     pub scope: Option<TokenScope>,
     /// Its name in the audit log; `None` if the call only reads.
-    pub act: Option<Act>,
+    pub action: Option<AuditAction>,
     /// Whether a read-only session may make it.
     pub read_only: ReadOnlyRule,
 }
@@ -56,15 +56,15 @@ pub enum ReadOnlyRule {
     Never,
     /// With at least this scope.
     With(ReadScope),
-    /// Depends on the kind of query in the body; see [`ReadScope::of_ask`].
-    ByAsk,
+    /// Depends on the kind of query in the body; see [`ReadScope::for_query`].
+    ByQuery,
     /// Only with its own code in the path.
     OwnCode,
 }
 
 /// What a call requires beyond a session, which proves presence but not possession of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum RequiredCredential {
     /// Nothing: the role is enough.
     Session,
     /// The owner key, using this command, because the call bars a key permanently or grants access that outlasts a
@@ -74,44 +74,62 @@ pub enum Takes {
     Proof,
 }
 
-impl Who {
+impl Access {
     /// A read, allowed for viewers and for tokens with this scope.
-    const fn reads(scope: Option<TokenScope>) -> Self {
-        Self::Person(Person { role: Role::Viewer, takes: Session, scope, act: None, read_only: With(ReadScope::Fleet) })
+    const fn read(scope: Option<TokenScope>) -> Self {
+        Self::Member(MemberAccess {
+            role: Role::Viewer,
+            credential: Session,
+            scope,
+            action: None,
+            read_only: With(ReadScope::Fleet),
+        })
     }
 
     /// A read of scripts or their output, which may hold secrets. Denied to viewers and tokens.
-    const OWNER_READS: Self = Self::Person(Person {
+    const OWNER_READS: Self = Self::Member(MemberAccess {
         role: Role::Owner,
-        takes: Session,
+        credential: Session,
         scope: None,
-        act: None,
+        action: None,
         read_only: With(ReadScope::WithLogs),
     });
 
     /// A change to the caller's own data, allowed for viewers.
-    const fn own(act: Act, takes: Takes) -> Self {
-        Self::Person(Person { role: Role::Viewer, takes, scope: None, act: Some(act), read_only: Never })
+    const fn change_own(action: AuditAction, credential: RequiredCredential) -> Self {
+        Self::Member(MemberAccess {
+            role: Role::Viewer,
+            credential,
+            scope: None,
+            action: Some(action),
+            read_only: Never,
+        })
     }
 
     /// A change to the fleet.
-    const fn changes(act: Act, takes: Takes) -> Self {
-        Self::Person(Person { role: Role::Owner, takes, scope: None, act: Some(act), read_only: Never })
+    const fn change_fleet(action: AuditAction, credential: RequiredCredential) -> Self {
+        Self::Member(MemberAccess {
+            role: Role::Owner,
+            credential,
+            scope: None,
+            action: Some(action),
+            read_only: Never,
+        })
     }
 
     /// Overrides the rule for read-only sessions.
     const fn read_only(self, read_only: ReadOnlyRule) -> Self {
         match self {
-            Self::Person(person) => Self::Person(Person { read_only, ..person }),
-            Anyone | Everybody => self,
+            Self::Member(person) => Self::Member(MemberAccess { read_only, ..person }),
+            RateLimited | Public => self,
         }
     }
 }
 
-use ReadOnlyRule::{ByAsk, Never, OwnCode, With};
-use Takes::{Key, Proof, Session};
+use Access::{Public, RateLimited};
+use ReadOnlyRule::{ByQuery, Never, OwnCode, With};
+use RequiredCredential::{Key, Proof, Session};
 use TokenScope as Scope;
-use Who::{Anyone, Everybody};
 
 const EVENTS_WAIT_SECONDS: u64 = host_api::EVENTS_WAIT_MAX.as_secs();
 
@@ -119,11 +137,11 @@ const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
 /// A streaming response: Server-Sent Events.
 #[derive(Clone, Copy, Debug)]
-pub enum Events {}
+pub enum EventStream {}
 
 /// A response that is an OpenAPI document.
 #[derive(Clone, Copy, Debug)]
-pub enum Document {}
+pub enum OpenApiDocument {}
 
 /// Response of `Me`.
 #[serde_with::skip_serializing_none]
@@ -141,128 +159,128 @@ pub struct CallerView {
 
 calls! {
     /// Every call that people can make.
-    PeopleCall by Who, schemas if cfg(feature = "test-support");
+    PeopleCall by Access, schemas if cfg(feature = "test-support");
 
     /// Shows the discovery window, machines that are not nodes yet, and their installation tasks.
-    Onboarding: "GET" "/api/host/onboarding", Who::reads(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;
+    Onboarding: "GET" "/api/host/onboarding", Access::read(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;
     /// Opens the discovery window.
-    OpenWindow: "POST" "/api/host/onboarding/window", Who::changes(Act::WindowOpened, Session), HOST_BODY_MAX, host_api::OpenWindow => host_api::OnboardingView, [Code::PersistenceFailed];
+    OpenWindow: "POST" "/api/host/onboarding/window", Access::change_fleet(AuditAction::WindowOpened, Session), HOST_BODY_MAX, host_api::OpenWindow => host_api::OnboardingView, [Code::PersistenceFailed];
     /// Closes the discovery window.
-    CloseWindow: "DELETE" "/api/host/onboarding/window", Who::changes(Act::WindowClosed, Session), 0, () => host_api::OnboardingView, [Code::PersistenceFailed];
+    CloseWindow: "DELETE" "/api/host/onboarding/window", Access::change_fleet(AuditAction::WindowClosed, Session), 0, () => host_api::OnboardingView, [Code::PersistenceFailed];
     /// Approves an installation.
-    Approve: "POST" "/api/host/devices/{id}/approve-install", Who::changes(Act::Approved, Session), HOST_BODY_MAX, host_api::ApproveForm => host_api::OnboardingView, [Code::InvalidOnboardingRequest, Code::DeviceNotFound, Code::NotPending, Code::KeyBarred, Code::DiscoveryExpired, Code::IneligibleDisk, Code::OwnersSign, Code::HostnameInUse, Code::RegistryFull, Code::PersistenceFailed];
+    Approve: "POST" "/api/host/devices/{id}/approve-install", Access::change_fleet(AuditAction::Approved, Session), HOST_BODY_MAX, host_api::ApproveForm => host_api::OnboardingView, [Code::InvalidOnboardingRequest, Code::MachineNotFound, Code::NotPending, Code::KeyBarred, Code::DiscoveryExpired, Code::IneligibleDisk, Code::OwnersSign, Code::HostnameInUse, Code::RegistryFull, Code::PersistenceFailed];
     /// Rejects a discovered machine.
-    Reject: "POST" "/api/host/devices/{id}/reject", Who::changes(Act::Rejected, Session), 0, () => host_api::OnboardingView, [Code::DeviceNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
+    Reject: "POST" "/api/host/devices/{id}/reject", Access::change_fleet(AuditAction::Rejected, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
     /// Removes a discovered, rejected or failed machine from the list.
-    Dismiss: "POST" "/api/host/devices/{id}/dismiss", Who::changes(Act::Dismissed, Session), 0, () => host_api::OnboardingView, [Code::DeviceNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
+    Dismiss: "POST" "/api/host/devices/{id}/dismiss", Access::change_fleet(AuditAction::Dismissed, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
     /// Puts a rejected machine back on the list.
-    Restore: "POST" "/api/host/devices/{id}/restore", Who::changes(Act::Restored, Session), 0, () => host_api::OnboardingView, [Code::DeviceNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
+    Restore: "POST" "/api/host/devices/{id}/restore", Access::change_fleet(AuditAction::Restored, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
     /// Shows the controller's version, start time, certificate and counters.
-    Status: "GET" "/api/host/status", Who::reads(Some(Scope::Status)), 0, () => host_api::StatusView;
+    Status: "GET" "/api/host/status", Access::read(Some(Scope::Status)), 0, () => host_api::StatusView;
     /// Lists nodes by name, at most 1000 per response. Continue with `?after=HOSTNAME`.
-    Nodes: "GET" "/api/host/nodes" ? [Query::AfterName, Query::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Who::reads(Some(Scope::Nodes)), 0, () => host_api::NodesView, [Code::InvalidOnboardingRequest];
+    Nodes: "GET" "/api/host/nodes" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::read(Some(Scope::Nodes)), 0, () => host_api::NodesView, [Code::InvalidOnboardingRequest];
     /// Lists each node's agent version, features and policy. Paged like `Nodes`.
-    Agents: "GET" "/api/host/agents" ? [Query::AfterName, Query::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Who::reads(Some(Scope::Nodes)), 0, () => agents::AgentsView, [Code::InvalidOnboardingRequest];
+    Agents: "GET" "/api/host/agents" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::read(Some(Scope::Nodes)), 0, () => agents::AgentsView, [Code::InvalidOnboardingRequest];
     /// Shows one node and its samples from the last hour.
-    Node: "GET" "/api/host/nodes/{id}", Who::reads(Some(Scope::Nodes)), 0, () => host_api::NodeView, [Code::UnknownNode];
+    Node: "GET" "/api/host/nodes/{id}", Access::read(Some(Scope::Nodes)), 0, () => host_api::NodeView, [Code::UnknownNode];
     /// Permanently removes a node or machine.
-    Remove: "DELETE" "/api/host/nodes/{id}", Who::changes(Act::Removed, Key("luciactl nodes remove NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::PersistenceFailed];
+    Remove: "DELETE" "/api/host/nodes/{id}", Access::change_fleet(AuditAction::Removed, Key("luciactl nodes remove NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::PersistenceFailed];
     /// Renames a node to the hostname it reports.
-    Rename: "POST" "/api/host/nodes/{id}/rename", Who::changes(Act::Renamed, Session), HOST_BODY_MAX, host_api::RenameForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::HostnameInUse, Code::PersistenceFailed];
+    Rename: "POST" "/api/host/nodes/{id}/rename", Access::change_fleet(AuditAction::Renamed, Session), HOST_BODY_MAX, host_api::RenameForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::HostnameInUse, Code::PersistenceFailed];
     /// Keeps one instance of a frozen node.
-    KeepClone: "POST" "/api/host/nodes/{id}/clone/keep", Who::changes(Act::CloneKept, Key("luciactl nodes clone keep NODE --start ID")), HOST_BODY_MAX, host_api::KeepForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
+    KeepClone: "POST" "/api/host/nodes/{id}/clone/keep", Access::change_fleet(AuditAction::CloneResolved, Key("luciactl nodes clone keep NODE --start ID")), HOST_BODY_MAX, host_api::KeepInstanceForm => host_api::NodeView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
     /// Keeps no instance of a frozen node, and permanently removes its identity.
-    SplitClone: "POST" "/api/host/nodes/{id}/clone/split", Who::changes(Act::CloneSplit, Key("luciactl nodes clone split NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
+    SplitClone: "POST" "/api/host/nodes/{id}/clone/split", Access::change_fleet(AuditAction::CloneSplit, Key("luciactl nodes clone split NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
     /// Lists events, at most 500 per response. Continue with `?after=N`.
-    Events: "GET" "/api/host/events" ? [Query::AfterNumber, Query::Limit(host_api::EVENTS_PER_ANSWER_MAX, 100), Query::Wait(EVENTS_WAIT_SECONDS)], Who::reads(Some(Scope::Events)), 0, () => host_api::EventsView as Delivery::Held(host_api::EVENTS_WAIT_MAX), [Code::InvalidOnboardingRequest];
+    Events: "GET" "/api/host/events" ? [QueryParam::AfterNumber, QueryParam::Limit(host_api::EVENTS_PER_ANSWER_MAX, 100), QueryParam::Wait(EVENTS_WAIT_SECONDS)], Access::read(Some(Scope::Events)), 0, () => host_api::EventsView as Delivery::LongPoll(host_api::EVENTS_WAIT_MAX), [Code::InvalidOnboardingRequest];
     /// Returns this API's OpenAPI document.
-    Description: "GET" "/api/openapi.json", Everybody, 0, () => Document;
+    Description: "GET" "/api/openapi.json", Public, 0, () => OpenApiDocument;
     /// Returns a challenge with scope `owner`.
-    Challenge: "GET" "/api/host/challenge", Anyone, 0, () => challenge::Challenge, [Code::TooManyRequests];
+    Challenge: "GET" "/api/host/challenge", RateLimited, 0, () => challenge::Challenge, [Code::TooManyRequests];
     /// Applies to become an owner.
-    Apply: "POST" "/api/host/owners/applications", Anyone, HOST_BODY_MAX, application::Application => owner_api::Applied, [Code::InvalidOnboardingRequest, Code::BadKey, Code::RegistryFull, Code::TooManyRequests, Code::PersistenceFailed];
+    Apply: "POST" "/api/host/owners/applications", RateLimited, HOST_BODY_MAX, application::Application => owner_api::ApplicationReceipt, [Code::InvalidOnboardingRequest, Code::BadKey, Code::RegistryFull, Code::TooManyRequests, Code::PersistenceFailed];
     /// Shows the caller's identity. Use it to test authentication.
-    Me: "GET" "/api/host/me", Who::reads(None), 0, () => CallerView;
+    Me: "GET" "/api/host/me", Access::read(None), 0, () => CallerView;
     /// Returns the roster, as signed by the worker.
-    Roster: "GET" "/api/host/roster", Who::reads(Some(Scope::Owners)), 0, () => owner_api::RosterView;
+    Roster: "GET" "/api/host/roster", Access::read(Some(Scope::Owners)), 0, () => owner_api::RosterView;
     /// Returns the list of node names, as signed by the worker.
-    Names: "GET" "/api/host/names", Who::reads(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
+    Names: "GET" "/api/host/names", Access::read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
-    Drafts: "GET" "/api/host/orders" ? [Query::AfterCode], Who::reads(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
+    Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
     /// Lists the orders in force, with their bodies and signatures.
-    InForce: "GET" "/api/host/in-force", Who::reads(Some(Scope::Orders)), 0, () => owner_api::InForceView;
+    InForce: "GET" "/api/host/in-force", Access::read(Some(Scope::Orders)), 0, () => owner_api::InForceView;
     /// Submits a draft.
-    AddDraft: "POST" "/api/host/orders", Who::changes(Act::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Creates a draft for the caller from a description of the order, and returns it for signing.
-    MakeDraft: "POST" "/api/host/drafts", Who::changes(Act::DraftAdded, Session), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    MakeDraft: "POST" "/api/host/drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns one draft for review and signing. Only owners can read one that contains a script.
-    Draft: "GET" "/api/host/orders/{code}", Who::reads(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
+    Draft: "GET" "/api/host/orders/{code}", Access::read(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
     /// Submits a signature for a draft.
-    Sign: "POST" "/api/host/orders/{code}/signatures", Who::changes(Act::IntentSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::IntentRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
+    Sign: "POST" "/api/host/orders/{code}/signatures", Access::change_fleet(AuditAction::OrderSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::OrderRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
     /// Discards an order that was never sent, or that no node can still carry out.
-    DropDraft: "DELETE" "/api/host/orders/{code}", Who::changes(Act::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::IntentRefused, Code::DraftNotFound, Code::PersistenceFailed];
+    DropDraft: "DELETE" "/api/host/orders/{code}", Access::change_fleet(AuditAction::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Shows an order's progress on each node. With `wait`, the response is delayed while `version` equals `after`.
-    Progress: "GET" "/api/host/orders/{code}/progress" ? [Query::AfterNumber, Query::Wait(PROGRESS_WAIT_SECONDS)], Who::reads(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::Held(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    Progress: "GET" "/api/host/orders/{code}/progress" ? [QueryParam::AfterNumber, QueryParam::Wait(PROGRESS_WAIT_SECONDS)], Access::read(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::LongPoll(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Returns the result and output of an order on one node.
-    JobResult: "GET" "/api/host/orders/{code}/results/{id}", Who::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
+    JobResult: "GET" "/api/host/orders/{code}/results/{id}", Access::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
     /// Queries a node without an order, and waits up to 10 s for its response.
-    Ask: "POST" "/api/host/nodes/{id}/asks", Who::changes(Act::NodeAsked, Session).read_only(ByAsk), HOST_BODY_MAX, jobs::AskForm => jobs::AskView as Delivery::Held(jobs::ASK_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
+    Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).read_only(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
     /// Lists the package updates of every node, most urgent first.
-    Updates: "GET" "/api/host/updates", Who::reads(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
+    Updates: "GET" "/api/host/updates", Access::read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
     /// Returns a node's usage since the Unix time `after` (default: 24 h ago), averaged into at most `limit` points.
-    History: "GET" "/api/host/nodes/{id}/history" ? [Query::AfterNumber, Query::Limit(history::POINTS_MAX, 288)], Who::reads(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Submits drafts as the waves of a rollout. The first wave starts once all are signed.
-    AddRollout: "POST" "/api/host/rollouts", Who::changes(Act::DraftAdded, Session), BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Splits nodes into waves and drafts one order per wave for the caller.
-    MakeRollout: "POST" "/api/host/rollout-drafts", Who::changes(Act::DraftAdded, Session), BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::IntentRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    MakeRollout: "POST" "/api/host/rollout-drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Shows a rollout, given the code of any of its waves.
-    Rollout: "GET" "/api/host/rollouts/{code}", Who::reads(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
+    Rollout: "GET" "/api/host/rollouts/{code}", Access::read(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
     /// Cancels the waves that have not started.
-    CancelRollout: "DELETE" "/api/host/rollouts/{code}", Who::changes(Act::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::IntentRefused, Code::DraftNotFound, Code::PersistenceFailed];
+    CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists the labels of all nodes.
-    Labels: "GET" "/api/host/labels", Who::reads(Some(Scope::Nodes)), 0, () => labels::LabelsView;
+    Labels: "GET" "/api/host/labels", Access::read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Sets and removes labels of a node.
-    SetLabels: "POST" "/api/host/nodes/{id}/labels", Who::changes(Act::LabelsChanged, Session), HOST_BODY_MAX, labels::LabelsForm => labels::NodeLabels, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    SetLabels: "POST" "/api/host/nodes/{id}/labels", Access::change_fleet(AuditAction::LabelsChanged, Session), HOST_BODY_MAX, labels::LabelsForm => labels::NodeLabels, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Lists the saved scripts, without their text.
-    Scripts: "GET" "/api/host/scripts", Who::OWNER_READS, 0, () => scripts::ScriptsView;
+    Scripts: "GET" "/api/host/scripts", Access::OWNER_READS, 0, () => scripts::ScriptsView;
     /// Saves a script under a name.
-    SaveScript: "POST" "/api/host/scripts", Who::changes(Act::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::RegistryFull, Code::PersistenceFailed];
+    SaveScript: "POST" "/api/host/scripts", Access::change_fleet(AuditAction::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::RegistryFull, Code::PersistenceFailed];
     /// Returns one saved script.
-    Script: "GET" "/api/host/scripts/{name}", Who::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
+    Script: "GET" "/api/host/scripts/{name}", Access::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
     /// Removes a saved script.
-    RemoveScript: "DELETE" "/api/host/scripts/{name}", Who::changes(Act::ScriptRemoved, Session), 0, () => scripts::ScriptsView, [Code::ScriptNotFound, Code::PersistenceFailed];
+    RemoveScript: "DELETE" "/api/host/scripts/{name}", Access::change_fleet(AuditAction::ScriptRemoved, Session), 0, () => scripts::ScriptsView, [Code::ScriptNotFound, Code::PersistenceFailed];
     /// Signs in to the page with a passkey.
-    SignIn: "POST" "/api/host/sessions", Anyone, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
+    SignIn: "POST" "/api/host/sessions", RateLimited, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
     /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. Takes the owner key.
-    StartReadOnly: "POST" "/api/host/read-only-sessions", Who::own(Act::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
+    StartReadOnly: "POST" "/api/host/read-only-sessions", Access::change_own(AuditAction::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
     /// Lists the caller's sessions. The operator sees all sessions.
-    Sessions: "GET" "/api/host/sessions", Who::reads(None), 0, () => sign_in::SessionsView;
+    Sessions: "GET" "/api/host/sessions", Access::read(None), 0, () => sign_in::SessionsView;
     /// Ends all of the caller's sessions.
-    EndSessions: "DELETE" "/api/host/sessions", Who::own(Act::SessionEnded, Session), 0, () => sign_in::SessionsView;
+    EndSessions: "DELETE" "/api/host/sessions", Access::change_own(AuditAction::SessionEnded, Session), 0, () => sign_in::SessionsView;
     /// Ends one session.
-    EndSession: "DELETE" "/api/host/sessions/{code}", Who::own(Act::SessionEnded, Session).read_only(OwnCode), 0, () => sign_in::SessionsView, [Code::SessionNotFound];
+    EndSession: "DELETE" "/api/host/sessions/{code}", Access::change_own(AuditAction::SessionEnded, Session).read_only(OwnCode), 0, () => sign_in::SessionsView, [Code::SessionNotFound];
     /// Submits a sign-in passkey. It does not work until it is confirmed.
-    AskPasskey: "POST" "/api/host/passkeys", Anyone, HOST_BODY_MAX, sign_in::PasskeyForm => sign_in::PasskeyAsked, [Code::BadKey, Code::ActorRequired, Code::RegistryFull, Code::TooManyRequests];
+    AskPasskey: "POST" "/api/host/passkeys", RateLimited, HOST_BODY_MAX, sign_in::PasskeyForm => sign_in::PasskeyReceipt, [Code::BadKey, Code::ActorRequired, Code::RegistryFull, Code::TooManyRequests];
     /// Lists the caller's sign-in passkeys. The operator sees all passkeys.
-    Passkeys: "GET" "/api/host/passkeys", Who::reads(None), 0, () => sign_in::PasskeysView;
+    Passkeys: "GET" "/api/host/passkeys", Access::read(None), 0, () => sign_in::PasskeysView;
     /// Confirms a passkey, which then signs in as the caller. Requires an owner key.
-    ApprovePasskey: "POST" "/api/host/passkeys/{code}", Who::own(Act::PasskeyConfirmed, Proof), 0, () => sign_in::PasskeyView, [Code::BadKey, Code::InvalidOnboardingRequest, Code::PasskeyNotFound, Code::PersistenceFailed];
+    ApprovePasskey: "POST" "/api/host/passkeys/{code}", Access::change_own(AuditAction::PasskeyConfirmed, Proof), 0, () => sign_in::PasskeyView, [Code::BadKey, Code::InvalidOnboardingRequest, Code::PasskeyNotFound, Code::PersistenceFailed];
     /// Removes a passkey and ends its sessions.
-    RemovePasskey: "DELETE" "/api/host/passkeys/{code}", Who::own(Act::PasskeyRemoved, Session), 0, () => sign_in::PasskeysView, [Code::PasskeyNotFound, Code::PersistenceFailed];
+    RemovePasskey: "DELETE" "/api/host/passkeys/{code}", Access::change_own(AuditAction::PasskeyRemoved, Session), 0, () => sign_in::PasskeysView, [Code::PasskeyNotFound, Code::PersistenceFailed];
     /// Lists the caller's API tokens. The operator sees all tokens.
-    Tokens: "GET" "/api/host/tokens", Who::reads(None), 0, () => token::TokensView;
+    Tokens: "GET" "/api/host/tokens", Access::read(None), 0, () => token::TokensView;
     /// Creates an API token and returns it once. Requires an owner key.
-    MakeToken: "POST" "/api/host/tokens", Who::changes(Act::TokenMade, Key("luciactl account token add NAME --scope SCOPE --days N")), HOST_BODY_MAX, token::TokenForm => token::TokenMade, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    MakeToken: "POST" "/api/host/tokens", Access::change_fleet(AuditAction::TokenMade, Key("luciactl account token add NAME --scope SCOPE --days N")), HOST_BODY_MAX, token::TokenForm => token::CreatedToken, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Removes an API token.
-    RemoveToken: "DELETE" "/api/host/tokens/{code}", Who::own(Act::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
+    RemoveToken: "DELETE" "/api/host/tokens/{code}", Access::change_own(AuditAction::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
     /// Returns the audit log, at most 500 lines per response. Continue with `?after=N`.
-    Audit: "GET" "/api/host/audit" ? [Query::AfterNumber, Query::Limit(AUDIT_PER_ANSWER_MAX, 100)], Who::reads(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    Audit: "GET" "/api/host/audit" ? [QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::read(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Streams changes to nodes, and new events, as Server-Sent Events.
-    Stream: "GET" "/api/host/stream", Who::reads(None).read_only(Never), 0, () => Events as Delivery::Events;
+    Stream: "GET" "/api/host/stream", Access::read(None).read_only(Never), 0, () => EventStream as Delivery::Events;
 }
 
 // A draft must fit in a request body, and the signed order in one response.
-const _: () = assert!(BODY_MAX >= SIGNED_INTENT_MAX);
+const _: () = assert!(BODY_MAX >= SIGNED_ORDER_MAX);
 
 impl PeopleCall {
     /// Returns the path of the `JobResult` call.
@@ -273,21 +291,21 @@ impl PeopleCall {
 
     /// Returns what the call requires of a roster member; `None` for unauthenticated calls.
     #[must_use]
-    pub const fn person(self) -> Option<Person> {
+    pub const fn member_access(self) -> Option<MemberAccess> {
         match self.caller() {
-            Who::Person(person) => Some(person),
-            Anyone | Everybody => None,
+            Access::Member(person) => Some(person),
+            RateLimited | Public => None,
         }
     }
 
     /// Returns the scope that a read-only session needs to make this call with this body; `None` if no scope allows it.
     #[must_use]
     pub fn read_scope(self, body: &[u8]) -> Option<ReadScope> {
-        match self.person()?.read_only {
+        match self.member_access()?.read_only {
             With(scope) => Some(scope),
-            ByAsk => {
-                let form: jobs::AskForm = json::from_slice(body, self.body_max(), JSON_DEPTH_MAX).ok()?;
-                ReadScope::of_ask(form.kind)
+            ByQuery => {
+                let form: jobs::QueryForm = json::from_slice(body, self.body_max(), JSON_DEPTH_MAX).ok()?;
+                ReadScope::for_query(form.kind)
             }
             Never | OwnCode => None,
         }
@@ -296,7 +314,7 @@ impl PeopleCall {
     /// Returns the required role; `None` for unauthenticated calls.
     #[must_use]
     pub const fn role(self) -> Option<Role> {
-        match self.person() {
+        match self.member_access() {
             Some(person) => Some(person.role),
             None => None,
         }
@@ -311,32 +329,32 @@ mod tests {
     // spec: OW-3
     // spec: AU-2
     #[test]
-    fn no_row_stands_twice_and_each_change_is_an_owners() {
+    fn routes_are_unique_and_fleet_changes_need_an_owner() {
         let mut seen = std::collections::BTreeSet::new();
         for row in PeopleCall::ALL {
             assert!(seen.insert((row.method(), row.path())), "{row:?}");
             assert!(Endpoint::ALL.iter().all(|other| (other.method(), other.path()) != (row.method(), row.path())));
             assert!(row.method() == "POST" || row.body_max() == 0, "{row:?}");
-            assert_eq!(row.path().starts_with("/api/host/"), row.caller() != Everybody, "{row:?}");
+            assert_eq!(row.path().starts_with("/api/host/"), row.caller() != Public, "{row:?}");
             let waits = row.row().query.iter().find_map(|query| match query {
-                Query::Wait(most) => Some(Delivery::Held(std::time::Duration::from_secs(*most))),
-                Query::AfterNumber | Query::AfterName | Query::AfterCode | Query::Limit(..) => None,
+                QueryParam::Wait(most) => Some(Delivery::LongPoll(std::time::Duration::from_secs(*most))),
+                QueryParam::AfterNumber | QueryParam::AfterName | QueryParam::AfterCode | QueryParam::Limit(..) => None,
             });
             assert_eq!(
-                matches!(row.row().answer, Delivery::Held(_)),
+                matches!(row.row().delivery, Delivery::LongPoll(_)),
                 waits.is_some() || *row == PeopleCall::Ask,
                 "{row:?}"
             );
-            assert!(waits.is_none_or(|waits| waits == row.row().answer), "{row:?}");
+            assert!(waits.is_none_or(|waits| waits == row.row().delivery), "{row:?}");
             match row.caller() {
-                Everybody => assert_eq!(row, &PeopleCall::Description),
-                Anyone => {
+                Public => assert_eq!(row, &PeopleCall::Description),
+                RateLimited => {
                     assert!(matches!(
                         row,
                         PeopleCall::Challenge | PeopleCall::Apply | PeopleCall::SignIn | PeopleCall::AskPasskey
                     ))
                 }
-                Who::Person(Person { role, takes, scope, act, .. }) => {
+                Access::Member(MemberAccess { role, credential, scope, action, .. }) => {
                     // A viewer may change their own data too.
                     let own = matches!(
                         row,
@@ -352,9 +370,9 @@ mod tests {
                     assert_eq!(role == Role::Viewer, own || (reads && !secret), "{row:?}");
                     assert!(role == Role::Viewer || scope.is_none(), "{row:?}");
                     // Every change is audited, and no token can make one.
-                    assert_eq!(act.is_none(), reads, "{row:?}");
+                    assert_eq!(action.is_none(), reads, "{row:?}");
                     assert!(reads || scope.is_none(), "{row:?}");
-                    assert!(takes == Session || !reads, "{row:?}");
+                    assert!(credential == Session || !reads, "{row:?}");
                 }
             }
         }

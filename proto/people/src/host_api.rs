@@ -16,11 +16,11 @@ use lucia_proto::base::ids::{NodeId, StartId, TaskId};
 use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
 use lucia_proto::base::names::{AccountName, DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{FrozenRow, Holder, KeptRow, NewName};
+use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance, NameChange};
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::node::usage::UsageDetail;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 pub use rename::{Rename, RenameForm, RenameStep};
@@ -108,9 +108,9 @@ pub struct ApproveForm {
 
 /// Body of `POST /api/host/nodes/{id}/clone/keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "KeepForm"))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct KeepForm {
+pub struct KeepInstanceForm {
     /// The start id of the instance to keep.
     pub start_id: StartId,
 }
@@ -128,7 +128,8 @@ pub struct OnboardingView {
     /// Whether the enrollment worker is available.
     pub worker: WorkerView,
     /// Every machine that is not a node yet, oldest first.
-    pub devices: Vec<DeviceView>,
+    #[serde(rename = "devices")]
+    pub machines: Vec<MachineView>,
 }
 
 /// The enrollment worker's status, as the controller sees it.
@@ -148,17 +149,18 @@ pub struct WorkerView {
 /// A machine that is not a node yet.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "DeviceView"))]
 #[serde(rename_all = "camelCase")]
-pub struct DeviceView {
+pub struct MachineView {
     /// The machine's id.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// The full fingerprint, to compare with the machine's own screen.
     pub fingerprint: Fingerprint,
     /// Its short form.
     pub verification_code: VerificationCode,
     /// The current phase.
-    pub phase: DevicePhase,
+    pub phase: MachinePhase,
     /// The address of its last discovery.
     pub address: Option<IpAddr>,
     /// When it was first seen.
@@ -267,7 +269,7 @@ pub struct NodeLine {
     /// Its fingerprint's short form.
     pub verification_code: VerificationCode,
     /// Its state, as the controller sees it.
-    pub state: SnapshotState,
+    pub state: Liveness,
     /// The address it was last seen at.
     pub address: Option<IpAddr>,
     /// When it was last seen.
@@ -296,13 +298,13 @@ impl NodeLine {
     /// Returns whether it is being removed, is barred or has left.
     #[must_use]
     pub const fn is_leaving(&self) -> bool {
-        self.removing || matches!(self.state, SnapshotState::Left | SnapshotState::Barred)
+        self.removing || matches!(self.state, Liveness::Left | Liveness::Barred)
     }
 
     /// Returns its name for display, with the former name during a rename, or else the hostname it reports if that
     /// differs.
     #[must_use]
-    pub fn names(&self) -> String {
+    pub fn display_name(&self) -> String {
         match (&self.former_hostname, &self.new_hostname) {
             (Some(former), _) => format!("{} (renaming from {former})", self.hostname),
             (None, Some(new)) => format!("{} (reports hostname {new})", self.hostname),
@@ -312,7 +314,7 @@ impl NodeLine {
 
     /// Returns whether `text` is its name. Both names match during a rename.
     #[must_use]
-    pub fn is_called(&self, text: &str) -> bool {
+    pub fn has_name(&self, text: &str) -> bool {
         [Some(&self.hostname), self.former_hostname.as_ref()].into_iter().flatten().any(|name| name.as_str() == text)
     }
 
@@ -352,18 +354,20 @@ pub struct NodeView {
     /// The last hour, oldest first, at most 180.
     pub samples: Vec<Sample>,
     /// The running instance of its agent, once it has reported a start id.
-    pub holder: Option<Holder>,
+    #[serde(rename = "holder")]
+    pub instance: Option<Instance>,
     /// If its identity was seen twice: the instances, as each was last seen.
     pub frozen: Option<FrozenRow>,
     /// The last decision about a duplicate identity.
-    pub kept: Option<KeptRow>,
+    #[serde(rename = "kept")]
+    pub clone_decision: Option<CloneDecisionRow>,
     /// The last rejected instance that still tried to call.
-    pub last_refused: Option<Holder>,
+    pub last_refused: Option<Instance>,
     /// Its last 8 renames that are still in the journal, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renames: Vec<Rename>,
     /// Its readiness for orders; absent if its heartbeats do not report that.
-    pub orders: Option<OrdersHeld>,
+    pub orders: Option<NodeOrderStatus>,
     /// Its package updates, at the last heartbeat.
     pub updates: Option<Updates>,
     /// Its disks and network interfaces, at the last heartbeat.
@@ -376,9 +380,9 @@ pub struct NodeView {
 /// Whether a node is ready for orders, based on its last heartbeat and the reply.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "OrdersHeld"))]
 #[serde(rename_all = "camelCase")]
-pub struct OrdersHeld {
+pub struct NodeOrderStatus {
     /// The version of its bundle.
     pub bundle_version: u64,
     /// The version of its roster; 0 if it has no roster.
@@ -448,14 +452,16 @@ pub struct EventLine {
     /// Who caused it.
     pub actor: Label,
     /// The machine or node concerned.
-    pub device_id: Option<NodeId>,
+    #[serde(rename = "deviceId")]
+    pub machine_id: Option<NodeId>,
     /// The installation concerned.
     pub task_id: Option<TaskId>,
     /// The instances, for an event about a duplicate identity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub holders: Vec<Holder>,
+    #[serde(rename = "holders")]
+    pub instances: Vec<Instance>,
     /// The old and new names, for a rename.
-    pub names: Option<NewName>,
+    pub names: Option<NameChange>,
     /// The name of the removed node.
     pub hostname: Option<Hostname>,
 }

@@ -6,8 +6,8 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::asks::{AskKind, ExecProgress};
 use lucia_proto::node::logs::{LogLine, LogPosition};
+use lucia_proto::node::queries::{ExecProgress, QueryKind};
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
 use lucia_proto::node::services::{ContainerList, UnitList};
 use lucia_proto::node::updates::UpdateCheck;
@@ -20,7 +20,7 @@ use crate::wave_view::WaveView;
 /// The longest `wait` of the call `Progress`.
 pub const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(25);
 /// How long the call `Ask` waits for the node.
-pub const ASK_WAIT: Duration = Duration::from_secs(10);
+pub const QUERY_WAIT: Duration = Duration::from_secs(10);
 
 /// Response of `Progress`. It contains neither script nor output.
 #[serde_with::skip_serializing_none]
@@ -94,7 +94,7 @@ pub enum NodeStage {
 impl NodeStage {
     /// Returns whether this stage is final.
     #[must_use]
-    pub const fn is_over(self) -> bool {
+    pub const fn is_finished(self) -> bool {
         match self {
             Self::Waiting | Self::Queued | Self::Running => false,
             Self::Ended | Self::Done | Self::Refused | Self::Expired | Self::Gone | Self::Skipped => true,
@@ -124,7 +124,7 @@ pub enum WaitReason {
 impl WaitReason {
     /// Returns the reason for display.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn describe(self) -> &'static str {
         match self {
             Self::Unsigned => "the order needs a signature",
             Self::Wave => "its wave has not started",
@@ -167,29 +167,29 @@ pub struct AuditedJob {
 
 /// Body of the call `Ask`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "AskForm"))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct AskForm {
+pub struct QueryForm {
     /// The kind of query.
-    pub kind: AskKind,
+    pub kind: QueryKind,
     /// Its members as JSON, for example `{"order":"<SHA-256>"}` for `exec-status`.
     pub body: String,
 }
 
-impl AskForm {
+impl QueryForm {
     /// Asks for the state of a script and its output so far.
     #[must_use]
     pub fn exec_status(order: &OrderId) -> Self {
-        Self { kind: AskKind::ExecStatus, body: format!(r#"{{"order":"{order}"}}"#) }
+        Self { kind: QueryKind::ExecStatus, body: format!(r#"{{"order":"{order}"}}"#) }
     }
 }
 
 /// Response of `Ask`: one member, named after the kind.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "AskView"))]
 #[serde(rename_all = "camelCase")]
-pub struct AskView {
+pub struct QueryView {
     /// Answer to `exec-status`.
     pub exec_status: Option<ExecProgress>,
     /// Answer to `check-updates`.
@@ -219,6 +219,6 @@ pub struct LogView {
 
 /// Returns whether only owners and the operator may read the body of such an order, because it may hold secrets.
 #[must_use]
-pub fn is_for_owners(kind: OrderKind) -> bool {
+pub fn is_body_owner_only(kind: OrderKind) -> bool {
     kind == OrderKind::Exec
 }

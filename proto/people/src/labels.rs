@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub const LABELS_MAX: usize = 16;
 
 /// Whether `text` has 1 to `max` letters, digits, `_`, `.` and `-`, and starts with a letter or digit.
-pub(crate) fn is_name(text: &str, max: usize) -> bool {
+pub(crate) fn is_valid_name(text: &str, max: usize) -> bool {
     text.len() <= max
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
@@ -22,13 +22,13 @@ pub(crate) fn is_name(text: &str, max: usize) -> bool {
 checked_text! {
     /// The key of a label.
     LabelKey, BadLabelKey, "a label key of up to 32 letters, digits, '_', '.' and '-', starting with a letter or digit",
-    |text| is_name(text, 32)
+    |text| is_valid_name(text, 32)
 }
 
 checked_text! {
     /// The value of a label.
     LabelValue, BadLabelValue, "a label value of up to 63 letters, digits, '_', '.' and '-', starting with a letter or digit",
-    |text| is_name(text, 63)
+    |text| is_valid_name(text, 63)
 }
 
 /// Up to 16 labels. As text: `rack=b,role=db`, with commas or spaces between.
@@ -61,7 +61,7 @@ impl Labels {
     ///
     /// # Errors
     /// [`BadLabels::TooMany`].
-    pub fn changed(&self, form: &LabelsForm) -> Result<Self, BadLabels> {
+    pub fn with_changes(&self, form: &LabelsForm) -> Result<Self, BadLabels> {
         let mut labels = self.0.clone();
         labels.retain(|key, _| !form.remove.contains(key));
         labels.extend(form.set.0.clone());
@@ -173,7 +173,7 @@ mod tests {
 
     // spec: RQ-30
     #[test]
-    fn a_selector_chooses_nodes_that_have_all_of_its_labels() {
+    fn selector_matches_nodes_with_all_its_labels() {
         let labels: Labels = "role=db rack=b".parse().unwrap();
         assert_eq!(labels.to_string(), "rack=b,role=db");
         let many: String = (0..=LABELS_MAX).map(|n| format!("k{n}=v,")).collect();

@@ -4,7 +4,7 @@
 
 /// Returns the sort key of a name. Numbers compare by value, and different names never have the same key.
 #[must_use]
-pub fn name_key(name: &str) -> (Vec<u8>, String) {
+pub fn natural_sort_key(name: &str) -> (Vec<u8>, String) {
     let mut key = Vec::with_capacity(name.len() + 4);
     for run in name.as_bytes().chunk_by(|one, next| one.is_ascii_digit() && next.is_ascii_digit()) {
         if run.iter().all(u8::is_ascii_digit) {
@@ -29,6 +29,6 @@ mod tests {
         let names = "db db-9 r2-n9 r2-n10 r10-n1 web web-0 web-02 web-2 web-2a web-10 web-099 web-100 \
                      web-99999999999999999999999 web-a web1 webs";
         let names: Vec<_> = names.split(' ').collect();
-        assert!(names.is_sorted_by(|one, next| name_key(one) < name_key(next)));
+        assert!(names.is_sorted_by(|one, next| natural_sort_key(one) < natural_sort_key(next)));
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
 
 use crate::host_api::NodeLine;
 
@@ -16,7 +16,7 @@ pub enum NodeStatus {
     /// Two machines use its identity.
     Frozen,
     /// The worker bars its key.
-    Barred,
+    Revoked,
     /// No heartbeat for [`OFFLINE_AFTER`].
     Offline,
     /// No heartbeat for two minutes.
@@ -32,26 +32,26 @@ pub enum NodeStatus {
 impl NodeStatus {
     /// Returns the state of `node` at the controller's time `now`.
     #[must_use]
-    pub fn of(node: &NodeLine, now: UnixTime) -> Self {
+    pub fn from_node(node: &NodeLine, now: UnixTime) -> Self {
         if node.frozen {
             return Self::Frozen;
         }
         match node.state {
-            SnapshotState::AwaitingHeartbeat => Self::New,
-            SnapshotState::Online => Self::Online,
-            SnapshotState::Stale if node.last_seen_at.is_some_and(|at| now.since(at) < OFFLINE_AFTER) => Self::Stale,
-            SnapshotState::Stale => Self::Offline,
-            SnapshotState::Barred => Self::Barred,
-            SnapshotState::Left => Self::Left,
+            Liveness::AwaitingHeartbeat => Self::New,
+            Liveness::Online => Self::Online,
+            Liveness::Stale if node.last_seen_at.is_some_and(|at| now.since(at) < OFFLINE_AFTER) => Self::Stale,
+            Liveness::Stale => Self::Offline,
+            Liveness::Barred => Self::Revoked,
+            Liveness::Left => Self::Left,
         }
     }
 
     /// Returns the state's name, capitalized.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Frozen => "Frozen",
-            Self::Barred => "Barred",
+            Self::Revoked => "Barred",
             Self::Offline => "Offline",
             Self::Stale => "Stale",
             Self::Left => "Left",

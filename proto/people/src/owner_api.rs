@@ -12,13 +12,13 @@ use lucia_proto::orders::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::VerificationCode;
 
-pub use drafts::{DraftForm, DraftLine, DraftState, DraftView, DraftsView, GoneNode, InForceView, StateOrder};
+pub use drafts::{DraftForm, DraftLine, DraftState, DraftView, DraftsView, InForceView, RemovedNode, StateOrder};
 
 /// Response of `Apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "Applied"))]
 #[serde(rename_all = "camelCase")]
-pub struct Applied {
+pub struct ApplicationReceipt {
     /// The code to compare on the worker's host. The applicant must compute it independently.
     pub verification_code: VerificationCode,
     /// When the application expires.

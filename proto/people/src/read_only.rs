@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::owner::OwnerName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
@@ -25,11 +25,11 @@ pub enum ReadScope {
 impl ReadScope {
     /// Returns the scope that a query needs; `None` if it makes the node do something.
     #[must_use]
-    pub const fn of_ask(kind: AskKind) -> Option<Self> {
+    pub const fn for_query(kind: QueryKind) -> Option<Self> {
         match kind {
-            AskKind::Services | AskKind::Containers => Some(Self::Fleet),
-            AskKind::Logs | AskKind::ExecStatus => Some(Self::WithLogs),
-            AskKind::CheckUpdates => None,
+            QueryKind::Services | QueryKind::Containers => Some(Self::Fleet),
+            QueryKind::Logs | QueryKind::ExecStatus => Some(Self::WithLogs),
+            QueryKind::CheckUpdates => None,
         }
     }
 }

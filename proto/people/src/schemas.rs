@@ -9,7 +9,7 @@ use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
 use crate::audit::AuditActor;
-use crate::calls::{Document, Events};
+use crate::calls::{EventStream, OpenApiDocument};
 use crate::host_api::Minutes;
 use crate::labels::{LABELS_MAX, LabelKey, LabelValue, Labels};
 use crate::scripts::ScriptName;
@@ -40,13 +40,13 @@ schemas! {
         "additionalProperties": generator.subschema_for::<LabelValue>(),
     }),
     ScriptName => text("The name of a saved script.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$", 64),
-    AuditActor => actor(generator),
-    Events => json!({"type": "string"}),
-    Document => json!({"type": "object", "required": ["openapi", "paths"]}),
+    AuditActor => actor_schema(generator),
+    EventStream as "Events" => json!({"type": "string"}),
+    OpenApiDocument as "Document" => json!({"type": "object", "required": ["openapi", "paths"]}),
 }
 
 /// An actor has exactly the members of its kind.
-fn actor(generator: &mut SchemaGenerator) -> Value {
+fn actor_schema(generator: &mut SchemaGenerator) -> Value {
     let of = |kind: &str, members: &[(&str, Value)]| {
         let members = [&[("kind", json!({"const": kind}))], members].concat();
         let required: Vec<_> = members.iter().map(|(name, _)| *name).collect();

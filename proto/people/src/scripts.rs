@@ -8,7 +8,7 @@ use lucia_proto::checked_text;
 use lucia_proto::orders::{Interpreter, Script};
 use serde::{Deserialize, Serialize};
 
-use crate::labels::is_name;
+use crate::labels::is_valid_name;
 
 /// The maximum number of saved scripts in a fleet.
 pub const SCRIPTS_MAX: usize = 256;
@@ -16,7 +16,7 @@ pub const SCRIPTS_MAX: usize = 256;
 checked_text! {
     /// The name of a saved script.
     ScriptName, BadScriptName, "a script name of up to 64 letters, digits, '_', '.' and '-', starting with a letter or digit",
-    |text| is_name(text, 64)
+    |text| is_valid_name(text, 64)
 }
 
 /// Body of the call `SaveScript`.

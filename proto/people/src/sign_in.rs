@@ -14,7 +14,7 @@ use lucia_proto::base::limits::SPKI_DER_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::challenge::{ChallengeId, Nonce};
 use lucia_proto::orders::owner::{CredentialId, OwnerName, PageOrigin, Role};
-use lucia_proto::orders::{Assertion, AssertionError, verify_over};
+use lucia_proto::orders::{Assertion, AssertionError, verify_assertion};
 use lucia_proto::pki::key::{KeyError, NodePublicKey, VerificationCode};
 use lucia_proto::pki::signed::{from_base64, to_base64};
 
@@ -52,7 +52,7 @@ impl SignIn {
     /// # Errors
     /// The first [`AssertionError`] that applies.
     pub fn verify(&self, nonce: &Nonce, key: &NodePublicKey, origin: &PageOrigin) -> Result<(), AssertionError> {
-        verify_over(&self.assertion, key, &challenge(&self.challenge_id, nonce), origin)
+        verify_assertion(&self.assertion, key, &challenge(&self.challenge_id, nonce), origin)
     }
 }
 
@@ -97,15 +97,15 @@ impl PasskeyForm {
     #[must_use]
     pub fn code(&self) -> VerificationCode {
         let text = [PASSKEY_CODE_HEAD.as_bytes(), &self.public_key, self.credential_id.as_bytes()].concat();
-        VerificationCode::of(&Digest::of(&text))
+        VerificationCode::from_digest(&Digest::of(&text))
     }
 }
 
 /// Response of `POST /api/host/passkeys`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "PasskeyAsked"))]
 #[serde(rename_all = "camelCase")]
-pub struct PasskeyAsked {
+pub struct PasskeyReceipt {
     /// The code to confirm with an owner key (`luciactl account passkey approve CODE`).
     pub code: VerificationCode,
     /// The deadline for confirming it.
@@ -190,7 +190,7 @@ mod tests {
         Nonce::from_bytes(&[5; 32])
     }
 
-    fn over(challenge: &[u8; 32], change: impl FnOnce(&mut String, &mut Vec<u8>)) -> SignIn {
+    fn sign_in_over(challenge: &[u8; 32], change: impl FnOnce(&mut String, &mut Vec<u8>)) -> SignIn {
         let credential_id = CredentialId::from_bytes(vec![1]).unwrap();
         SignIn {
             challenge_id: id(),
@@ -201,10 +201,10 @@ mod tests {
 
     // spec: PG-1
     #[test]
-    fn a_sign_in_is_of_this_challenge_this_page_this_passkey_and_a_verified_person() {
+    fn sign_in_binds_challenge_origin_passkey_and_user_verification() {
         let right = challenge(&id(), &nonce());
         let check = |sign_in: &SignIn| sign_in.verify(&nonce(), key(61).public(), &OrderWorld::origin());
-        assert!(check(&over(&right, |_, _| ())).is_ok());
+        assert!(check(&sign_in_over(&right, |_, _| ())).is_ok());
         let other = ChallengeId::from_parts(1_795_982_400_000, 8);
         for (name, offered) in [
             ("another id", challenge(&other, &nonce())),
@@ -212,11 +212,12 @@ mod tests {
             ("an intent", passkey_challenge("{}")),
             ("nothing", [0; 32]),
         ] {
-            assert!(matches!(check(&over(&offered, |_, _| ())), Err(AssertionError::Challenge)), "{name}");
+            assert!(matches!(check(&sign_in_over(&offered, |_, _| ())), Err(AssertionError::Challenge)), "{name}");
         }
-        let sent_elsewhere = SignIn { challenge_id: other, ..over(&right, |_, _| ()) };
+        let sent_elsewhere = SignIn { challenge_id: other, ..sign_in_over(&right, |_, _| ()) };
         assert!(matches!(check(&sent_elsewhere), Err(AssertionError::Challenge)));
-        let bad = |change: &dyn Fn(&mut String, &mut Vec<u8>)| check(&over(&right, change)).expect_err("refused");
+        let bad =
+            |change: &dyn Fn(&mut String, &mut Vec<u8>)| check(&sign_in_over(&right, change)).expect_err("refused");
         assert!(matches!(bad(&|_, data| data[32] = 0x01), AssertionError::User));
         assert!(matches!(bad(&|_, data| data[32] = 0x04), AssertionError::User));
         assert!(matches!(bad(&|_, data| data[0] ^= 1), AssertionError::RelyingParty));
@@ -226,15 +227,15 @@ mod tests {
             AssertionError::Type
         ));
         assert!(matches!(bad(&|text, _| *text = text.replace(":8443", "")), AssertionError::Origin));
-        let another = over(&right, |_, _| ()).verify(&nonce(), key(62).public(), &OrderWorld::origin());
+        let another = sign_in_over(&right, |_, _| ()).verify(&nonce(), key(62).public(), &OrderWorld::origin());
         assert!(matches!(another, Err(AssertionError::Signature)));
     }
 
     // spec: PG-2
     #[test]
-    fn the_code_of_a_passkey_is_made_from_its_key_and_its_id() {
+    fn passkey_code_derives_from_key_and_id() {
         let form = |number: u8, id: u8| PasskeyForm {
-            label: KeyLabel::fitted("laptop").unwrap(),
+            label: KeyLabel::truncated("laptop").unwrap(),
             credential_id: CredentialId::from_bytes(vec![id]).unwrap(),
             public_key: key(number).public().der().to_vec(),
         };

@@ -19,7 +19,7 @@ use lucia_proto::orders::owner::OwnerName;
 use lucia_proto::pki::key::VerificationCode;
 
 /// The prefix of every token, which identifies the format and its version.
-pub const TOKEN_HEAD: &str = "t1.";
+pub const TOKEN_PREFIX: &str = "t1.";
 /// 32 bytes in base64url.
 const SECRET_LEN: usize = 43;
 
@@ -87,13 +87,13 @@ pub struct TokenScopes(Vec<TokenScope>);
 impl TokenScopes {
     /// Returns whether `scope` is included.
     #[must_use]
-    pub fn have(&self, scope: TokenScope) -> bool {
+    pub fn contains(&self, scope: TokenScope) -> bool {
         self.0.contains(&scope)
     }
 
     /// Returns the scopes.
     #[must_use]
-    pub fn all(&self) -> &[TokenScope] {
+    pub fn as_slice(&self) -> &[TokenScope] {
         &self.0
     }
 }
@@ -166,12 +166,12 @@ impl TokenSecret {
     /// Creates a token from these random bytes.
     #[must_use]
     pub fn from_random(bytes: &[u8; 32]) -> Self {
-        Self(format!("{TOKEN_HEAD}{}", URL_SAFE_NO_PAD.encode(bytes)))
+        Self(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }
 
     /// Returns the hash that is stored. It cannot be used to authenticate.
     #[must_use]
-    pub fn kept(&self) -> Digest {
+    pub fn digest(&self) -> Digest {
         Digest::of(self.0.as_bytes())
     }
 
@@ -192,7 +192,7 @@ impl fmt::Debug for TokenSecret {
 impl FromStr for TokenSecret {
     type Err = BadSecret;
     fn from_str(text: &str) -> Result<Self, BadSecret> {
-        let rest = text.strip_prefix(TOKEN_HEAD).ok_or(BadSecret)?;
+        let rest = text.strip_prefix(TOKEN_PREFIX).ok_or(BadSecret)?;
         let plain = rest.len() == SECRET_LEN && URL_SAFE_NO_PAD.decode(rest).is_ok_and(|bytes| bytes.len() == 32);
         if plain { Ok(Self(text.to_owned())) } else { Err(BadSecret) }
     }
@@ -246,9 +246,9 @@ pub struct TokensView {
 
 /// Response of `POST /api/host/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "TokenMade"))]
 #[serde(rename_all = "camelCase")]
-pub struct TokenMade {
+pub struct CreatedToken {
     /// The token's details.
     pub token: TokenView,
     /// The secret. It is returned only this once.
@@ -262,11 +262,11 @@ mod tests {
 
     // spec: AP-21
     #[test]
-    fn a_token_has_one_form_and_shows_nothing_of_itself() {
+    fn token_has_one_encoding_and_redacted_debug() {
         let secret = TokenSecret::from_random(&[7; 32]);
         let text = secret.reveal().to_owned();
-        assert_eq!((text.len(), text.parse::<TokenSecret>().as_ref()), (TOKEN_HEAD.len() + 43, Ok(&secret)));
-        assert_eq!(secret.kept(), Digest::of(text.as_bytes()));
+        assert_eq!((text.len(), text.parse::<TokenSecret>().as_ref()), (TOKEN_PREFIX.len() + 43, Ok(&secret)));
+        assert_eq!(secret.digest(), Digest::of(text.as_bytes()));
         assert!(!format!("{secret:?}").contains(&text[3..]));
         for bad in [
             String::new(),
@@ -287,7 +287,7 @@ mod tests {
     // spec: AP-21
     // spec: CO-401
     #[test]
-    fn scopes_are_a_closed_list_each_once_and_a_life_is_90_days_at_most() {
+    fn scopes_are_unique_and_lifetime_is_bounded() {
         for scope in TokenScope::ALL.iter().copied() {
             // The obsolete scope cannot be requested.
             let parsed = if scope == TokenScope::SshKeys { Err(BadScope) } else { Ok(scope) };
@@ -300,8 +300,8 @@ mod tests {
             json::from_str::<TokenForm>(&text, 4096, 8).ok()
         };
         let read = form(r#""status","nodes""#, "90").unwrap();
-        assert_eq!(read.scopes.all(), [TokenScope::Nodes, TokenScope::Status]);
-        assert!(read.scopes.have(TokenScope::Nodes) && !read.scopes.have(TokenScope::Audit));
+        assert_eq!(read.scopes.as_slice(), [TokenScope::Nodes, TokenScope::Status]);
+        assert!(read.scopes.contains(TokenScope::Nodes) && !read.scopes.contains(TokenScope::Audit));
         assert_eq!(read.days.duration(), TOKEN_LIFETIME_MAX);
         for (scopes, days) in
             [("", "90"), (r#""nodes","nodes""#, "90"), (r#""all""#, "90"), (r#""nodes""#, "91"), (r#""nodes""#, "0")]

@@ -6,7 +6,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::updates::PackageText;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub struct UpdatesLine {
     /// Its name.
     pub hostname: Hostname,
     /// Whether it is online.
-    pub state: SnapshotState,
+    pub state: Liveness,
     /// What it is doing about updates; absent if its agent does not report them.
     pub activity: Option<UpdateState>,
     /// When it last checked. If absent, the counts mean nothing.
@@ -58,11 +58,11 @@ pub struct UpdatesLine {
 impl UpdatesLine {
     /// Builds the entry for a node that last reported `updates`.
     #[must_use]
-    pub fn new(node_id: NodeId, hostname: Hostname, state: SnapshotState, updates: Option<&Updates>) -> Self {
+    pub fn new(node_id: NodeId, hostname: Hostname, state: Liveness, updates: Option<&Updates>) -> Self {
         let detail = updates.and_then(|updates| updates.detail.as_ref());
         let shorten = |text: &str| {
             let more = if text.chars().count() > MESSAGE_SHOWN { "..." } else { "" };
-            Message::fitted(&format!("{text:.MESSAGE_SHOWN$}{more}"))
+            Message::truncated(&format!("{text:.MESSAGE_SHOWN$}{more}"))
         };
         Self {
             node_id,
@@ -81,7 +81,7 @@ impl UpdatesLine {
 
     /// Returns a key that sorts the worst first.
     #[must_use]
-    pub fn rank(&self) -> impl Ord + use<> {
+    pub fn sort_key(&self) -> impl Ord + use<> {
         let failed = self.activity == Some(UpdateState::Failed);
         Reverse((failed, self.security_count, self.restart_required, self.count, self.checked_at.is_none()))
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_NODES_MAX};
-use lucia_proto::base::text::span;
+use lucia_proto::base::text::format_duration;
 use lucia_proto::orders::{Draft, UpdateScope};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::job_words::JobVerdict;
+use crate::job_text::JobVerdict;
 use crate::jobs::{NodeProgress, NodeStage, ProgressView};
 pub use crate::wave_view::{WaveState, WaveView};
 
@@ -38,7 +38,7 @@ pub enum BadPlan {
     #[error("the number of failures to stop after must be at least 1")]
     StopAfter,
     /// The orders would expire first.
-    #[error("the orders expire in {}, before the last wave could start; use a shorter pause or larger waves", span(*.0))]
+    #[error("the orders expire in {}, before the last wave could start; use a shorter pause or larger waves", format_duration(*.0))]
     TooLong(Duration),
 }
 
@@ -63,10 +63,10 @@ impl FromStr for WaveSize {
 }
 
 impl WaveSize {
-    fn of(self, all: usize) -> usize {
+    fn node_count(self, total: usize) -> usize {
         let nodes = match self {
             Self::Nodes(nodes) => nodes,
-            Self::Percent(percent) => all.saturating_mul(percent).div_ceil(100),
+            Self::Percent(percent) => total.saturating_mul(percent).div_ceil(100),
         };
         nodes.clamp(1, ORDER_NODES_MAX)
     }
@@ -76,9 +76,9 @@ impl WaveSize {
 ///
 /// # Errors
 /// No nodes, or too many waves.
-pub fn split<T>(nodes: &[T], first: WaveSize, then: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
-    let (head, rest) = nodes.split_at(first.of(nodes.len()).min(nodes.len()));
-    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(then.of(nodes.len()))).collect();
+pub fn split_into_waves<T>(nodes: &[T], first: WaveSize, then: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
+    let (head, rest) = nodes.split_at(first.node_count(nodes.len()).min(nodes.len()));
+    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(then.node_count(nodes.len()))).collect();
     check_count(if nodes.is_empty() { 0 } else { waves.len() }).map(|()| waves)
 }
 
@@ -182,7 +182,8 @@ impl RolloutView {
     #[must_use]
     pub fn retry(&self) -> Option<RolloutRetry<'_>> {
         let all = || self.waves.iter().flat_map(|wave| &wave.nodes);
-        let is_over = all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_over());
+        let is_finished =
+            all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_finished());
         let is_left = |node: &&NodeProgress| match node.status().1 {
             JobVerdict::Failed | JobVerdict::NotDone => node.stage != NodeStage::Gone && node.hostname.is_some(),
             JobVerdict::Succeeded | JobVerdict::Pending => false,
@@ -190,7 +191,7 @@ impl RolloutView {
         let nodes: Vec<_> = all().filter(is_left).collect();
         let mut sizes = self.waves.iter().map(|wave| wave.nodes.len().max(1));
         let first = sizes.next()?;
-        (is_over && !nodes.is_empty()).then(|| RolloutRetry { nodes, first, then: sizes.max().unwrap_or(first) })
+        (is_finished && !nodes.is_empty()).then(|| RolloutRetry { nodes, first, then: sizes.max().unwrap_or(first) })
     }
 }
 
@@ -200,7 +201,7 @@ mod tests {
 
     // spec: WV-50
     #[test]
-    fn a_retry_has_the_nodes_that_failed_or_never_ran() {
+    fn retry_lists_nodes_that_failed_or_never_ran() {
         for (stages, expected) in [
             ("done|refused gone done|skipped skipped", Some("refused skipped skipped, 1 then 3")),
             ("waiting running|skipped", Some("skipped, 2 then 1")),
@@ -244,7 +245,7 @@ mod tests {
             (0, "1", "1", Err(BadPlan::Empty)),
         ] {
             let nodes: Vec<u32> = (0..count).collect();
-            let waves = split(&nodes, first.parse().unwrap(), then.parse().unwrap());
+            let waves = split_into_waves(&nodes, first.parse().unwrap(), then.parse().unwrap());
             assert!(waves.iter().all(|waves| waves.concat() == nodes));
             assert_eq!(waves.map(|waves| waves.iter().map(|wave| wave.len()).collect()), expected);
         }

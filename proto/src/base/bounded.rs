@@ -6,7 +6,7 @@ use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
-use crate::base::text::{fitted, is_printable, was_printable_char};
+use crate::base::text::{is_printable, replace_unprintable, was_printable_char};
 
 /// The name by which [`Text`] identifies itself to a deserializer.
 pub(crate) const TEXT: &str = "lucia.text";
@@ -39,9 +39,9 @@ impl<const MIN: usize, const MAX: usize> Text<MIN, MAX> {
     /// Sanitizes `text` that we report about our own machine: unsafe characters become `?` and the excess is truncated.
     /// Returns `None` if there are fewer than `MIN` characters.
     #[must_use]
-    pub fn fitted(text: &str) -> Option<Self> {
+    pub fn truncated(text: &str) -> Option<Self> {
         let text: String = text.trim().chars().take(MAX).collect();
-        Self::try_from(fitted(&text)).ok()
+        Self::try_from(replace_unprintable(&text)).ok()
     }
 }
 
@@ -72,12 +72,12 @@ impl<const MIN: usize, const MAX: usize> fmt::Debug for Text<MIN, MAX> {
 }
 
 /// Also accepts text written under the laxer rule of earlier versions, so that their files still load and their hashes
-/// stay the same. Such text is escaped for display ([`shown`](crate::base::text::shown)). New input goes through
-/// [`from_person`](crate::base::json::from_person), which rejects it.
+/// stay the same. Such text is escaped for display ([`escape`](crate::base::text::escape)). New input goes through
+/// [`from_user_input`](crate::base::json::from_user_input), which rejects it.
 impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Text<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Read<const MIN: usize, const MAX: usize>;
-        impl<'de, const MIN: usize, const MAX: usize> Visitor<'de> for Read<MIN, MAX> {
+        struct TextVisitor<const MIN: usize, const MAX: usize>;
+        impl<'de, const MIN: usize, const MAX: usize> Visitor<'de> for TextVisitor<MIN, MAX> {
             type Value = Text<MIN, MAX>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,7 +89,7 @@ impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Text<MIN, MAX
                 Text::checked(text, |text| text.chars().all(was_printable_char)).map_err(D::Error::custom)
             }
         }
-        deserializer.deserialize_newtype_struct(TEXT, Read)
+        deserializer.deserialize_newtype_struct(TEXT, TextVisitor)
     }
 }
 
@@ -221,9 +221,9 @@ pub type Label = Text<1, 128>;
 /// The label of an SSH key.
 pub type KeyLabel = Text<1, 64>;
 
-/// Fails with `field` and `rule` unless `holds` is true.
-pub(crate) fn ensure(holds: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
-    if holds { Ok(()) } else { Err(OutOfBounds { field, rule }) }
+/// Fails with `field` and `rule` unless `condition` is true.
+pub(crate) fn ensure(condition: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
+    if condition { Ok(()) } else { Err(OutOfBounds { field, rule }) }
 }
 
 #[cfg(test)]
@@ -239,14 +239,14 @@ mod tests {
         {
             assert_eq!(text.parse::<Text<1, 4>>().is_ok(), ok, "{text:?}");
         }
-        assert_eq!(Text::<1, 4>::fitted(" a\tbcdef ").as_ref().map(Text::as_str), Some("a?bc"));
-        assert_eq!(Text::<1, 4>::fitted(" "), None);
+        assert_eq!(Text::<1, 4>::truncated(" a\tbcdef ").as_ref().map(Text::as_str), Some("a?bc"));
+        assert_eq!(Text::<1, 4>::truncated(" "), None);
         assert_eq!("".parse::<Text<0, 4>>().map(|t| t.to_string()), Ok(String::new()));
     }
 
     // spec: JS-321
     #[test]
-    fn text_of_an_earlier_program_is_read_and_no_such_text_is_taken_now() {
+    fn legacy_text_loads_but_is_refused_as_new_input() {
         for (text, is_read) in [
             ("plain é 😀", true),
             ("my\u{a0}key", true),
@@ -259,12 +259,12 @@ mod tests {
         ] {
             let json = crate::base::json::to_string(&BTreeMap::from([("text", text)])).unwrap();
             let read = crate::base::json::from_str::<BTreeMap<String, Text<1, 12>>>(&json, 100, 2).ok();
-            let kept = read.and_then(|texts| texts.get("text").map(ToString::to_string));
-            assert_eq!(kept.as_deref(), Some(text).filter(|_| is_read), "{text:?}");
+            let loaded = read.and_then(|texts| texts.get("text").map(ToString::to_string));
+            assert_eq!(loaded.as_deref(), Some(text).filter(|_| is_read), "{text:?}");
             let taken = text.parse::<Text<1, 12>>().is_ok();
             assert_eq!(taken, text.is_ascii() && is_read || text == "plain é 😀", "{text:?}");
             let handed_in =
-                crate::base::json::from_person::<BTreeMap<String, Option<Text<1, 12>>>>(json.as_bytes(), 100, 2);
+                crate::base::json::from_user_input::<BTreeMap<String, Option<Text<1, 12>>>>(json.as_bytes(), 100, 2);
             assert_eq!(handed_in.is_ok(), taken, "{text:?}");
         }
     }

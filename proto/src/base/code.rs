@@ -46,7 +46,7 @@ macro_rules! codes {
 
             /// Returns the human-readable description.
             #[must_use]
-            pub const fn words(self) -> &'static str {
+            pub const fn describe(self) -> &'static str {
                 match self { $(Self::$name => $words,)* }
             }
 
@@ -84,7 +84,7 @@ codes! {
     /// No such path.
     NotFound = "not_found", 404, Report, "not found";
     /// The operator named an unknown machine.
-    DeviceNotFound = "device_not_found", 404, Report, "unknown machine";
+    MachineNotFound = "device_not_found", 404, Report, "unknown machine";
     /// The operator named an unknown node.
     UnknownNode = "unknown_node", 404, Report, "unknown node";
     /// The account had no such unsigned SSH key. Only in audit logs from before 2026-12.
@@ -108,7 +108,7 @@ codes! {
     /// The discovery window is closed.
     AdmissionClosed = "admission_closed", 409, AwaitPerson, "discovery window closed";
     /// This key already belongs to a node.
-    ManagedDevice = "managed_device", 409, AwaitPerson, "key already belongs to a node";
+    AlreadyManaged = "managed_device", 409, AwaitPerson, "key already belongs to a node";
     /// The discovery is older than half an hour: discover again.
     DiscoveryExpired = "discovery_expired", 409, AwaitPerson, "discovery expired";
     /// Another machine has the same verification code.
@@ -152,7 +152,7 @@ codes! {
     /// The unsigned SSH keys exceeded their total size limit. Only in audit logs from before 2026-12.
     SshKeyListFull = "ssh_key_list_full", 409, AwaitPerson, "SSH key list full";
     /// The order or its signature is refused; the message gives the order code and the fix.
-    IntentRefused = "intent_refused", 409, AwaitPerson, "order or signature refused";
+    OrderRefused = "intent_refused", 409, AwaitPerson, "order or signature refused";
     /// The fleet has owners, so this action needs an order signed by one of them.
     OwnersSign = "owners_sign", 409, AwaitPerson, "needs an order signed by an owner";
     /// The fleet has no roster yet, or the controller does not have it.
@@ -225,7 +225,7 @@ mod tests {
 
     // spec: AG-1
     #[test]
-    fn every_code_has_one_text_and_a_refusing_status() {
+    fn every_code_has_unique_text_and_error_status() {
         let mut texts = std::collections::BTreeSet::new();
         for code in Code::ALL {
             assert!(texts.insert(code.as_str()), "{code:?}");

@@ -90,8 +90,8 @@ pub(crate) fn extension(oid: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
 /// Splits a value without trailing bytes into its direct children, each with its tag and length.
 ///
 /// Only minimal definite lengths are accepted; the children's content is not inspected.
-pub(crate) fn parts(whole: &[u8]) -> Result<Vec<&[u8]>, Error> {
-    let mut reader = SliceReader::new(AnyRef::from_der(whole)?.value())?;
+pub(crate) fn children(encoded: &[u8]) -> Result<Vec<&[u8]>, Error> {
+    let mut reader = SliceReader::new(AnyRef::from_der(encoded)?.value())?;
     let mut parts = Vec::new();
     while !reader.is_finished() {
         parts.push(reader.tlv_bytes()?);
@@ -100,9 +100,9 @@ pub(crate) fn parts(whole: &[u8]) -> Result<Vec<&[u8]>, Error> {
 }
 
 /// Returns the content of a value that has this tag and no trailing bytes.
-pub(crate) fn content(tag: u8, whole: &[u8]) -> Option<&[u8]> {
-    let value = AnyRef::from_der(whole).ok()?.value();
-    (whole.first() == Some(&tag)).then_some(value)
+pub(crate) fn content(tag: u8, encoded: &[u8]) -> Option<&[u8]> {
+    let value = AnyRef::from_der(encoded).ok()?.value();
+    (encoded.first() == Some(&tag)).then_some(value)
 }
 
 #[cfg(test)]
@@ -121,9 +121,9 @@ mod tests {
     }
 
     #[test]
-    fn a_value_splits_into_the_parts_it_was_made_of() {
+    fn sequence_splits_into_its_children() {
         let (a, b) = (tlv(INTEGER, &[1]), tlv(OID, COMMON_NAME));
-        assert_eq!(parts(&sequence(&[&a, &b])).unwrap(), [a.as_slice(), b.as_slice()]);
+        assert_eq!(children(&sequence(&[&a, &b])).unwrap(), [a.as_slice(), b.as_slice()]);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             ("inner cut short", &[0x30, 0x02, 0x05, 0x01]),
             ("empty", &[]),
         ] {
-            assert!(parts(bytes).is_err(), "{name}");
+            assert!(children(bytes).is_err(), "{name}");
         }
     }
 }

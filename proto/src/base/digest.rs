@@ -36,7 +36,7 @@ impl Digest {
     ///
     /// # Errors
     /// If the rest is not exactly 64 hex digits.
-    pub fn typed(text: &str) -> Result<Self, BadDigest> {
+    pub fn parse_lenient(text: &str) -> Result<Self, BadDigest> {
         text.replace(|c: char| c.is_whitespace() || matches!(c, ':' | '-'), "").to_ascii_lowercase().parse()
     }
 

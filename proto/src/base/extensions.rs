@@ -62,7 +62,7 @@ mod tests {
 
     // spec: VE-402
     #[test]
-    fn sixteen_members_of_256_characters_are_kept_and_one_more_is_refused() {
+    fn extensions_are_bounded_in_count_and_length() {
         let members = |count: usize, length: usize| {
             let member = |n: usize| format!("\"x{n}\":\"{}\"", "y".repeat(length));
             format!("{{{}}}", (0..count).map(member).collect::<Vec<_>>().join(","))

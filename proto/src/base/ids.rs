@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn uuids_carry_their_version_and_variant() {
+    fn uuids_have_version_and_variant() {
         let zero = TaskId::from_random([0; 16]);
         assert_eq!(zero.as_str(), "00000000-0000-4000-8000-000000000000");
         let ones = RequestId::from_random([0xff; 16]);

@@ -79,7 +79,7 @@ pub const PROGRESS_LIFETIME: Duration = Duration::from_secs(2 * 3600);
 pub const WINDOW_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Default limit of machines in the journal; the controller's settings can raise it.
-pub const DEVICES_DEFAULT: usize = 128;
+pub const MACHINES_DEFAULT: usize = 128;
 /// Default limit of tasks in the journal; the controller's settings can raise it.
 pub const TASKS_DEFAULT: usize = 256;
 /// Events kept in the journal. Older ones are dropped, and the hash chain continues.
@@ -87,7 +87,7 @@ pub const EVENTS_MAX: usize = 2048;
 /// Size of the journal file, 1.5 times the reference's so that 5,000 machines fit: protects its readers.
 pub const JOURNAL_MAX: usize = 48 * 1024 * 1024;
 /// Bytes of a machine's journal row without its inventory, used to compute the journal's capacity.
-pub const DEVICE_ROW_MAX: usize = 3072;
+pub const MACHINE_ROW_MAX: usize = 3072;
 /// Bytes of a task's row, used to compute the journal's capacity.
 pub const TASK_ROW_MAX: usize = 1280;
 /// Bytes of an event's row, used to compute the journal's capacity.
@@ -125,7 +125,7 @@ pub const FORMER_STARTS_MAX: usize = 8;
 /// Superseded starts, and as many refused ones, that the controller remembers per node: bounds its record.
 pub const KNOWN_STARTS_MAX: usize = 24;
 /// Instances tracked for a frozen identity: bounds its record. The two that caused the freeze are always included.
-pub const HOLDERS_MAX: usize = 4;
+pub const INSTANCES_MAX: usize = 4;
 /// GPUs that a node reports: bounds its record.
 pub const GPUS_MAX: usize = 16;
 /// Upgradable packages that a node lists by name: bounds its record. The count includes the rest.
@@ -137,7 +137,7 @@ pub const UPTIME_MAX: u64 = 100 * 366 * 24 * 3600;
 /// Largest plausible load average (V-1).
 pub const LOAD_MAX: f64 = 1e6;
 /// Hard limit of machines in a journal, regardless of settings: protects its readers.
-pub const DEVICES_MAX: usize = 8192;
+pub const MACHINES_MAX: usize = 8192;
 /// Hard limit of tasks in a journal, regardless of settings: protects its readers.
 pub const TASKS_MAX: usize = 16384;
 /// Length of an event's actor: protects tables and logs.
@@ -221,7 +221,7 @@ pub const ORDER_NODES_MAX: usize = 512;
 /// Size of an order's body, such as a script or an account's keys, which is signed by its hash.
 pub const ORDER_BODY_MAX: usize = 32 * 1024;
 /// Size of an order on the wire with body and signatures; one must fit into a response of [`ANSWER_MAX`].
-pub const SIGNED_INTENT_MAX: usize = 60 * 1024;
+pub const SIGNED_ORDER_MAX: usize = 60 * 1024;
 /// Signatures per order. No rule needs more than two owners, and each signature costs a verification.
 pub const ORDER_SIGNATURES_MAX: usize = 2;
 /// Time from `issuedAt` to `notAfter` of a one-shot order. Bounds how long its nonce is remembered, and how long a
@@ -247,9 +247,9 @@ pub const SIGNATURE_DER_MAX: usize = 72;
 /// How often a node requests the worker time.
 pub const FRESHNESS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// How long a worker time request is repeated, since its answer may be in flight, before a new nonce is generated.
-pub const FRESHNESS_QUESTION: Duration = Duration::from_secs(10 * 60);
+pub const FRESHNESS_QUERY_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// Pending orders listed when a node is viewed; later ones follow.
-pub const ORDERS_TOLD_MAX: usize = 8;
+pub const PENDING_ORDERS_LISTED_MAX: usize = 8;
 /// How long a worker time stays valid after it was requested, and so how long a removed owner's order can still be
 /// accepted.
 pub const FRESHNESS_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -290,15 +290,15 @@ pub const DRAFT_FILE_MAX: usize = 256 * 1024;
 /// Drafts per response.
 pub const DRAFTS_PER_ANSWER_MAX: usize = 100;
 /// Total per-node entries in one such response, so a page holds fewer orders when they name hundreds of nodes.
-pub const DRAFTS_TOLD_PER_ANSWER_MAX: usize = 4096;
+pub const DRAFT_OUTCOMES_PER_ANSWER_MAX: usize = 4096;
 /// How long a split is still offered after one instance acknowledged it: four heartbeats, so that the other receives it
 /// too.
 pub const SPLIT_OFFERED: Duration = Duration::from_secs(2 * 60);
 /// Pending worker time requests of a node (one per instance), and answers kept for it.
-pub const FRESHNESS_KEPT_MAX: usize = 4;
+pub const FRESHNESS_PENDING_MAX: usize = 4;
 /// Minimum time between forwarded worker time requests of a node, and between recorded ones of an instance, since each
 /// is a write.
-pub const FRESHNESS_ASKED_INTERVAL: Duration = Duration::from_secs(10);
+pub const FRESHNESS_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// Size of the audit head file that the controller passes to the worker.
 pub const AUDIT_HEAD_FILE_MAX: usize = 1024;
 /// Time between the controller's updates of the audit head file, since each is a write.
@@ -333,7 +333,7 @@ pub const LIST_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const LIST_AHEAD: Duration = Duration::from_secs(5 * 60);
 
 /// How long the controller holds a `requests` call: under the idle timeout of common proxies.
-pub const REQUESTS_HELD: Duration = Duration::from_secs(25);
+pub const REQUESTS_LONG_POLL: Duration = Duration::from_secs(25);
 /// Shortest time between two heartbeats of an agent. With the next two it adds up to [`PROOFS_PER_SECOND`].
 pub const HEARTBEAT_GAP: Duration = Duration::from_millis(200);
 /// Shortest time between two of its `requests` calls.
@@ -341,9 +341,9 @@ pub const REQUESTS_GAP: Duration = Duration::from_millis(500);
 /// Shortest time between two of its `results` calls.
 pub const RESULTS_GAP: Duration = Duration::from_millis(334);
 /// Open asks of one node: protects the node and the controller's memory.
-pub const ASKS_MAX: usize = 8;
+pub const QUERIES_MAX: usize = 8;
 /// The body of an ask.
-pub const ASK_BODY_MAX: usize = 1024;
+pub const QUERY_BODY_MAX: usize = 1024;
 /// A `results` call with its certificates and proof: protects the controller's memory.
 pub const RESULTS_CALL_MAX: usize = 160 * 1024;
 /// Results in one such call: each is a write.

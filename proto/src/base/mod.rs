@@ -1,6 +1,6 @@
 //! Basic types and formats: text, time, names, bounded numbers, strict JSON, PEM and DER.
 
-pub mod acts;
+pub mod actions;
 pub mod bounded;
 pub mod bytes;
 pub mod code;

@@ -39,7 +39,7 @@ checked_text! {
     /// An account whose SSH keys are delivered: never `root` and never the recovery account.
     AccountName, BadAccountName,
     "an account name: a-z or _ first, then up to 31 of a-z, 0-9, _, . and -; not root or lucia-recovery",
-    |text| is_word(text, 32, "_", "_.-") && !matches!(text, "root" | "lucia-recovery")
+    |text| is_identifier(text, 32, "_", "_.-") && !matches!(text, "root" | "lucia-recovery")
 }
 
 checked_text! {
@@ -77,7 +77,7 @@ checked_text! {
 }
 
 /// Returns whether `text` has at most `max` characters: a-z or one of `first`, then any of a-z, 0-9 and `rest`.
-pub(crate) fn is_word(text: &str, max: usize, first: &str, rest: &str) -> bool {
+pub(crate) fn is_identifier(text: &str, max: usize, first: &str, rest: &str) -> bool {
     let mut chars = text.chars();
     text.len() <= max
         && chars.next().is_some_and(|c| c.is_ascii_lowercase() || first.contains(c))
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn hostname(text: &str, ok: bool) {
+    fn assert_hostname(text: &str, ok: bool) {
         assert_eq!(text.parse::<Hostname>().is_ok(), ok, "{text:?}");
     }
 
@@ -105,10 +105,10 @@ mod tests {
     #[test]
     fn hostnames() {
         let long = "a".repeat(63);
-        hostname("n1", true);
-        hostname("web-01", true);
-        hostname(&long, true);
-        hostname(&format!("{long}a"), false);
+        assert_hostname("n1", true);
+        assert_hostname("web-01", true);
+        assert_hostname(&long, true);
+        assert_hostname(&format!("{long}a"), false);
         for bad in [
             "",
             "-a",
@@ -125,7 +125,7 @@ mod tests {
             "ä",
             "a/b",
         ] {
-            hostname(bad, false);
+            assert_hostname(bad, false);
         }
     }
 

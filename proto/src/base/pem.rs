@@ -35,8 +35,8 @@ pub enum PemError {
 ///
 /// # Errors
 /// When the text is longer than `max` or is not exactly one strict block of type `label`.
-pub fn one(text: &str, label: &'static str, max: usize) -> Result<Vec<u8>, PemError> {
-    let mut blocks = many(text, label, max, 1)?;
+pub fn decode_one(text: &str, label: &'static str, max: usize) -> Result<Vec<u8>, PemError> {
+    let mut blocks = decode_many(text, label, max, 1)?;
     blocks.pop().ok_or(PemError::Count { count: 0, max: 1 })
 }
 
@@ -44,7 +44,7 @@ pub fn one(text: &str, label: &'static str, max: usize) -> Result<Vec<u8>, PemEr
 ///
 /// # Errors
 /// When the text is longer than `max` or is not strict blocks of type `label`, one after the other.
-pub fn many(text: &str, label: &'static str, max: usize, max_blocks: usize) -> Result<Vec<Vec<u8>>, PemError> {
+pub fn decode_many(text: &str, label: &'static str, max: usize, max_blocks: usize) -> Result<Vec<Vec<u8>>, PemError> {
     if text.len() > max {
         return Err(PemError::TooLong { max });
     }
@@ -87,11 +87,11 @@ mod tests {
 
     // spec: CE-1
     #[test]
-    fn only_the_strict_form_is_taken() {
+    fn only_strict_pem_is_accepted() {
         let block = encode(&[7; 100], LABEL);
-        assert_eq!(one(&block, LABEL, 1000), Ok(vec![7; 100]));
-        assert_eq!(one(block.trim_end(), LABEL, 1000), Ok(vec![7; 100]));
-        assert_eq!(many(&format!("{block}{block}"), LABEL, 1000, 2).map(|blocks| blocks.len()), Ok(2));
+        assert_eq!(decode_one(&block, LABEL, 1000), Ok(vec![7; 100]));
+        assert_eq!(decode_one(block.trim_end(), LABEL, 1000), Ok(vec![7; 100]));
+        assert_eq!(decode_many(&format!("{block}{block}"), LABEL, 1000, 2).map(|blocks| blocks.len()), Ok(2));
         for (name, text) in [
             ("empty", String::new()),
             ("text before", format!("hello\n{block}")),
@@ -106,9 +106,9 @@ mod tests {
             ("cut", block.get(..80).unwrap_or_default().to_owned()),
             ("not base64", block.replace("Bw", "!!")),
         ] {
-            assert!(one(&text, LABEL, 1000).is_err(), "{name}");
+            assert!(decode_one(&text, LABEL, 1000).is_err(), "{name}");
         }
-        assert_eq!(one(&block, LABEL, block.len() - 1), Err(PemError::TooLong { max: block.len() - 1 }));
-        assert_eq!(one(&block, LABEL, block.len()), Ok(vec![7; 100]));
+        assert_eq!(decode_one(&block, LABEL, block.len() - 1), Err(PemError::TooLong { max: block.len() - 1 }));
+        assert_eq!(decode_one(&block, LABEL, block.len()), Ok(vec![7; 100]));
     }
 }

@@ -14,7 +14,7 @@ const MARKS_MAX: u32 = 2;
 /// (V-2, B-15, B-33).
 #[must_use]
 pub fn is_printable(text: &str) -> bool {
-    judged(text).all(|(_, ok)| ok)
+    classify_chars(text).all(|(_, ok)| ok)
 }
 
 /// Applies the rule of [`is_printable`] to a single character.
@@ -32,7 +32,7 @@ pub fn is_printable_char(c: char) -> bool {
 }
 
 /// Yields each character, and whether it is printable in its position.
-fn judged(text: &str) -> impl Iterator<Item = (char, bool)> {
+fn classify_chars(text: &str) -> impl Iterator<Item = (char, bool)> {
     let mut marks = 0;
     text.chars().map(move |c| {
         let is_mark =
@@ -44,8 +44,8 @@ fn judged(text: &str) -> impl Iterator<Item = (char, bool)> {
 
 /// Replaces every unprintable character in `text` with `?`.
 #[must_use]
-pub fn fitted(text: &str) -> String {
-    judged(text).map(|(c, ok)| if ok { c } else { '?' }).collect()
+pub fn replace_unprintable(text: &str) -> String {
+    classify_chars(text).map(|(c, ok)| if ok { c } else { '?' }).collect()
 }
 
 /// The rule of [`is_printable`] until version 0.1, kept so that files from then still load.
@@ -58,9 +58,9 @@ pub(crate) const fn was_printable_char(c: char) -> bool {
 
 /// Escapes every unprintable character in `text` as `\u{..}`, for logs and tables.
 #[must_use]
-pub fn shown(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for (c, ok) in judged(text) {
+    for (c, ok) in classify_chars(text) {
         if ok {
             out.push(c);
         } else {
@@ -70,14 +70,14 @@ pub fn shown(text: &str) -> String {
     out
 }
 
-/// Like [`shown`], for program output: line ends and tabs are kept, and invalid UTF-8 becomes `\x..`.
+/// Like [`escape`], for program output: line ends and tabs are kept, and invalid UTF-8 becomes `\x..`.
 #[must_use]
-pub fn shown_bytes(bytes: &[u8]) -> String {
+pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for piece in chunk.valid().split_inclusive(['\n', '\t']) {
             let (words, separator) = piece.split_at(piece.trim_end_matches(['\n', '\t']).len());
-            text.extend([&shown(words), separator]);
+            text.extend([&escape(words), separator]);
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
@@ -86,13 +86,13 @@ pub fn shown_bytes(bytes: &[u8]) -> String {
 
 /// Formats a count with a noun whose plural ends in s: `1 heartbeat`, `2 heartbeats`.
 #[must_use]
-pub fn counted(count: u64, one: &str) -> String {
-    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+pub fn pluralize(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a duration in its two largest units, or in seconds if under a minute: `59 s`, `3 h`, `1 h 1 min`, `1 d 1 h`.
 #[must_use]
-pub fn span(span: std::time::Duration) -> String {
+pub fn format_duration(span: std::time::Duration) -> String {
     let seconds = span.as_secs();
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -106,7 +106,7 @@ pub fn span(span: std::time::Duration) -> String {
 
 /// Formats a size in binary units: `999 B`, `1.5 KiB`, `8.0 GiB`.
 #[must_use]
-pub fn bytes(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     let mut unit = "B";
     let mut tenths = u128::from(bytes) * 10;
     for next in ["KiB", "MiB", "GiB", "TiB", "PiB"] {
@@ -121,7 +121,7 @@ pub fn bytes(bytes: u64) -> String {
 
 /// Formats an error and its sources on one line. All error chains are formatted here.
 #[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut out = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -189,13 +189,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thing_has_no_s() {
-        let words: Vec<_> = [0, 1, 2].map(|count| counted(count, "heartbeat")).into();
+    fn count_of_one_is_singular() {
+        let words: Vec<_> = [0, 1, 2].map(|count| pluralize(count, "heartbeat")).into();
         assert_eq!(words, ["0 heartbeats", "1 heartbeat", "2 heartbeats"]);
     }
 
     #[test]
-    fn spans_are_said_in_units_people_use() {
+    fn durations_use_readable_units() {
         for (seconds, want) in [
             (0, "0 s"),
             (59, "59 s"),
@@ -206,12 +206,12 @@ mod tests {
             (89_999, "1 d"),
             (90_000, "1 d 1 h"),
         ] {
-            assert_eq!(span(std::time::Duration::from_secs(seconds)), want);
+            assert_eq!(format_duration(std::time::Duration::from_secs(seconds)), want);
         }
     }
 
     #[test]
-    fn sizes_are_said_in_units_people_use() {
+    fn sizes_use_readable_units() {
         for (size, want) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -221,13 +221,13 @@ mod tests {
             (1 << 53, "8.0 PiB"),
             (u64::MAX, "16383.9 PiB"),
         ] {
-            assert_eq!(bytes(size), want);
+            assert_eq!(format_bytes(size), want);
         }
     }
 
     // spec: JS-320
     #[test]
-    fn nothing_that_cannot_be_seen_is_printable() {
+    fn invisible_characters_are_not_printable() {
         for (what, hidden) in [
             ("hangul filler", "\u{3164}"),
             ("hangul choseong filler", "\u{115f}"),
@@ -259,9 +259,9 @@ mod tests {
             ("three marks at the start", "\u{20dd}\u{301}\u{903}"),
         ] {
             let text = format!("a{hidden}b");
-            assert!(!is_printable(&text) && is_printable(&shown(&text)), "{what}");
-            assert!(fitted(&text).contains('?') && is_printable(&fitted(&text)), "{what}");
-            assert_eq!(fitted(&text).chars().count(), text.chars().count(), "{what}");
+            assert!(!is_printable(&text) && is_printable(&escape(&text)), "{what}");
+            assert!(replace_unprintable(&text).contains('?') && is_printable(&replace_unprintable(&text)), "{what}");
+            assert_eq!(replace_unprintable(&text).chars().count(), text.chars().count(), "{what}");
         }
         for text in [
             "Zoë’s laptop — 2",
@@ -273,20 +273,23 @@ mod tests {
             "😀 €",
             "a\u{301}\u{302}b\u{301}",
         ] {
-            assert_eq!((is_printable(text), shown(text), fitted(text)), (true, text.to_owned(), text.to_owned()));
+            assert_eq!(
+                (is_printable(text), escape(text), replace_unprintable(text)),
+                (true, text.to_owned(), text.to_owned())
+            );
         }
     }
 
     // spec: JS-320
     #[test]
-    fn what_was_never_printable_is_not_now() {
+    fn current_rule_is_stricter_than_legacy_rule() {
         let let_through: Vec<char> =
             ('\0'..=char::MAX).filter(|c| is_printable_char(*c) && !was_printable_char(*c)).collect();
         assert_eq!(let_through, Vec::<char>::new());
     }
 
     #[test]
-    fn what_may_not_be_shown_is_escaped() {
+    fn unprintable_characters_are_escaped() {
         for (text, want) in [
             ("plain é 😀", "plain é 😀"),
             ("a\nb", "a\\u{a}b"),
@@ -295,7 +298,7 @@ mod tests {
             ("\u{2028}", "\\u{2028}"),
             ("\u{85}", "\\u{85}"),
         ] {
-            assert_eq!(shown(text), want);
+            assert_eq!(escape(text), want);
             assert_eq!(is_printable(text), text == want, "{want}");
         }
     }

@@ -5,11 +5,11 @@
 //! events' hash chain. An invalid journal needs an operator; it is never repaired or recreated automatically.
 
 mod actor;
+mod capacity;
 mod check;
 mod clone;
 mod error;
 mod name;
-mod room;
 #[cfg(test)]
 mod tests;
 
@@ -18,12 +18,12 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use actor::EventActor;
-pub use clone::{FrozenRow, Holder, KeptRow};
+pub use capacity::inventory_capacity;
+pub use clone::{CloneDecisionRow, FrozenRow, Instance};
 pub use error::JournalError;
-pub use name::NewName;
-pub use room::inventory_room;
+pub use name::NameChange;
 
-use crate::base::acts::{Act, in_journal};
+use crate::base::actions::{AuditAction, in_journal};
 use crate::base::bounded::{PemText, Text, Version};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, RequestId, TaskId};
@@ -32,7 +32,7 @@ use crate::base::limits::{EVENTS_MAX, JOURNAL_MAX, JSON_DEPTH_MAX, MESSAGE_MAX, 
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
 use crate::node::inventory::HardwareInventory;
-use crate::node::phase::{DevicePhase, TaskKind, TaskPhase};
+use crate::node::phase::{MachinePhase, TaskKind, TaskPhase};
 use crate::pki::key::{Fingerprint, VerificationCode};
 
 /// The whole file.
@@ -53,7 +53,8 @@ pub struct Journal {
     /// Sequence number of the last event ever, 0 before the first.
     pub last_event_id: u64,
     /// Machines, without duplicates.
-    pub devices: Vec<DeviceRow>,
+    #[serde(rename = "devices")]
+    pub machines: Vec<MachineRow>,
     /// Tasks, without duplicates. An ended task may outlive its machine.
     pub tasks: Vec<TaskRow>,
     /// The last events, at most 2048, without gaps.
@@ -64,15 +65,16 @@ pub struct Journal {
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct DeviceRow {
+pub struct MachineRow {
     /// First half of the fingerprint.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// SHA-256 of its public key.
     pub fingerprint: Fingerprint,
     /// Its public key.
     pub public_key_pem: PemText<PUBLIC_KEY_PEM_MAX>,
     /// Its phase.
-    pub phase: DevicePhase,
+    pub phase: MachinePhase,
     /// The approved name.
     pub hostname: Option<Hostname>,
     /// Its previous name, for which it still has a certificate. Set from a rename until the node calls under the
@@ -102,7 +104,8 @@ pub struct DeviceRow {
     /// Set while its identity has been seen twice and awaits a decision.
     pub frozen: Option<FrozenRow>,
     /// The last clone decision.
-    pub kept: Option<KeptRow>,
+    #[serde(rename = "kept")]
+    pub clone_decision: Option<CloneDecisionRow>,
     /// When the node last announced that it was leaving.
     pub left_at: Option<UnixTime>,
 }
@@ -115,7 +118,8 @@ pub struct TaskRow {
     /// The task's id.
     pub task_id: TaskId,
     /// The machine.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that may be erased; absent in a [`TaskKind::Join`], which erases nothing.
@@ -162,18 +166,20 @@ pub struct Event {
     pub at: UnixTime,
     /// What happened.
     #[serde(with = "in_journal")]
-    pub kind: Act,
+    pub kind: AuditAction,
     /// Who caused it.
     pub actor: EventActor,
     /// The machine concerned.
-    pub device_id: Option<NodeId>,
+    #[serde(rename = "deviceId")]
+    pub machine_id: Option<NodeId>,
     /// The task concerned.
     pub task_id: Option<TaskId>,
     /// The instances that claimed the identity, if the event is about that; at most two.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub holders: Vec<Holder>,
+    #[serde(rename = "holders")]
+    pub instances: Vec<Instance>,
     /// The old and new names, only for a rename. Absent in events older than this member.
-    pub names: Option<NewName>,
+    pub names: Option<NameChange>,
     /// The removed name, only for a removal. Absent in events older than this member.
     pub hostname: Option<Hostname>,
 }
@@ -182,15 +188,15 @@ impl Event {
     /// Creates an event without a machine or a sequence number, which the journal assigns. Other events override the
     /// remaining fields.
     #[must_use]
-    pub const fn new(at: UnixTime, kind: Act, actor: EventActor) -> Self {
+    pub const fn new(at: UnixTime, kind: AuditAction, actor: EventActor) -> Self {
         Self {
             sequence: 0,
             at,
             kind,
             actor,
-            device_id: None,
+            machine_id: None,
             task_id: None,
-            holders: Vec::new(),
+            instances: Vec::new(),
             names: None,
             hostname: None,
         }
@@ -208,7 +214,7 @@ impl Journal {
             chain_base: Digest::ZERO,
             window_expires_at: None,
             last_event_id: 0,
-            devices: Vec::new(),
+            machines: Vec::new(),
             tasks: Vec::new(),
             events: Vec::new(),
         }
@@ -240,11 +246,11 @@ impl Journal {
     /// Never fails for these types.
     pub fn record(&mut self, event: Event) -> Result<(), JsonError> {
         let row = Event { sequence: self.last_event_id.saturating_add(1), ..event };
-        let head = row.chained(self.chain_head)?;
+        let head = row.next_chain_head(self.chain_head)?;
         let surplus = (self.events.len() + 1).saturating_sub(EVENTS_MAX);
         let mut base = self.chain_base;
         for old in self.events.iter().take(surplus) {
-            base = old.chained(base)?;
+            base = old.next_chain_head(base)?;
         }
         self.events.drain(..surplus);
         self.chain_base = base;
@@ -261,13 +267,13 @@ impl Journal {
         let first = self.last_event_id - u64::try_from(self.events.len()).ok()?;
         let count = usize::try_from(sequence.checked_sub(first)?).ok()?;
         let events = self.events.get(..count)?;
-        events.iter().try_fold(self.chain_base, |head, event| event.chained(head).ok())
+        events.iter().try_fold(self.chain_base, |head, event| event.next_chain_head(head).ok())
     }
 
     /// Returns the machine with this id.
     #[must_use]
-    pub fn device(&self, id: &NodeId) -> Option<&DeviceRow> {
-        self.devices.iter().find(|device| device.device_id == *id)
+    pub fn machine(&self, id: &NodeId) -> Option<&MachineRow> {
+        self.machines.iter().find(|machine| machine.machine_id == *id)
     }
 
     /// Returns the task with this id.
@@ -277,8 +283,8 @@ impl Journal {
     }
 
     /// Returns the machine with this id, mutably.
-    pub fn device_mut(&mut self, id: &NodeId) -> Option<&mut DeviceRow> {
-        self.devices.iter_mut().find(|device| device.device_id == *id)
+    pub fn machine_mut(&mut self, id: &NodeId) -> Option<&mut MachineRow> {
+        self.machines.iter_mut().find(|machine| machine.machine_id == *id)
     }
 
     /// Returns the task with this id, mutably.
@@ -291,13 +297,13 @@ impl TaskRow {
     /// What was approved.
     #[must_use]
     pub const fn kind(&self) -> TaskKind {
-        TaskKind::of(self.disk_id.as_ref())
+        TaskKind::from_disk(self.disk_id.as_ref())
     }
 }
 
 impl Event {
     /// Returns the chain head after this event: the SHA-256 of the previous head and the event's JSON.
-    fn chained(&self, before: Digest) -> Result<Digest, JsonError> {
+    fn next_chain_head(&self, before: Digest) -> Result<Digest, JsonError> {
         Ok(before.chain(json::to_string(self)?.as_bytes()))
     }
 }

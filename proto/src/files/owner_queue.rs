@@ -27,8 +27,8 @@ pub const ROSTER_FILE: &str = "roster.json";
 /// The current bundle, [`crate::pki::bundle::SignedBundle`], in `owner-responses/`.
 pub const BUNDLE_FILE: &str = "bundle.json";
 
-/// The keys that the worker's ledger bars, [`crate::orders::lists::SignedBarred`], in `owner-responses/`.
-pub const BARRED_FILE: &str = "barred.json";
+/// The keys that the worker's ledger bars, [`crate::orders::lists::SignedRevokedKeys`], in `owner-responses/`.
+pub const REVOKED_FILE: &str = "barred.json";
 /// The node names in the worker's ledger, [`crate::orders::lists::SignedNames`], in `owner-responses/`.
 pub const NAMES_FILE: &str = "names.json";
 
@@ -40,7 +40,7 @@ pub enum OwnerFile {
     /// A node's worker time request; answered by a [`FreshnessFile`].
     Freshness(NodeId),
     /// An owner's order for the worker; answered by an [`OrderAnswerFile`].
-    OrderHead(OrderId),
+    Order(OrderId),
     /// The head of the controller's audit log, [`AuditHeadFile`]. It has no answer.
     AuditHead,
 }
@@ -52,19 +52,19 @@ impl OwnerFile {
         match self {
             Self::Application(owner) => format!("application-{owner}.json"),
             Self::Freshness(node) => format!("freshness-{node}.json"),
-            Self::OrderHead(intent) => format!("intent-{intent}.json"),
+            Self::Order(order_id) => format!("intent-{order_id}.json"),
             Self::AuditHead => "audit-head.json".to_owned(),
         }
     }
 
     /// Parses a file name; returns `None` for an unknown one.
     #[must_use]
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let (kind, id) = name.strip_suffix(".json")?.split_once('-')?;
         match kind {
             "application" => id.parse().ok().map(Self::Application),
             "freshness" => id.parse().ok().map(Self::Freshness),
-            "intent" => id.parse().ok().map(Self::OrderHead),
+            "intent" => id.parse().ok().map(Self::Order),
             "audit" if id == "head" => Some(Self::AuditHead),
             _ => None,
         }
@@ -112,7 +112,8 @@ pub struct OrderAnswerFile {
     /// Always 1.
     pub schema_version: Version<1>,
     /// Which order.
-    pub intent: OrderId,
+    #[serde(rename = "intent")]
+    pub order_id: OrderId,
     /// Its outcome.
     pub outcome: Outcome,
     /// The reason for a refusal, or empty.
@@ -159,15 +160,16 @@ mod tests {
 
     // spec: OQ-1
     #[test]
-    fn each_file_has_one_name_and_no_other_name_is_one() {
-        let (owner, node, intent) = (OwnerId::of(&key(7).public().fingerprint()), TestNode::new(7), OrderId::of("{}"));
+    fn file_names_round_trip_and_others_are_rejected() {
+        let (owner, node, order_id) =
+            (OwnerId::from_first_key(&key(7).public().fingerprint()), TestNode::new(7), OrderId::from_head_json("{}"));
         for file in [
             OwnerFile::Application(owner.clone()),
             OwnerFile::Freshness(node.node_id),
-            OwnerFile::OrderHead(intent),
+            OwnerFile::Order(order_id),
             OwnerFile::AuditHead,
         ] {
-            assert_eq!(OwnerFile::of_name(&file.name()), Some(file));
+            assert_eq!(OwnerFile::from_name(&file.name()), Some(file));
         }
         for name in [
             "roster.json".to_owned(),
@@ -179,25 +181,25 @@ mod tests {
             format!("../application-{owner}.json"),
             format!("application-{owner}.json.json"),
         ] {
-            assert_eq!(OwnerFile::of_name(&name), None, "{name}");
+            assert_eq!(OwnerFile::from_name(&name), None, "{name}");
         }
     }
 
     // spec: OQ-2
     #[test]
-    fn the_files_survive_their_bytes_and_take_nothing_more() {
-        let asked = ApplicationFile {
+    fn files_round_trip_and_reject_unknown_fields() {
+        let application = ApplicationFile {
             schema_version: Version,
             application: Application::sign("alice".parse().unwrap(), Digest::of(b"root"), NOW, &key(7)),
             expires_at: NOW,
         };
-        let bytes = asked.to_bytes().unwrap();
-        assert_eq!(ApplicationFile::from_bytes(&bytes).unwrap(), asked);
+        let bytes = application.to_bytes().unwrap();
+        assert_eq!(ApplicationFile::from_bytes(&bytes).unwrap(), application);
         let more = String::from_utf8(bytes).unwrap().replacen('{', r#"{"approved":true,"#, 1);
         assert!(ApplicationFile::from_bytes(more.as_bytes()).is_err());
         let done = OrderAnswerFile {
             schema_version: Version,
-            intent: OrderId::of("{}"),
+            order_id: OrderId::from_head_json("{}"),
             outcome: Outcome { node_id: TestNode::new(7).node_id, at: NOW, refused: Some(OrderCode::Expired) },
             message: "".parse().unwrap(),
         };
@@ -209,7 +211,7 @@ mod tests {
 
     // spec: OQ-220
     #[test]
-    fn a_rejection_names_the_very_bytes_that_asked_and_nothing_else() {
+    fn rejection_holds_only_the_application_hash() {
         let rejection = RejectionFile { schema_version: Version, application: Digest::of(b"asked") };
         let bytes = rejection.to_bytes().unwrap();
         assert_eq!(RejectionFile::from_bytes(&bytes).unwrap(), rejection);

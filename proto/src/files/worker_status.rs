@@ -8,7 +8,7 @@ use thiserror::Error;
 use crate::base::bounded::Version;
 use crate::base::json::json_file;
 use crate::base::limits::{WORKER_STATUS_AHEAD, WORKER_STATUS_FRESH, WORKER_STATUS_MAX};
-use crate::base::text::span;
+use crate::base::text::format_duration;
 use crate::base::time::UnixTime;
 
 /// The file, written by the worker in each turn.
@@ -30,13 +30,13 @@ pub enum WorkerUnavailable {
     #[error("the enrollment worker is not ready")]
     NotReady,
     /// The file is old: the worker is not running, or cannot write it.
-    #[error("the enrollment worker was last seen {} ago", span(*age))]
+    #[error("the enrollment worker was last seen {} ago", format_duration(*age))]
     Stale {
         /// How old it is.
         age: Duration,
     },
     /// The file is from the future: one of the two clocks is wrong.
-    #[error("the enrollment worker's clock is {} ahead of this one", span(*ahead))]
+    #[error("the enrollment worker's clock is {} ahead of this one", format_duration(*ahead))]
     Ahead {
         /// By how much.
         ahead: Duration,
@@ -50,7 +50,7 @@ impl WorkerStatus {
     ///
     /// # Errors
     /// The reason it is unavailable.
-    pub fn fresh(&self, now: UnixTime) -> Result<(), WorkerUnavailable> {
+    pub fn check_available(&self, now: UnixTime) -> Result<(), WorkerUnavailable> {
         let (age, ahead) = (now.since(self.checked_at), self.checked_at.since(now));
         if age > WORKER_STATUS_FRESH {
             Err(WorkerUnavailable::Stale { age })
@@ -73,7 +73,7 @@ mod tests {
     fn stale_after_45_seconds_and_refused_over_5_ahead() {
         let now = UnixTime::from_secs(1_000_000);
         let secs = Duration::from_secs;
-        let at = |checked_at, ready| WorkerStatus { schema_version: Version, ready, checked_at }.fresh(now);
+        let at = |checked_at, ready| WorkerStatus { schema_version: Version, ready, checked_at }.check_available(now);
         assert_eq!(at(now, true), Ok(()));
         assert_eq!(at(now.minus(secs(45)), true), Ok(()));
         assert_eq!(at(now.minus(secs(46)), true), Err(WorkerUnavailable::Stale { age: secs(46) }));

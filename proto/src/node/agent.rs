@@ -7,8 +7,8 @@
 
 use crate::base::bounded::Text;
 use crate::base::extensions::Extensions;
-use crate::node::asks::AskKind;
 use crate::node::feature::{FeatureName, Features};
+use crate::node::queries::QueryKind;
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
 use crate::orders::{Actor, OrderKind, OrderPolicy, Rule};
@@ -16,7 +16,7 @@ use crate::orders::{Actor, OrderKind, OrderPolicy, Rule};
 /// The feature of an agent that ignores unknown members in a reply's `extensions`.
 pub const EXTENSIONS: &str = "extensions";
 /// The kinds supported by an agent that predates features in heartbeats.
-pub const BEFORE_FEATURES: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
+pub const LEGACY_KINDS: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
 
 /// The member of a heartbeat's `extensions` that lists, space-separated, the accounts whose ordered SSH keys are not
 /// installed.
@@ -34,16 +34,16 @@ const RULES: [(&str, Rule); 2] = [("policy.allow", Rule::Allow), ("policy.two-ow
 pub type AgentVersion = Text<1, 64>;
 
 /// Returns the kinds that a node executes.
-pub fn carried() -> impl Iterator<Item = OrderKind> {
+pub fn node_kinds() -> impl Iterator<Item = OrderKind> {
     OrderKind::ALL.iter().copied().filter(|kind| kind.actors().contains(&Actor::Node))
 }
 
 /// Returns this agent version's features: its order and ask kinds, extensions, and held requests.
 #[must_use]
 pub fn features() -> Features {
-    let words = carried()
+    let words = node_kinds()
         .map(OrderKind::as_str)
-        .chain(AskKind::ALL.iter().map(|ask| ask.as_str()))
+        .chain(QueryKind::ALL.iter().map(|query| query.as_str()))
         .chain([EXTENSIONS, REQUESTS, DETAILS]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
@@ -52,9 +52,10 @@ pub fn features() -> Features {
 /// Builds a heartbeat's `extensions` from the agent's version and rules.
 #[must_use]
 pub fn extensions(version: &str, rules: &OrderPolicy) -> Extensions {
-    let of = |rule: Rule| carried().filter(|kind| rules.rule(*kind) == rule).map(OrderKind::as_str).collect::<Vec<_>>();
-    let told = RULES.map(|(name, rule)| (name, of(rule).join(" ")));
-    let all = told.into_iter().chain([(VERSION, version.to_owned())]);
+    let of =
+        |rule: Rule| node_kinds().filter(|kind| rules.rule(*kind) == rule).map(OrderKind::as_str).collect::<Vec<_>>();
+    let reported = RULES.map(|(name, rule)| (name, of(rule).join(" ")));
+    let all = reported.into_iter().chain([(VERSION, version.to_owned())]);
     all.fold(Extensions::default(), |all, (name, text)| all.with(name, &text))
 }
 
@@ -67,13 +68,13 @@ pub fn version(extensions: &Extensions) -> Option<AgentVersion> {
 /// Returns the rules reported in a heartbeat, if any.
 #[must_use]
 pub fn rules(extensions: &Extensions) -> Option<OrderPolicy> {
-    let told = RULES.map(|(name, rule)| (extensions.get(name), rule));
-    if told.iter().any(|(text, _)| text.is_none()) {
+    let reported = RULES.map(|(name, rule)| (extensions.get(name), rule));
+    if reported.iter().any(|(text, _)| text.is_none()) {
         return None;
     }
     let mut rules = OrderPolicy::forbid_all();
-    for (text, rule) in told {
-        for kind in text.into_iter().flat_map(|text| text.split(' ')).filter_map(OrderKind::of_word) {
+    for (text, rule) in reported {
+        for kind in text.into_iter().flat_map(|text| text.split(' ')).filter_map(OrderKind::from_name) {
             // If a kind is listed under both rules, the stricter one wins.
             rules = rules.with(kind, rule);
         }
@@ -83,25 +84,25 @@ pub fn rules(extensions: &Extensions) -> Option<OrderPolicy> {
 
 /// The order kinds that an agent says it supports, one bit each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Carries(u32);
+pub struct SupportedKinds(u32);
 
-impl Carries {
+impl SupportedKinds {
     /// Returns the kinds supported by an agent with these features.
     #[must_use]
-    pub fn of(features: &Features) -> Self {
-        let named = features.names().filter_map(|name| OrderKind::of_word(name.as_str()));
-        let before = features.is_empty().then_some(BEFORE_FEATURES).into_iter().flatten();
-        Self(named.chain(before).fold(0, |bits, kind| bits | bit(kind)))
+    pub fn from_features(features: &Features) -> Self {
+        let named = features.names().filter_map(|name| OrderKind::from_name(name.as_str()));
+        let before = features.is_empty().then_some(LEGACY_KINDS).into_iter().flatten();
+        Self(named.chain(before).fold(0, |bits, kind| bits | kind_bit(kind)))
     }
 
     /// Returns whether this kind is supported.
     #[must_use]
-    pub const fn has(self, kind: OrderKind) -> bool {
-        self.0 & bit(kind) != 0
+    pub const fn contains(self, kind: OrderKind) -> bool {
+        self.0 & kind_bit(kind) != 0
     }
 }
 
-const fn bit(kind: OrderKind) -> u32 {
+const fn kind_bit(kind: OrderKind) -> u32 {
     1 << kind as u32
 }
 
@@ -115,28 +116,28 @@ mod tests {
 
     // spec: VE-400
     #[test]
-    fn an_agent_names_what_it_carries_out_and_one_of_before_carries_out_three_kinds() {
+    fn supported_kinds_follow_features_or_legacy_default() {
         let (ours, none) = (features(), Features::default());
         assert!(ours.has(EXTENSIONS) && !none.has(EXTENSIONS));
         for kind in OrderKind::ALL {
             let node = kind.actors().contains(&Actor::Node);
-            assert_eq!(Carries::of(&ours).has(*kind), node, "{kind:?}");
-            assert_eq!(Carries::of(&none).has(*kind), BEFORE_FEATURES.contains(kind), "{kind:?}");
-            assert!(!BEFORE_FEATURES.contains(kind) || node, "{kind:?}");
+            assert_eq!(SupportedKinds::from_features(&ours).contains(*kind), node, "{kind:?}");
+            assert_eq!(SupportedKinds::from_features(&none).contains(*kind), LEGACY_KINDS.contains(kind), "{kind:?}");
+            assert!(!LEGACY_KINDS.contains(kind) || node, "{kind:?}");
         }
     }
 
     // spec: VE-401
     #[test]
-    fn the_rules_in_force_survive_the_heartbeat_whatever_they_are() {
+    fn policy_round_trips_through_heartbeat_extensions() {
         let all = OrderPolicy::allow_all();
         let mixed = all.clone().with(OrderKind::SshKey, Rule::TwoOwners).with(OrderKind::CloneDecision, Rule::Forbid);
         for policy in [all, mixed, OrderPolicy::forbid_all()] {
-            let told = extensions("0.5.0", &policy);
-            let read = rules(&told).unwrap();
-            assert_eq!(version(&told).unwrap().as_str(), "0.5.0");
+            let reported = extensions("0.5.0", &policy);
+            let read = rules(&reported).unwrap();
+            assert_eq!(version(&reported).unwrap().as_str(), "0.5.0");
             for kind in OrderKind::ALL {
-                let want = if carried().any(|one| one == *kind) { policy.rule(*kind) } else { Rule::Forbid };
+                let want = if node_kinds().any(|one| one == *kind) { policy.rule(*kind) } else { Rule::Forbid };
                 assert_eq!(read.rule(*kind), want, "{kind:?}");
             }
         }
@@ -146,7 +147,7 @@ mod tests {
 
     // spec: VE-401
     #[test]
-    fn a_rule_that_is_told_twice_counts_as_the_stricter_and_words_of_later_kinds_allow_nothing() {
+    fn stricter_duplicate_rule_wins_and_unknown_kinds_are_ignored() {
         let read = |allow: &str, two: &str| {
             let members = [("policy.allow", allow), ("policy.two-owners", two)];
             let members = members.map(|(name, text)| (name.parse().unwrap(), text.parse().unwrap()));

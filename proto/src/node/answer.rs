@@ -17,8 +17,8 @@ use crate::orders::roster::{RosterError, SignedRoster, VerifiedRoster};
 use crate::pki::bundle::{self, BundleError, SignedBundle, VerifiedBundle};
 use crate::pki::certificate::{CertificateError, CheckedLeaf, Leaf, LeafRules};
 use crate::pki::chain::{self, ChainError, Root, Usage, VerifiedChain};
-use crate::pki::key::{Fingerprint, NodeKey};
-use crate::pki::sealed::Sealed;
+use crate::pki::key::{Fingerprint, PrivateKey};
+use crate::pki::sealed::SealedSecret;
 use crate::pki::signed::{SignedPayload, signed_kind};
 
 /// First line of the signed text, for domain separation.
@@ -28,7 +28,7 @@ pub const ANSWER_SCHEMA_VERSION: u32 = 1;
 
 /// The worker's answer to a node, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Wire", into = "Wire")]
+#[serde(try_from = "AnswerWire", into = "AnswerWire")]
 pub struct AnswerPayload {
     /// [`ANSWER_SCHEMA_VERSION`].
     pub schema_version: u32,
@@ -59,7 +59,7 @@ pub struct AnswerPayload {
 #[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Wire {
+struct AnswerWire {
     schema_version: u32,
     node_id: NodeId,
     task_id: TaskId,
@@ -72,7 +72,7 @@ struct Wire {
     ldap_uri: Option<LdapUri>,
     ldap_base_dn: Option<Dn>,
     ldap_bind_dn: Option<Dn>,
-    ldap_bind_password_sealed: Option<Sealed>,
+    ldap_bind_password_sealed: Option<SealedSecret>,
     owner_group_dn: Option<GroupDn>,
     roster: Option<SignedRoster>,
 }
@@ -82,12 +82,12 @@ struct Wire {
 #[error(
     "ldapUri, ldapBaseDn, ldapBindDn, ldapBindPasswordSealed and ownerGroupDn must all be present or all be absent"
 )]
-pub struct HalfADirectory;
+pub struct IncompleteDirectory;
 
-impl TryFrom<Wire> for AnswerPayload {
-    type Error = HalfADirectory;
+impl TryFrom<AnswerWire> for AnswerPayload {
+    type Error = IncompleteDirectory;
 
-    fn try_from(wire: Wire) -> Result<Self, HalfADirectory> {
+    fn try_from(wire: AnswerWire) -> Result<Self, IncompleteDirectory> {
         let members =
             (wire.ldap_uri, wire.ldap_base_dn, wire.ldap_bind_dn, wire.ldap_bind_password_sealed, wire.owner_group_dn);
         let directory = match members {
@@ -95,7 +95,7 @@ impl TryFrom<Wire> for AnswerPayload {
             (Some(uri), Some(base_dn), Some(bind_dn), Some(bind_password), Some(owner_group)) => {
                 Some(DirectoryAccess { uri, base_dn, bind_dn, bind_password, owner_group })
             }
-            _ => return Err(HalfADirectory),
+            _ => return Err(IncompleteDirectory),
         };
         Ok(Self {
             schema_version: wire.schema_version,
@@ -113,7 +113,7 @@ impl TryFrom<Wire> for AnswerPayload {
     }
 }
 
-impl From<AnswerPayload> for Wire {
+impl From<AnswerPayload> for AnswerWire {
     fn from(answer: AnswerPayload) -> Self {
         let mut wire = Self {
             schema_version: answer.schema_version,
@@ -216,15 +216,15 @@ impl SignedAnswer {
     ///
     /// # Errors
     /// The answer cannot be written as JSON.
-    pub fn sign(answer: &AnswerPayload, worker_key: &NodeKey) -> Result<Self, AnswerError> {
+    pub fn sign(answer: &AnswerPayload, worker_key: &PrivateKey) -> Result<Self, AnswerError> {
         let payload = json::to_string(answer).map_err(AnswerError::Json)?.into_bytes();
         Ok(Self(SignedPayload::sign(TAG, payload, worker_key)))
     }
 
     /// Returns whether a worker in this bundle signed it.
     #[must_use]
-    pub fn is_of_worker(&self, bundle: &VerifiedBundle) -> bool {
-        self.0.is_of(TAG, bundle.workers())
+    pub fn is_signed_by_worker(&self, bundle: &VerifiedBundle) -> bool {
+        self.0.is_signed_by(TAG, bundle.workers())
     }
 
     /// Accepts the answer if the worker signed it and it matches the request exactly.
@@ -237,7 +237,7 @@ impl SignedAnswer {
             json::from_slice(payload, SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(AnswerError::Json)?;
         let bundle = answer.bundle.verify(expected.root).map_err(AnswerError::Bundle)?;
         let bundle = bundle::accept(expected.current_bundle, bundle).map_err(AnswerError::Bundle)?;
-        if !self.is_of_worker(&bundle) {
+        if !self.is_signed_by_worker(&bundle) {
             return Err(AnswerError::Signature);
         }
         for (field, same) in [
@@ -251,7 +251,9 @@ impl SignedAnswer {
                 return Err(AnswerError::Field { field });
             }
         }
-        if let Some(field) = answer.directory.as_ref().and_then(|directory| directory.wrong_for(expected.node_id)) {
+        if let Some(field) =
+            answer.directory.as_ref().and_then(|directory| directory.invalid_field_for(expected.node_id))
+        {
             return Err(AnswerError::Field { field });
         }
         let fleet = expected.root.sha256();

@@ -146,12 +146,12 @@ impl NextChallenge {
 /// Returns the bytes that a node signs.
 #[must_use]
 pub fn signed_text(id: &ChallengeId, nonce: &Nonce, report_json: &str) -> Vec<u8> {
-    framed(SIGNED_TEXT_HEAD, id, nonce, report_json)
+    frame_with_challenge(SIGNED_TEXT_HEAD, id, nonce, report_json)
 }
 
 /// Frames a text with the signer's head line and a challenge. Neither id nor nonce can contain a line end, so the
 /// framing is unambiguous.
-pub(crate) fn framed(head: &str, id: &ChallengeId, nonce: &Nonce, json: &str) -> Vec<u8> {
+pub(crate) fn frame_with_challenge(head: &str, id: &ChallengeId, nonce: &Nonce, json: &str) -> Vec<u8> {
     [head, id.as_str(), nonce.as_str(), json].join("\n").into_bytes()
 }
 
@@ -161,7 +161,7 @@ mod tests {
 
     // spec: CH-1
     #[test]
-    fn s_9_no_id_or_nonce_can_shift_the_frame() {
+    fn s_9_id_and_nonce_cannot_shift_the_frame() {
         let id = ChallengeId::from_parts(1, 2);
         for bad in
             [format!("{id}\n"), format!("\n{}", &id.as_str()[1..]), id.as_str().to_uppercase() + "A", String::new()]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_carries_challenge_and_clock() {
+    fn header_round_trips_challenge_and_clock() {
         let next = NextChallenge {
             challenge_id: ChallengeId::from_parts(1, 2),
             nonce: Nonce::from_bytes(&[5; 32]),

@@ -6,10 +6,10 @@
 use std::net::IpAddr;
 
 use crate::base::ids::NodeId;
-use crate::base::names::{host_of, is_word};
+use crate::base::names::{host_of, is_identifier};
 use crate::checked_text;
 use crate::pki::endpoint_names::EndpointName;
-use crate::pki::sealed::Sealed;
+use crate::pki::sealed::SealedSecret;
 
 /// Longest distinguished name: keeps implausible values out of files and the directory.
 const DN_MAX: usize = 256;
@@ -56,7 +56,7 @@ checked_text! {
 }
 
 fn is_group_name(name: &str) -> bool {
-    is_word(name, GROUP_NAME_MAX, "_", "_-")
+    is_identifier(name, GROUP_NAME_MAX, "_", "_-")
 }
 
 impl LdapUri {
@@ -84,7 +84,7 @@ impl Dn {
 
     /// Returns `<part>,<this>`, or `None` if that is invalid or too long.
     #[must_use]
-    pub fn below(&self, part: &str) -> Option<Self> {
+    pub fn child(&self, part: &str) -> Option<Self> {
         format!("{part},{self}").parse().ok()
     }
 }
@@ -107,7 +107,7 @@ impl GroupDn {
 /// Returns a node's reader DN, `uid=node-<32 hex>,ou=Services,<base>`, or `None` if the base is too long.
 #[must_use]
 pub fn reader_dn(node_id: &NodeId, base: &Dn) -> Option<Dn> {
-    base.below(&format!("uid=node-{node_id},{SERVICES}"))
+    base.child(&format!("uid=node-{node_id},{SERVICES}"))
 }
 
 /// The directory settings in an answer. On the wire they are members of the answer itself, all or none.
@@ -120,7 +120,7 @@ pub struct DirectoryAccess {
     /// `ldapBindDn`: this node's reader.
     pub bind_dn: Dn,
     /// `ldapBindPasswordSealed`: its password, sealed to the node's key.
-    pub bind_password: Sealed,
+    pub bind_password: SealedSecret,
     /// `ownerGroupDn`: who may log in.
     pub owner_group: GroupDn,
 }
@@ -128,7 +128,7 @@ pub struct DirectoryAccess {
 impl DirectoryAccess {
     /// Returns the first member that is invalid for this node, if any.
     #[must_use]
-    pub fn wrong_for(&self, node_id: &NodeId) -> Option<&'static str> {
+    pub fn invalid_field_for(&self, node_id: &NodeId) -> Option<&'static str> {
         if reader_dn(node_id, &self.base_dn).as_ref() != Some(&self.bind_dn) {
             return Some("ldapBindDn");
         }
@@ -225,7 +225,7 @@ mod tests {
 
     // spec: DR-4
     #[test]
-    fn a_reader_is_this_nodes_own() {
+    fn reader_dn_contains_the_node_id() {
         let node = TestNode::new(7);
         let base: Dn = "dc=lucia,dc=home,dc=arpa".parse().unwrap();
         let dn = reader_dn(&node.node_id, &base).unwrap();

@@ -1,17 +1,17 @@
 //! The files of the enrollment queue: the controller's requests and the worker's answers.
 //!
-//! A file carries no authority. [`agrees`] checks a request against the journal, and the worker also checks it against
+//! A file carries no authority. [`check_against_journal`] checks a request against the journal, and the worker also checks it against
 //! its own ledger.
 
-mod agree;
 mod identity;
+mod journal_check;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-pub use agree::{Disagreement, agrees};
 pub use identity::{IdentityRecord, Lineage};
+pub use journal_check::{JournalMismatch, check_against_journal};
 
 use crate::base::bounded::{OutOfBounds, PemText, Text, Version};
 use crate::base::digest::Digest;

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::base::limits::FEATURES_MAX;
-use crate::base::names::is_word;
+use crate::base::names::is_identifier;
 use crate::checked_text;
 
 checked_text! {
     /// The name of an agent feature; newer agents may add names.
     FeatureName, BadFeatureName, "a feature name: a-z first, then up to 31 of a-z, 0-9 and -",
-    |text| is_word(text, 32, "", "-")
+    |text| is_identifier(text, 32, "", "-")
 }
 
 /// The features of one agent, at most 64; names that this version does not know are kept.
@@ -59,7 +59,7 @@ mod tests {
 
     // spec: HB-3
     #[test]
-    fn unknown_features_are_kept_and_the_list_is_bounded() {
+    fn unknown_features_are_preserved_and_list_is_bounded() {
         let read = |names: Vec<&str>| {
             Features::try_from(names.iter().map(|n| n.parse::<FeatureName>().unwrap()).collect::<Vec<_>>())
         };

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{NodeId, RequestId, TaskId};
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
-use crate::node::phase::DevicePhase;
+use crate::node::phase::MachinePhase;
 use crate::pki::key::VerificationCode;
 
 /// Answer to a discovery.
@@ -13,7 +13,8 @@ use crate::pki::key::VerificationCode;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Discovered {
     /// The machine.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// The code that people compare.
     pub verification_code: VerificationCode,
     /// The deadline for approval.
@@ -24,11 +25,12 @@ pub struct Discovered {
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct DeviceState {
+pub struct MachineState {
     /// The machine.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// Its phase.
-    pub phase: DevicePhase,
+    pub phase: MachinePhase,
     /// The code that people compare.
     pub verification_code: VerificationCode,
     /// Increases with every inventory change other than addresses.
@@ -49,7 +51,8 @@ pub struct DeviceState {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Installation {
     /// The machine.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// The inventory that was approved.
     pub inventory_revision: u32,
     /// The approved installation.
@@ -72,7 +75,8 @@ pub struct Grant {
     /// The approved installation.
     pub task_id: TaskId,
     /// The machine.
-    pub device_id: NodeId,
+    #[serde(rename = "deviceId")]
+    pub machine_id: NodeId,
     /// The request it answers.
     pub request_id: RequestId,
     /// The approved name.

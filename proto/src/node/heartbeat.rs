@@ -303,10 +303,10 @@ impl TryFrom<HeartbeatFields> for Heartbeat {
             (None, Some(_)) => ensure(false, "storageTotalBytes", "total and available must be given together")?,
             (Some(_), None) => ensure(false, "storageAvailableBytes", "total and available must be given together")?,
         }
-        ensure(percent(fields.cpu_percent), "cpuPercent", "0 to 100")?;
-        ensure(percent(fields.gpu_percent), "gpuPercent", "0 to 100")?;
-        ensure(celsius(fields.cpu_temperature_celsius), "cpuTemperatureCelsius", "between -40 and 150")?;
-        ensure(celsius(fields.gpu_temperature_celsius), "gpuTemperatureCelsius", "between -40 and 150")?;
+        ensure(is_valid_percent(fields.cpu_percent), "cpuPercent", "0 to 100")?;
+        ensure(is_valid_percent(fields.gpu_percent), "gpuPercent", "0 to 100")?;
+        ensure(is_valid_celsius(fields.cpu_temperature_celsius), "cpuTemperatureCelsius", "between -40 and 150")?;
+        ensure(is_valid_celsius(fields.gpu_temperature_celsius), "gpuTemperatureCelsius", "between -40 and 150")?;
         let former = &fields.former_starts;
         ensure(former.len() <= FORMER_STARTS_MAX, "formerStarts", "at most 8")?;
         let once = |at: usize, id: &StartId| former.iter().skip(at + 1).all(|other| other != id);
@@ -333,7 +333,7 @@ impl TryFrom<HeartbeatFields> for Heartbeat {
             let outcomes = &orders.outcomes;
             ensure(outcomes.len() <= OUTCOMES_MAX, "orders.outcomes", "at most 8")?;
             let once =
-                |at: usize, one: &NodeOutcome| outcomes.iter().skip(at + 1).all(|other| other.intent != one.intent);
+                |at: usize, one: &NodeOutcome| outcomes.iter().skip(at + 1).all(|other| other.order_id != one.order_id);
             ensure(
                 outcomes.iter().enumerate().all(|(at, one)| once(at, one)),
                 "orders.outcomes",
@@ -352,11 +352,11 @@ impl TryFrom<HeartbeatFields> for Heartbeat {
 }
 
 /// Returns whether the value is absent or in bounds. NaN is out of bounds.
-fn percent(value: Option<f64>) -> bool {
+fn is_valid_percent(value: Option<f64>) -> bool {
     value.is_none_or(|value| (0.0..=100.0).contains(&value))
 }
 
-fn celsius(value: Option<f64>) -> bool {
+fn is_valid_celsius(value: Option<f64>) -> bool {
     value.is_none_or(|value| value > -40.0 && value < 150.0)
 }
 

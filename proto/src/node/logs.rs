@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::bytes::Base64;
 use crate::base::names::{ContainerName, UnitName};
-use crate::base::text::shown_bytes;
+use crate::base::text::escape_bytes;
 use crate::base::time::UnixTime;
 use crate::checked_text;
 
@@ -129,7 +129,7 @@ impl LogPage {
         let line = |line: &[u8]| {
             let mut parts = line.splitn(2, |byte| *byte == b' ');
             at = str::from_utf8(parts.next()?).ok()?.parse().map_or(at, UnixTime::from_secs);
-            Some(LogLine { at, text: shown_bytes(parts.next()?) })
+            Some(LogLine { at, text: escape_bytes(parts.next()?) })
         };
         self.text.split(|byte| *byte == b'\n').filter_map(line).take(LOG_LINES_MAX).collect()
     }

@@ -2,7 +2,6 @@
 
 pub mod agent;
 pub mod answer;
-pub mod asks;
 pub mod challenge;
 pub mod directory;
 pub mod enrollment;
@@ -10,13 +9,14 @@ pub mod feature;
 pub mod first_contact;
 pub mod heartbeat;
 pub mod inventory;
+pub mod liveness;
 pub mod logs;
 pub mod output;
 pub mod phase;
+pub mod queries;
 pub mod report;
 pub mod requests;
 pub mod results;
 pub mod services;
-pub mod state;
 pub mod updates;
 pub mod usage;

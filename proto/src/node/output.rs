@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bytes::Base64;
 use crate::base::limits::OUTPUT_PART_MAX;
-use crate::base::text::{counted, shown_bytes};
+use crate::base::text::{escape_bytes, pluralize};
 
 /// Standard output and standard error of a job, in the order they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl JobOutput {
 
     /// Returns a copy with all bytes counted as omitted.
     #[must_use]
-    pub fn dropped(&self) -> Self {
+    pub fn without_content(&self) -> Self {
         Self { omitted_bytes: self.total_bytes(), ..Self::default() }
     }
 
@@ -38,7 +38,7 @@ impl JobOutput {
         let mut bytes = self.head.to_vec();
         if self.omitted_bytes > 0 {
             bytes.extend(self.head.last().filter(|last| **last != b'\n').map(|_| b'\n'));
-            bytes.extend(format!("[{} left out]\n", counted(self.omitted_bytes, "byte")).bytes());
+            bytes.extend(format!("[{} left out]\n", pluralize(self.omitted_bytes, "byte")).bytes());
         }
         bytes.extend(self.tail.iter());
         bytes
@@ -46,15 +46,15 @@ impl JobOutput {
 
     /// [`JobOutput::raw`] as text that is safe to show.
     #[must_use]
-    pub fn shown(&self) -> String {
-        shown_bytes(&self.raw())
+    pub fn escaped(&self) -> String {
+        escape_bytes(&self.raw())
     }
 }
 
 /// Collects a [`JobOutput`] in bounded memory.
 #[derive(Debug, Default)]
 pub struct OutputBuffer {
-    kept: Vec<u8>,
+    retained: Vec<u8>,
     total: u64,
 }
 
@@ -62,17 +62,17 @@ impl OutputBuffer {
     /// Adds what the job printed next.
     pub fn push(&mut self, bytes: &[u8]) {
         self.total += bytes.len() as u64;
-        self.kept.extend_from_slice(bytes);
-        if self.kept.len() > 2 * OUTPUT_PART_MAX {
-            self.kept.drain(OUTPUT_PART_MAX..self.kept.len() - OUTPUT_PART_MAX);
+        self.retained.extend_from_slice(bytes);
+        if self.retained.len() > 2 * OUTPUT_PART_MAX {
+            self.retained.drain(OUTPUT_PART_MAX..self.retained.len() - OUTPUT_PART_MAX);
         }
     }
 
     /// The output so far.
     #[must_use]
     pub fn output(&self) -> JobOutput {
-        let (mut head, mut tail) = self.kept.split_at(self.kept.len().min(OUTPUT_PART_MAX));
-        if self.total > self.kept.len() as u64 {
+        let (mut head, mut tail) = self.retained.split_at(self.retained.len().min(OUTPUT_PART_MAX));
+        if self.total > self.retained.len() as u64 {
             let unfinished = head.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
             let continuing = tail.iter().take(3).take_while(|byte| *byte & 0xc0 == 0x80).count();
             (head, tail) = (head.split_at(head.len() - unfinished).0, tail.split_at(continuing).1);
@@ -94,7 +94,7 @@ mod tests {
 
     // spec: JB-1
     #[test]
-    fn output_keeps_its_start_and_end_and_is_cut_between_characters() {
+    fn output_keeps_head_and_tail_at_character_boundaries() {
         // Text, bytes of head, omitted, bytes of tail.
         for (text, expected) in [
             (String::new(), (0, 0, 0)),
@@ -105,11 +105,11 @@ mod tests {
             (format!("a{}z", "😀".repeat(20_000)), (16_381, 47_240, 16_381)),
         ] {
             for chunk in [7, 65_536] {
-                let kept = output(text.as_bytes(), chunk);
-                assert_eq!((kept.head.len(), kept.omitted_bytes, kept.tail.len()), expected);
-                assert!(text.as_bytes().starts_with(&kept.head) && text.as_bytes().ends_with(&kept.tail));
-                assert_eq!(String::from_utf8(kept.raw()).unwrap().contains(" left out]\n"), expected.1 > 0);
-                assert_eq!(kept.dropped().omitted_bytes, text.len() as u64);
+                let captured = output(text.as_bytes(), chunk);
+                assert_eq!((captured.head.len(), captured.omitted_bytes, captured.tail.len()), expected);
+                assert!(text.as_bytes().starts_with(&captured.head) && text.as_bytes().ends_with(&captured.tail));
+                assert_eq!(String::from_utf8(captured.raw()).unwrap().contains(" left out]\n"), expected.1 > 0);
+                assert_eq!(captured.without_content().omitted_bytes, text.len() as u64);
             }
         }
     }
@@ -121,6 +121,6 @@ mod tests {
         let text = crate::base::json::to_string(&output(bytes, 3)).unwrap();
         let read: JobOutput = crate::base::json::from_str(&text, 1024, 2).unwrap();
         assert_eq!(read.raw(), bytes);
-        assert_eq!(read.shown(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
+        assert_eq!(read.escaped(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
     }
 }

@@ -11,8 +11,8 @@ use crate::base::names::DiskId;
 
 /// The phase of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-pub enum DevicePhase {
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "DevicePhase"))]
+pub enum MachinePhase {
     /// Discovered and awaiting a decision.
     Discovered,
     /// An owner or operator approved an installation; the installer may ask for a grant.
@@ -41,7 +41,7 @@ pub enum TaskKind {
 impl TaskKind {
     /// The kind of an approval with this disk.
     #[must_use]
-    pub const fn of(disk: Option<&DiskId>) -> Self {
+    pub const fn from_disk(disk: Option<&DiskId>) -> Self {
         if disk.is_some() { Self::Install } else { Self::Join }
     }
 }
@@ -68,7 +68,7 @@ pub enum TaskPhase {
 
 /// An event that affects a machine and its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
-pub enum DeviceEvent {
+pub enum MachineEvent {
     /// The machine started a new discovery session after its old one expired.
     Rediscovered,
     /// The machine reported different hardware before any grant.
@@ -100,14 +100,14 @@ pub enum DeviceEvent {
 /// The event is not allowed in this phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{event:?} is not allowed in phase {phase:?}")]
-pub struct NotAllowed<P: std::fmt::Debug> {
+pub struct InvalidTransition<P: std::fmt::Debug> {
     /// The current phase.
     pub phase: P,
     /// The event that was refused.
-    pub event: DeviceEvent,
+    pub event: MachineEvent,
 }
 
-impl DevicePhase {
+impl MachinePhase {
     /// Every phase.
     pub const ALL: [Self; 7] = [
         Self::Discovered,
@@ -126,8 +126,8 @@ impl DevicePhase {
     ///
     /// # Errors
     /// If the event is not allowed in this phase.
-    pub const fn on(self, event: DeviceEvent) -> Result<Self, NotAllowed<Self>> {
-        use DeviceEvent as E;
+    pub const fn transition(self, event: MachineEvent) -> Result<Self, InvalidTransition<Self>> {
+        use MachineEvent as E;
         Ok(match (self, event) {
             (Self::Discovered | Self::Failed, E::Rediscovered) => Self::Discovered,
             (Self::Rejected, E::Rediscovered) => Self::Rejected,
@@ -150,13 +150,13 @@ impl DevicePhase {
                 E::ReportedFailed,
             ) => Self::Failed,
             (Self::AwaitingEnrollment | Self::Managed, E::HeartbeatVerified) => Self::Managed,
-            (phase, event) => return Err(NotAllowed { phase, event }),
+            (phase, event) => return Err(InvalidTransition { phase, event }),
         })
     }
 
     /// Returns whether a machine in this phase can have `task` as its current task.
     #[must_use]
-    pub const fn agrees_with(self, task: TaskPhase) -> bool {
+    pub const fn is_consistent_with(self, task: TaskPhase) -> bool {
         matches!(
             (self, task),
             (Self::Approved, TaskPhase::Approved | TaskPhase::GrantIssued)
@@ -179,8 +179,8 @@ impl TaskPhase {
     ///
     /// # Errors
     /// If the event is not allowed in this phase. An ended task never changes phase again.
-    pub const fn on(self, event: DeviceEvent) -> Result<Self, NotAllowed<Self>> {
-        use DeviceEvent as E;
+    pub const fn transition(self, event: MachineEvent) -> Result<Self, InvalidTransition<Self>> {
+        use MachineEvent as E;
         Ok(match (self, event) {
             (Self::Approved, E::InventoryChanged | E::AuthorityExpired) => Self::Invalidated,
             (Self::Approved, E::GrantIssued) => Self::GrantIssued,
@@ -195,7 +195,7 @@ impl TaskPhase {
                 E::ReportedFailed,
             ) => Self::Failed,
             (Self::AwaitingEnrollment | Self::Managed, E::HeartbeatVerified) => Self::Managed,
-            (phase, event) => return Err(NotAllowed { phase, event }),
+            (phase, event) => return Err(InvalidTransition { phase, event }),
         })
     }
 
@@ -223,57 +223,57 @@ mod tests {
     use super::*;
 
     /// The machine transition table as documented, one line per event: `from>to`.
-    const DEVICE: [(DeviceEvent, &str); 13] = [
-        (DeviceEvent::Rediscovered, "Discovered>Discovered Failed>Discovered Rejected>Rejected"),
-        (DeviceEvent::InventoryChanged, "Discovered>Discovered Approved>Discovered Failed>Failed Rejected>Rejected"),
-        (DeviceEvent::InventoryChangedAfterGrant, "Approved>Failed Installing>Failed AwaitingEnrollment>Failed"),
-        (DeviceEvent::OwnerApproved, "Discovered>Approved"),
-        (DeviceEvent::OwnerRejected, "Discovered>Rejected"),
-        (DeviceEvent::OwnerRestored, "Rejected>Discovered"),
-        (DeviceEvent::GrantIssued, "Approved>Approved"),
-        (DeviceEvent::AuthorityExpired, "Approved>Discovered"),
-        (DeviceEvent::ProgressExpired, "Approved>Failed Installing>Failed AwaitingEnrollment>Failed"),
-        (DeviceEvent::ReportedInstalling, "Approved>Installing Installing>Installing"),
+    const MACHINE: [(MachineEvent, &str); 13] = [
+        (MachineEvent::Rediscovered, "Discovered>Discovered Failed>Discovered Rejected>Rejected"),
+        (MachineEvent::InventoryChanged, "Discovered>Discovered Approved>Discovered Failed>Failed Rejected>Rejected"),
+        (MachineEvent::InventoryChangedAfterGrant, "Approved>Failed Installing>Failed AwaitingEnrollment>Failed"),
+        (MachineEvent::OwnerApproved, "Discovered>Approved"),
+        (MachineEvent::OwnerRejected, "Discovered>Rejected"),
+        (MachineEvent::OwnerRestored, "Rejected>Discovered"),
+        (MachineEvent::GrantIssued, "Approved>Approved"),
+        (MachineEvent::AuthorityExpired, "Approved>Discovered"),
+        (MachineEvent::ProgressExpired, "Approved>Failed Installing>Failed AwaitingEnrollment>Failed"),
+        (MachineEvent::ReportedInstalling, "Approved>Installing Installing>Installing"),
         (
-            DeviceEvent::ReportedAwaitingEnrollment,
+            MachineEvent::ReportedAwaitingEnrollment,
             "Installing>AwaitingEnrollment AwaitingEnrollment>AwaitingEnrollment",
         ),
         (
-            DeviceEvent::ReportedFailed,
+            MachineEvent::ReportedFailed,
             "Discovered>Failed Approved>Failed Installing>Failed AwaitingEnrollment>Failed Failed>Failed",
         ),
-        (DeviceEvent::HeartbeatVerified, "AwaitingEnrollment>Managed Managed>Managed"),
+        (MachineEvent::HeartbeatVerified, "AwaitingEnrollment>Managed Managed>Managed"),
     ];
 
-    const TASK: [(DeviceEvent, &str); 13] = [
-        (DeviceEvent::Rediscovered, ""),
-        (DeviceEvent::InventoryChanged, "Approved>Invalidated"),
-        (DeviceEvent::InventoryChangedAfterGrant, "GrantIssued>Failed Installing>Failed AwaitingEnrollment>Failed"),
-        (DeviceEvent::OwnerApproved, ""),
-        (DeviceEvent::OwnerRejected, ""),
-        (DeviceEvent::OwnerRestored, ""),
-        (DeviceEvent::GrantIssued, "Approved>GrantIssued"),
-        (DeviceEvent::AuthorityExpired, "Approved>Invalidated"),
-        (DeviceEvent::ProgressExpired, "GrantIssued>Failed Installing>Failed AwaitingEnrollment>Failed"),
-        (DeviceEvent::ReportedInstalling, "GrantIssued>Installing Installing>Installing"),
+    const TASK: [(MachineEvent, &str); 13] = [
+        (MachineEvent::Rediscovered, ""),
+        (MachineEvent::InventoryChanged, "Approved>Invalidated"),
+        (MachineEvent::InventoryChangedAfterGrant, "GrantIssued>Failed Installing>Failed AwaitingEnrollment>Failed"),
+        (MachineEvent::OwnerApproved, ""),
+        (MachineEvent::OwnerRejected, ""),
+        (MachineEvent::OwnerRestored, ""),
+        (MachineEvent::GrantIssued, "Approved>GrantIssued"),
+        (MachineEvent::AuthorityExpired, "Approved>Invalidated"),
+        (MachineEvent::ProgressExpired, "GrantIssued>Failed Installing>Failed AwaitingEnrollment>Failed"),
+        (MachineEvent::ReportedInstalling, "GrantIssued>Installing Installing>Installing"),
         (
-            DeviceEvent::ReportedAwaitingEnrollment,
+            MachineEvent::ReportedAwaitingEnrollment,
             "Installing>AwaitingEnrollment AwaitingEnrollment>AwaitingEnrollment",
         ),
         (
-            DeviceEvent::ReportedFailed,
+            MachineEvent::ReportedFailed,
             "Approved>Failed GrantIssued>Failed Installing>Failed AwaitingEnrollment>Failed Failed>Failed",
         ),
-        (DeviceEvent::HeartbeatVerified, "AwaitingEnrollment>Managed Managed>Managed"),
+        (MachineEvent::HeartbeatVerified, "AwaitingEnrollment>Managed Managed>Managed"),
     ];
 
     #[track_caller]
-    fn walk<P: Copy + PartialEq + std::fmt::Debug>(
+    fn assert_transitions<P: Copy + PartialEq + std::fmt::Debug>(
         phases: &[P],
-        table: &[(DeviceEvent, &str)],
-        on: fn(P, DeviceEvent) -> Result<P, NotAllowed<P>>,
+        table: &[(MachineEvent, &str)],
+        on: fn(P, MachineEvent) -> Result<P, InvalidTransition<P>>,
     ) {
-        assert_eq!(table.iter().map(|row| row.0).collect::<Vec<_>>(), DeviceEvent::VARIANTS);
+        assert_eq!(table.iter().map(|row| row.0).collect::<Vec<_>>(), MachineEvent::VARIANTS);
         for (event, moves) in table {
             for phase in phases {
                 let got = on(*phase, *event);
@@ -282,7 +282,7 @@ mod tests {
                     Some((_, to)) => {
                         assert_eq!(got.map(|p| format!("{p:?}")), Ok(to.to_owned()), "{phase:?} {event:?}")
                     }
-                    None => assert_eq!(got, Err(NotAllowed { phase: *phase, event: *event })),
+                    None => assert_eq!(got, Err(InvalidTransition { phase: *phase, event: *event })),
                 }
             }
         }
@@ -290,28 +290,28 @@ mod tests {
 
     // spec: ST-1
     #[test]
-    fn every_pair_of_device_phase_and_event_is_decided() {
-        walk(&DevicePhase::ALL, &DEVICE, DevicePhase::on);
+    fn machine_transitions_match_the_table() {
+        assert_transitions(&MachinePhase::ALL, &MACHINE, MachinePhase::transition);
     }
 
     // spec: ST-2
     #[test]
-    fn every_pair_of_task_phase_and_event_is_decided() {
-        walk(TaskPhase::VARIANTS, &TASK, TaskPhase::on);
+    fn task_transitions_match_the_table() {
+        assert_transitions(TaskPhase::VARIANTS, &TASK, TaskPhase::transition);
     }
 
     // spec: ST-3
     #[test]
     fn only_a_verified_heartbeat_leads_to_managed() {
-        for &event in DeviceEvent::VARIANTS {
-            for phase in DevicePhase::ALL {
-                if phase.on(event) == Ok(DevicePhase::Managed) {
-                    assert_eq!(event, DeviceEvent::HeartbeatVerified);
+        for &event in MachineEvent::VARIANTS {
+            for phase in MachinePhase::ALL {
+                if phase.transition(event) == Ok(MachinePhase::Managed) {
+                    assert_eq!(event, MachineEvent::HeartbeatVerified);
                 }
             }
             for &phase in TaskPhase::VARIANTS {
-                if phase.on(event) == Ok(TaskPhase::Managed) {
-                    assert_eq!(event, DeviceEvent::HeartbeatVerified);
+                if phase.transition(event) == Ok(TaskPhase::Managed) {
+                    assert_eq!(event, MachineEvent::HeartbeatVerified);
                 }
             }
         }
@@ -319,15 +319,15 @@ mod tests {
 
     // spec: ST-4
     #[test]
-    fn device_and_task_never_drift_apart() {
-        for device in DevicePhase::ALL {
-            for task in TaskPhase::VARIANTS.iter().copied().filter(|task| device.agrees_with(*task)) {
-                for &event in DeviceEvent::VARIANTS {
-                    let (Ok(device), Ok(task)) = (device.on(event), task.on(event)) else { continue };
+    fn machine_and_task_phases_stay_consistent() {
+        for machine in MachinePhase::ALL {
+            for task in TaskPhase::VARIANTS.iter().copied().filter(|task| machine.is_consistent_with(*task)) {
+                for &event in MachineEvent::VARIANTS {
+                    let (Ok(machine), Ok(task)) = (machine.transition(event), task.transition(event)) else { continue };
                     // The two phases stay consistent, or the task ends and the machine drops it.
                     assert!(
-                        device.agrees_with(task) || (task.is_ended() && !device.needs_task()),
-                        "{event:?} leads to {device:?} with {task:?}"
+                        machine.is_consistent_with(task) || (task.is_ended() && !machine.needs_task()),
+                        "{event:?} leads to {machine:?} with {task:?}"
                     );
                 }
             }

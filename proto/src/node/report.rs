@@ -17,8 +17,8 @@ use crate::base::json::{self, JsonError};
 use crate::base::limits::{DISCOVER_REPORT_MAX, JSON_DEPTH_MAX, PROOF_HEADER_MAX, REPORT_MAX, REPORT_MIN};
 use crate::base::names::DiskId;
 use crate::node::challenge::{ChallengeId, Nonce, signed_text};
-use crate::node::phase::DevicePhase;
-use crate::pki::key::{KeyError, NodeKey, NodePublicKey, Signature};
+use crate::node::phase::MachinePhase;
+use crate::pki::key::{KeyError, NodePublicKey, PrivateKey, Signature};
 
 /// What a report is for. It is signed and compared with the receiving endpoint, so a signature is only valid for one
 /// purpose. A closed list.
@@ -28,7 +28,8 @@ pub enum Purpose {
     /// First contact: key and inventory.
     Discover,
     /// The machine asks for its state.
-    DeviceState,
+    #[serde(rename = "device-state")]
+    MachineState,
     /// The machine asks what it may install.
     Installation,
     /// The machine asks for the one-time permission to install.
@@ -116,7 +117,7 @@ impl Proof {
     pub fn sign<T: Report>(
         report: &T,
         challenge: &crate::node::challenge::Challenge,
-        key: &NodeKey,
+        key: &PrivateKey,
     ) -> Result<Self, ProofError> {
         let report_json = json::to_string(report).map_err(ProofError::Report)?;
         check_size(report_json.len(), T::MAX)?;
@@ -208,7 +209,7 @@ pub struct DiscoverCall {
 /// Body of a machine's call: only the proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct DeviceCall {
+pub struct MachineCall {
     /// The signed report.
     pub proof: Proof,
 }
@@ -277,7 +278,7 @@ impl HeaderProof {
 /// A report with only a sender and a purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Question {
+pub struct BareReport {
     /// The sender.
     pub node_id: NodeId,
     /// `device-state`, `installation` or `leave`.
@@ -310,7 +311,7 @@ pub struct Progress {
     /// `progress`.
     pub purpose: Purpose,
     /// `Installing`, `AwaitingEnrollment` or `Failed`; every other phase is refused.
-    pub phase: DevicePhase,
+    pub phase: MachinePhase,
     /// A human-readable message of at most 512 printable characters.
     pub message: String,
 }
@@ -380,7 +381,7 @@ macro_rules! report {
     };
 }
 
-report!(Question, &[Purpose::DeviceState, Purpose::Installation, Purpose::Leave], REPORT_MAX);
+report!(BareReport, &[Purpose::MachineState, Purpose::Installation, Purpose::Leave], REPORT_MAX);
 report!(GrantRequest, &[Purpose::Grant], REPORT_MAX);
 report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);

@@ -5,11 +5,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::asks::Ask;
+use super::queries::Query;
 use super::report::{Purpose, Report};
 use crate::base::bounded::List;
 use crate::base::ids::{NodeId, StartId};
-use crate::base::limits::{ASKS_MAX, JOBS_RUNNING_MAX};
+use crate::base::limits::{JOBS_RUNNING_MAX, QUERIES_MAX};
 use crate::orders::OrderId;
 
 /// The feature of an agent that makes this call. A controller that supports it adds a member with this name to the
@@ -47,5 +47,5 @@ pub struct RequestsReply {
     /// Send a heartbeat now.
     pub wake: bool,
     /// Reads to answer in a `results` call.
-    pub asks: List<Ask, ASKS_MAX>,
+    pub asks: List<Query, QUERIES_MAX>,
 }

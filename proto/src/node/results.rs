@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::asks::AskAnswer;
 use super::heartbeat::Message;
 use super::output::JobOutput;
+use super::queries::QueryAnswer;
 use super::updates::UpdatesResult;
 use crate::base::bounded::List;
 use crate::base::ids::StartId;
-use crate::base::limits::{ASKS_MAX, JOBS_RUNNING_MAX, RESULTS_PER_CALL_MAX};
+use crate::base::limits::{JOBS_RUNNING_MAX, QUERIES_MAX, RESULTS_PER_CALL_MAX};
 use crate::base::time::UnixTime;
 use crate::orders::OrderId;
 
@@ -25,7 +25,7 @@ pub struct ResultsBody {
     /// Jobs that have ended. Each is repeated until it is acknowledged.
     pub results: List<JobResult, RESULTS_PER_CALL_MAX>,
     /// Answers to asks.
-    pub answers: List<AskAnswer, ASKS_MAX>,
+    pub answers: List<QueryAnswer, QUERIES_MAX>,
 }
 
 /// The result of one order on one node.

@@ -10,7 +10,7 @@ use crate::base::time::UnixTime;
 pub const LISTED_MAX: usize = 160;
 
 /// A state, as systemd or Docker names it.
-pub type StateWord = Text<1, 32>;
+pub type StateName = Text<1, 32>;
 
 /// Body of `services`.
 #[serde_with::skip_serializing_none]
@@ -39,9 +39,9 @@ pub struct UnitState {
     /// Its name.
     pub name: Text<1, 255>,
     /// `active`, `inactive`, `failed`, `activating`, ...
-    pub active: StateWord,
+    pub active: StateName,
     /// `running`, `exited`, `dead`, `auto-restart`, ...
-    pub sub: StateWord,
+    pub sub: StateName,
     /// When its state last changed.
     pub since: Option<UnixTime>,
     /// How often systemd has restarted it.
@@ -76,9 +76,9 @@ pub struct ContainerState {
     /// Its image.
     pub image: Text<0, 160>,
     /// `running`, `exited`, `restarting`, ...
-    pub state: StateWord,
+    pub state: StateName,
     /// `healthy`, `unhealthy` or `starting`, if it has a health check.
-    pub health: Option<StateWord>,
+    pub health: Option<StateName>,
     /// How often the engine has restarted it.
     pub restarts: u32,
     /// Its Compose project.

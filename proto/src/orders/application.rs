@@ -7,7 +7,7 @@ use crate::base::limits::APPLICATION_CLOCK;
 use crate::base::time::UnixTime;
 use crate::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
 use crate::orders::roster::VerifiedRoster;
-use crate::pki::key::{Fingerprint, KeyError, NodeKey, NodePublicKey, Signature, Signer};
+use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey, Signature, Signer};
 
 /// First line of the text that an applicant signs.
 const APPLICATION_HEAD: &str = "lucia-owner-application-v2";
@@ -28,7 +28,8 @@ pub struct Application {
     /// SHA-256 of the fleet's root certificate, so that the application cannot be replayed in another fleet.
     pub fleet: Digest,
     /// When it was signed, by the applicant's clock, so that it cannot be replayed much later.
-    pub asked_at: UnixTime,
+    #[serde(rename = "askedAt")]
+    pub signed_at: UnixTime,
     /// P1363 signature (64 bytes in 88 base64 characters) over head, name, fingerprint, fleet and time. It proves that
     /// the applicant has the key. For a passkey, it is made with an owner key of the passkey's owner.
     pub signature: String,
@@ -63,12 +64,12 @@ pub enum ApplicationError {
     OtherFleet(Digest),
     /// It is too old, or the applicant's clock is days off.
     #[error(
-        "it was signed at {asked_at}, days away from {now}; run luciactl login again, and if you just did, correct \
+        "it was signed at {signed_at}, days away from {now}; run luciactl login again, and if you just did, correct \
          that computer's clock"
     )]
-    OtherTime {
+    ClockSkew {
         /// When it claims to have been signed.
-        asked_at: UnixTime,
+        signed_at: UnixTime,
         /// The current time.
         now: UnixTime,
     },
@@ -77,8 +78,8 @@ pub enum ApplicationError {
 impl Application {
     /// Creates an application signed with `key`.
     #[must_use]
-    pub fn sign(name: OwnerName, fleet: Digest, asked_at: UnixTime, key: &NodeKey) -> Self {
-        let Ok(application) = Self::try_sign(name, fleet, asked_at, key);
+    pub fn sign(name: OwnerName, fleet: Digest, signed_at: UnixTime, key: &PrivateKey) -> Self {
+        let Ok(application) = Self::try_sign(name, fleet, signed_at, key);
         application
     }
 
@@ -86,10 +87,10 @@ impl Application {
     ///
     /// # Errors
     /// Any error from the signer.
-    pub fn try_sign<S: Signer>(name: OwnerName, fleet: Digest, asked_at: UnixTime, key: &S) -> Result<Self, S::Error> {
+    pub fn try_sign<S: Signer>(name: OwnerName, fleet: Digest, signed_at: UnixTime, key: &S) -> Result<Self, S::Error> {
         let public_key_pem = key.public().to_pem();
-        let unsigned = Self { name, public_key_pem, fleet, asked_at, signature: String::new(), passkey: None };
-        let signature = key.try_sign(&unsigned.text(&key.public().fingerprint()))?.to_text();
+        let unsigned = Self { name, public_key_pem, fleet, signed_at, signature: String::new(), passkey: None };
+        let signature = key.try_sign(&unsigned.signed_text(&key.public().fingerprint()))?.to_text();
         Ok(Self { signature, ..unsigned })
     }
 
@@ -99,7 +100,7 @@ impl Application {
         owner: (OwnerId, OwnerName),
         fleet_and_time: (Digest, UnixTime),
         passkey: (&NodePublicKey, CredentialId),
-        key: &NodeKey,
+        key: &PrivateKey,
     ) -> Self {
         let Ok(application) = Self::try_confirm(owner, fleet_and_time, passkey, key);
         application
@@ -111,13 +112,13 @@ impl Application {
     /// Any error from the signer.
     pub fn try_confirm<S: Signer>(
         (owner, name): (OwnerId, OwnerName),
-        (fleet, asked_at): (Digest, UnixTime),
+        (fleet, signed_at): (Digest, UnixTime),
         (passkey, credential_id): (&NodePublicKey, CredentialId),
         key: &S,
     ) -> Result<Self, S::Error> {
         let public_key_pem = passkey.to_pem();
         let part = OrdersPasskey { owner, confirmed_by: key.public().fingerprint(), credential_id };
-        let unsigned = Self { name, public_key_pem, fleet, asked_at, signature: String::new(), passkey: None };
+        let unsigned = Self { name, public_key_pem, fleet, signed_at, signature: String::new(), passkey: None };
         let signature = key.try_sign(&unsigned.passkey_text(&part, &passkey.fingerprint()))?.to_text();
         Ok(Self { signature, passkey: Some(part), ..unsigned })
     }
@@ -159,7 +160,7 @@ impl Application {
             return Err(KeyError::Mismatch);
         }
         let signature = Signature::from_text(&self.signature)?;
-        key.verify(&self.text(&key.fingerprint()), &signature)?;
+        key.verify(&self.signed_text(&key.fingerprint()), &signature)?;
         Ok(key)
     }
 
@@ -167,19 +168,19 @@ impl Application {
     ///
     /// # Errors
     /// The check that failed.
-    pub fn is_for(&self, fleet: &Digest, now: UnixTime) -> Result<(), ApplicationError> {
+    pub fn check_fleet_and_age(&self, fleet: &Digest, now: UnixTime) -> Result<(), ApplicationError> {
         if self.fleet != *fleet {
             return Err(ApplicationError::OtherFleet(self.fleet));
         }
-        if self.asked_at < now.minus(APPLICATION_CLOCK) || self.asked_at > now.plus(APPLICATION_CLOCK) {
-            return Err(ApplicationError::OtherTime { asked_at: self.asked_at, now });
+        if self.signed_at < now.minus(APPLICATION_CLOCK) || self.signed_at > now.plus(APPLICATION_CLOCK) {
+            return Err(ApplicationError::ClockSkew { signed_at: self.signed_at, now });
         }
         Ok(())
     }
 
     /// Returns whether both applications request the same thing, regardless of when they were signed.
     #[must_use]
-    pub fn asks_as(&self, other: &Self) -> bool {
+    pub fn is_same_request(&self, other: &Self) -> bool {
         (&self.name, &self.public_key_pem, &self.fleet, &self.passkey)
             == (&other.name, &other.public_key_pem, &other.fleet, &other.passkey)
     }
@@ -187,13 +188,13 @@ impl Application {
     /// Returns the text that an owner key signs for a passkey. It binds the owner, the key and the credential.
     fn passkey_text(&self, part: &OrdersPasskey, passkey: &Fingerprint) -> Vec<u8> {
         let id = Digest::of(part.credential_id.as_bytes()).to_string();
-        let (key, fleet, time) = (passkey.to_string(), self.fleet.to_string(), self.asked_at.to_string());
+        let (key, fleet, time) = (passkey.to_string(), self.fleet.to_string(), self.signed_at.to_string());
         let parts = [PASSKEY_HEAD, part.owner.as_str(), self.name.as_str(), &key, &id, &fleet, &time];
         parts.join("\n").into_bytes()
     }
 
-    fn text(&self, key: &Fingerprint) -> Vec<u8> {
-        let (key, fleet, time) = (key.to_string(), self.fleet.to_string(), self.asked_at.to_string());
+    fn signed_text(&self, key: &Fingerprint) -> Vec<u8> {
+        let (key, fleet, time) = (key.to_string(), self.fleet.to_string(), self.signed_at.to_string());
         [APPLICATION_HEAD, self.name.as_str(), &key, &fleet, &time].join("\n").into_bytes()
     }
 }
@@ -209,51 +210,57 @@ mod tests {
 
     // spec: OW-4
     #[test]
-    fn who_asks_to_become_an_owner_has_the_key() {
+    fn applicant_must_prove_key_possession() {
         let (fleet, now) = (Digest::of(b"root"), UnixTime::from_secs(1_795_982_400));
-        let asked = Application::sign("alice".parse().unwrap(), fleet, now, &key(7));
-        assert_eq!(asked.verify().as_ref(), Ok(key(7).public()));
+        let application = Application::sign("alice".parse().unwrap(), fleet, now, &key(7));
+        assert_eq!(application.verify().as_ref(), Ok(key(7).public()));
         let with = |change: &dyn Fn(&mut Application)| {
-            let mut other = asked.clone();
+            let mut other = application.clone();
             change(&mut other);
             other.verify()
         };
-        assert_eq!(with(&|asked| asked.name = "mallory".parse().unwrap()), Err(KeyError::Mismatch));
-        assert_eq!(with(&|asked| asked.public_key_pem = key(8).public().to_pem()), Err(KeyError::Mismatch));
-        assert_eq!(with(&|asked| asked.fleet = Digest::of(b"another root")), Err(KeyError::Mismatch));
-        assert_eq!(with(&|asked| asked.asked_at = now.plus(Duration::from_secs(1))), Err(KeyError::Mismatch));
-        assert_eq!(with(&|asked| asked.signature.push('=')), Err(KeyError::NotSignature));
-        assert!(with(&|asked| asked.public_key_pem.clear()).is_err());
+        assert_eq!(with(&|application| application.name = "mallory".parse().unwrap()), Err(KeyError::Mismatch));
+        assert_eq!(with(&|application| application.public_key_pem = key(8).public().to_pem()), Err(KeyError::Mismatch));
+        assert_eq!(with(&|application| application.fleet = Digest::of(b"another root")), Err(KeyError::Mismatch));
+        assert_eq!(
+            with(&|application| application.signed_at = now.plus(Duration::from_secs(1))),
+            Err(KeyError::Mismatch)
+        );
+        assert_eq!(with(&|application| application.signature.push('=')), Err(KeyError::NotSignature));
+        assert!(with(&|application| application.public_key_pem.clear()).is_err());
     }
 
     // spec: OW-60
     #[test]
-    fn it_is_asked_of_one_fleet_and_for_days_alone() {
+    fn application_is_bound_to_fleet_and_time() {
         let (fleet, now) = (Digest::of(b"root"), UnixTime::from_secs(1_795_982_400));
-        let at = |asked_at| Application::sign("alice".parse().unwrap(), fleet, asked_at, &key(7));
+        let at = |signed_at| Application::sign("alice".parse().unwrap(), fleet, signed_at, &key(7));
         let second = Duration::from_secs(1);
         for good in [now, now.minus(APPLICATION_CLOCK), now.plus(APPLICATION_CLOCK)] {
-            assert_eq!(at(good).is_for(&fleet, now), Ok(()));
+            assert_eq!(at(good).check_fleet_and_age(&fleet, now), Ok(()));
         }
-        for asked_at in [now.minus(APPLICATION_CLOCK + second), now.plus(APPLICATION_CLOCK + second)] {
-            assert_eq!(at(asked_at).is_for(&fleet, now), Err(ApplicationError::OtherTime { asked_at, now }));
+        for signed_at in [now.minus(APPLICATION_CLOCK + second), now.plus(APPLICATION_CLOCK + second)] {
+            assert_eq!(
+                at(signed_at).check_fleet_and_age(&fleet, now),
+                Err(ApplicationError::ClockSkew { signed_at, now })
+            );
         }
         let other = Digest::of(b"another root");
-        assert_eq!(at(now).is_for(&other, now), Err(ApplicationError::OtherFleet(fleet)));
-        assert!(at(now).asks_as(&at(now.plus(second))));
+        assert_eq!(at(now).check_fleet_and_age(&other, now), Err(ApplicationError::OtherFleet(fleet)));
+        assert!(at(now).is_same_request(&at(now.plus(second))));
         let renamed = Application::sign("alicia".parse().unwrap(), fleet, now, &key(7));
-        assert!(!at(now).asks_as(&renamed));
+        assert!(!at(now).is_same_request(&renamed));
     }
 
     // spec: OW-41
     #[test]
-    fn a_passkey_for_orders_is_an_owners_who_confirmed_it_with_an_owner_key() {
+    fn order_passkey_needs_its_owners_confirmation() {
         let world = OrderWorld::new(UnixTime::from_secs(1_795_982_400));
         let (alice, passkey) = (&world.alice, key(77));
         let id = || CredentialId::from_bytes(vec![7; 20]).unwrap();
         let name = |of: &TestOwner| of.name.parse::<OwnerName>().unwrap();
         let now = UnixTime::from_secs(1_795_982_400);
-        let confirm = |of: &TestOwner, fleet: &Digest, by: &NodeKey| {
+        let confirm = |of: &TestOwner, fleet: &Digest, by: &PrivateKey| {
             Application::confirm((of.id.clone(), name(of)), (*fleet, now), (passkey.public(), id()), by)
         };
         let good = confirm(alice, &world.fleet, &alice.key);
@@ -275,12 +282,12 @@ mod tests {
             ("by her other passkey", confirm(alice, &world.fleet, &alice.passkey)),
             ("by itself", confirm(alice, &world.fleet, &passkey)),
             ("another fleet's", confirm(alice, &Digest::ZERO, &alice.key)),
-            ("another name", with(&|asked, _| asked.name = "bob".parse().unwrap())),
+            ("another name", with(&|application, _| application.name = "bob".parse().unwrap())),
             ("another owner", with(&|_, part| part.owner = world.bob.id.clone())),
-            ("another key", with(&|asked, _| asked.public_key_pem = another.public().to_pem())),
+            ("another key", with(&|application, _| application.public_key_pem = another.public().to_pem())),
             ("another id", with(&|_, part| part.credential_id = CredentialId::from_bytes(vec![8]).unwrap())),
-            ("another time", with(&|asked, _| asked.asked_at = now.plus(Duration::from_secs(1)))),
-            ("no signature", with(&|asked, _| asked.signature.clear())),
+            ("another time", with(&|application, _| application.signed_at = now.plus(Duration::from_secs(1)))),
+            ("no signature", with(&|application, _| application.signature.clear())),
         ] {
             assert!(forged.verify_in(Some(&world.roster)).is_err(), "{what}");
         }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::{NodeId, StartId};
 use crate::base::names::Hostname;
-use crate::base::text::{is_printable, shown};
+use crate::base::text::{escape, is_printable};
 use crate::pki::key::Fingerprint;
 
 /// Who executes an order, and therefore checks it.
@@ -65,13 +65,13 @@ pub enum Effect<'a> {
 impl Effect<'_> {
     /// Returns whether the node's identity is removed.
     #[must_use]
-    pub const fn is_an_end(self) -> bool {
+    pub const fn removes_identity(self) -> bool {
         matches!(self, Self::Ends | Self::Wipes)
     }
 
     /// Returns whether it decides about a cloned identity.
     #[must_use]
-    pub const fn is_about_instances(self) -> bool {
+    pub const fn resolves_clone(self) -> bool {
         matches!(self, Self::Keeps(_) | Self::Ends)
     }
 }
@@ -79,7 +79,7 @@ impl Effect<'_> {
 /// The body of a kind of order: strict JSON of one shape, signed by its hash.
 pub trait OrderBody: Serialize + DeserializeOwned {
     /// The kind's name, as signed.
-    const WORD: &'static str;
+    const NAME: &'static str;
     /// Its title in lists.
     const TITLE: &'static str;
     /// Whether it runs once or sets a state.
@@ -91,19 +91,19 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     ///
     /// # Errors
     /// The first member that does not match.
-    fn fits(&self, _nodes: &[NodeId], _subject: Option<&str>) -> Result<(), OutOfBounds> {
+    fn check_head(&self, _nodes: &[NodeId], _subject: Option<&str>) -> Result<(), OutOfBounds> {
         Ok(())
     }
 
     /// Describes everything that is signed in human-readable lines.
-    fn words(&self, lines: &mut Vec<String>);
+    fn describe(&self, lines: &mut Vec<String>);
 
     /// Returns a short summary that distinguishes the order in a list. `before` is the subject's previous order, if
     /// known.
-    fn about(&self, before: Option<&Self>) -> String;
+    fn summary(&self, before: Option<&Self>) -> String;
 
     /// Returns the subject's state before its first order.
-    fn before_the_first(&self) -> Option<Self> {
+    fn initial_state(&self) -> Option<Self> {
         None
     }
 
@@ -123,7 +123,7 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     }
 
     /// Returns whether a label has unprintable characters. Older orders may have them; a new one may not.
-    fn hides_text(&self) -> bool {
+    fn has_unprintable_text(&self) -> bool {
         false
     }
 
@@ -153,12 +153,12 @@ impl OrderSample {
     }
 }
 
-pub(super) fn one_node(nodes: &[NodeId]) -> Result<(), OutOfBounds> {
+pub(super) fn ensure_single_node(nodes: &[NodeId]) -> Result<(), OutOfBounds> {
     ensure(nodes.len() == 1, "nodes", "exactly one")
 }
 
-pub(super) fn one_key(nodes: &[NodeId], fingerprint: &Fingerprint) -> Result<(), OutOfBounds> {
-    one_node(nodes)?;
+pub(super) fn ensure_single_node_key(nodes: &[NodeId], fingerprint: &Fingerprint) -> Result<(), OutOfBounds> {
+    ensure_single_node(nodes)?;
     ensure(nodes.first() == Some(&fingerprint.node_id()), "fingerprint", "must be the key of the named node")
 }
 
@@ -169,14 +169,14 @@ const TAB: &str = "    ";
 /// stand for a tab, and `! ` if characters, including backslashes, are escaped as `\u{..}`. Every line end starts a new
 /// line, so nothing is omitted.
 #[must_use]
-pub fn visible(text: &str) -> Vec<String> {
+pub fn quote_lines(text: &str) -> Vec<String> {
     let line = |line: &str| {
         if is_printable(line) {
             format!("| {line}")
         } else if has_plain_tabs(line) {
             format!(": {}", line.replace('\t', TAB))
         } else {
-            format!("! {}", shown(&line.replace('\\', "\\u{5c}")))
+            format!("! {}", escape(&line.replace('\\', "\\u{5c}")))
         }
     };
     text.split('\n').map(line).collect()
@@ -190,6 +190,6 @@ fn has_plain_tabs(line: &str) -> bool {
 }
 
 /// Formats a reported value, or `unknown`.
-pub(super) fn told<T: std::fmt::Display>(value: Option<&T>) -> String {
+pub(super) fn or_unknown<T: std::fmt::Display>(value: Option<&T>) -> String {
     value.map_or_else(|| "unknown".to_owned(), ToString::to_string)
 }

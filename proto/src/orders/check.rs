@@ -20,7 +20,7 @@ use crate::pki::key::Signature;
 
 /// The executor's state, against which an order is checked.
 #[derive(Clone, Copy, Debug)]
-pub struct Checker<'a> {
+pub struct CheckContext<'a> {
     /// The executor.
     pub actor: Actor,
     /// This machine's policy; the roster's policy also applies.
@@ -46,18 +46,23 @@ impl SignedOrder {
     ///
     /// # Errors
     /// The first check that fails; nothing of a refused order may be used.
-    pub fn check(&self, by: &Checker<'_>) -> Result<VerifiedOrder, OrderRefusal> {
-        let intent = OrderHead::parse(&self.intent_json).map_err(OrderRefusal::Malformed)?;
+    pub fn check(&self, context: &CheckContext<'_>) -> Result<VerifiedOrder, OrderRefusal> {
+        let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
         let signers = self.signers()?;
-        allowed(intent.kind, &signers, by.actor, by.policy.stricter(by.roster.policy(), intent.kind))?;
-        let (body, now) = self.ordered_now(&intent, &signers, by)?;
+        check_policy(
+            head.kind,
+            &signers,
+            context.actor,
+            context.policy.stricter_rule(context.roster.policy(), head.kind),
+        )?;
+        let (body, now) = self.check_issued_for_node(&head, &signers, context)?;
         if let Some(signed) = body.hostname()
-            && signed != by.hostname
+            && signed != context.hostname
         {
-            return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: by.hostname.clone() });
+            return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: context.hostname.clone() });
         }
-        by.memory.judge(self.id(), &intent, now)?;
-        Ok(VerifiedOrder { id: self.id(), intent, body, signers, now })
+        context.memory.check_new(self.id(), &head, now)?;
+        Ok(VerifiedOrder { id: self.id(), head, body, signers, now })
     }
 
     /// Returns the memory with this order recorded as refused, if the refusal must be remembered: an owner issued the
@@ -65,37 +70,37 @@ impl SignedOrder {
     /// memory before reporting the refusal. Unauthorized orders are never recorded, so only an owner can fill the
     /// memory.
     #[must_use]
-    pub fn remember_refused(&self, by: &Checker<'_>, refusal: &OrderRefusal) -> Option<OrderMemory> {
+    pub fn remember_refused(&self, context: &CheckContext<'_>, refusal: &OrderRefusal) -> Option<OrderMemory> {
         let code = Some(refusal.code()).filter(|code| code.is_remembered())?;
-        let intent = OrderHead::parse(&self.intent_json).ok()?;
-        if intent.kind.is_state() {
+        let head = OrderHead::parse(&self.head_json).ok()?;
+        if head.kind.is_state() {
             return None;
         }
         let signers = self.signers().ok()?;
-        let (body, now) = self.ordered_now(&intent, &signers, by).ok()?;
-        let mut memory = by.memory.clone();
-        let order = memory.remember(VerifiedOrder { id: self.id(), intent, body, signers, now }).ok()?;
-        memory.note_refused(self.id(), order.intent(), code);
+        let (body, now) = self.check_issued_for_node(&head, &signers, context).ok()?;
+        let mut memory = context.memory.clone();
+        let order = memory.remember(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
+        memory.note_refused(self.id(), order.head(), code);
         Some(memory)
     }
 
     /// Checks that owners in the roster issued it for this node and this time, ignoring policy and earlier orders.
-    fn ordered_now(
+    fn check_issued_for_node(
         &self,
-        intent: &OrderHead,
+        head: &OrderHead,
         signers: &[OwnerId],
-        by: &Checker<'_>,
+        context: &CheckContext<'_>,
     ) -> Result<(Body, UnixTime), OrderRefusal> {
-        if intent.fleet != *by.fleet {
-            return Err(OrderRefusal::OtherFleet(intent.fleet));
+        if head.fleet != *context.fleet {
+            return Err(OrderRefusal::OtherFleet(head.fleet));
         }
-        if !intent.nodes.contains(by.node) {
-            return Err(OrderRefusal::NotNamed(by.node.clone()));
+        if !head.nodes.contains(context.node) {
+            return Err(OrderRefusal::NotNamed(context.node.clone()));
         }
-        self.ordered(intent, signers, by.roster)?;
-        let now = fresh(by)?;
-        in_time(intent, now)?;
-        Ok((self.body(intent)?, now))
+        self.check_signers(head, signers, context.roster)?;
+        let now = check_freshness(context)?;
+        check_validity_period(head, now)?;
+        Ok((self.verified_body(head)?, now))
     }
 
     /// Checks that as many owners in this roster signed the order as the policies require. This can change between
@@ -110,19 +115,24 @@ impl SignedOrder {
         policy: &OrderPolicy,
         roster: &VerifiedRoster,
     ) -> Result<(), OrderRefusal> {
-        let intent = OrderHead::parse(&self.intent_json).map_err(OrderRefusal::Malformed)?;
+        let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
         let signers = self.signers()?;
-        allowed(intent.kind, &signers, actor, policy.stricter(roster.policy(), intent.kind))?;
-        self.ordered(&intent, &signers, roster)
+        check_policy(head.kind, &signers, actor, policy.stricter_rule(roster.policy(), head.kind))?;
+        self.check_signers(&head, &signers, roster)
     }
 
     /// Checks that the named owner is among the signers, and that each signer is an owner in the roster with a valid
     /// signature.
-    fn ordered(&self, intent: &OrderHead, signers: &[OwnerId], roster: &VerifiedRoster) -> Result<(), OrderRefusal> {
-        if !signers.contains(&intent.owner) {
-            return Err(OrderRefusal::OwnerUnknown(intent.owner.clone()));
+    fn check_signers(
+        &self,
+        head: &OrderHead,
+        signers: &[OwnerId],
+        roster: &VerifiedRoster,
+    ) -> Result<(), OrderRefusal> {
+        if !signers.contains(&head.owner) {
+            return Err(OrderRefusal::OwnerUnknown(head.owner.clone()));
         }
-        self.signatures.iter().try_for_each(|signature| self.check_signature(signature, intent.kind, roster))
+        self.signatures.iter().try_for_each(|signature| self.check_signature(signature, head.kind, roster))
     }
 
     /// Returns the distinct owners that the signatures name; two keys of one owner count once.
@@ -161,30 +171,30 @@ impl SignedOrder {
             SignatureForm::Key(text) => {
                 let key = key(KeyUse::OwnerKey)?;
                 Signature::from_text(text)
-                    .and_then(|signature| key.verify(&signed_text(&self.intent_json), &signature))
+                    .and_then(|signature| key.verify(&signed_text(&self.head_json), &signature))
                     .map_err(|_| OrderRefusal::SignatureInvalid(owner.name.clone()))
             }
             SignatureForm::Passkey(assertion) => {
                 let key = key(KeyUse::OrderPasskey)?;
                 let origin = roster.page_origin(kind).ok_or(OrderRefusal::PageNotAllowed(kind))?;
-                passkey::verify_over(assertion, key, &passkey::challenge(&self.intent_json), origin)
+                passkey::verify_assertion(assertion, key, &passkey::challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })
             }
         }
     }
 
     /// Returns the body if it is the one that was signed.
-    fn body(&self, intent: &OrderHead) -> Result<Body, OrderRefusal> {
-        if intent.body_sha256 != Digest::of(self.body.as_bytes()) {
+    fn verified_body(&self, head: &OrderHead) -> Result<Body, OrderRefusal> {
+        if head.body_sha256 != Digest::of(self.body.as_bytes()) {
             return Err(OrderRefusal::BodyMismatch);
         }
-        let body = Body::parse(intent.kind, &self.body).map_err(OrderRefusal::Malformed)?;
-        intent.fits(&body).map_err(OrderRefusal::DoesNotFit)?;
+        let body = Body::parse(head.kind, &self.body).map_err(OrderRefusal::Malformed)?;
+        head.check_body(&body).map_err(OrderRefusal::HeadMismatch)?;
         Ok(body)
     }
 }
 
-fn allowed(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) -> Result<(), OrderRefusal> {
+fn check_policy(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) -> Result<(), OrderRefusal> {
     if !kind.actors().contains(&actor) {
         return Err(OrderRefusal::KindElsewhere { kind, actor });
     }
@@ -197,22 +207,22 @@ fn allowed(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) -> Re
 
 /// Returns the worker time, at least the memory's floor, if the bundle and roster are as new as the worker reported
 /// with it.
-fn fresh(by: &Checker<'_>) -> Result<UnixTime, OrderRefusal> {
-    let time = by.time.ok_or(OrderRefusal::NoFreshness)?;
-    if by.bundle_version < time.bundle_version() {
-        return Err(OrderRefusal::BundleBehind { held: by.bundle_version, current: time.bundle_version() });
+fn check_freshness(context: &CheckContext<'_>) -> Result<UnixTime, OrderRefusal> {
+    let time = context.time.ok_or(OrderRefusal::NoFreshness)?;
+    if context.bundle_version < time.bundle_version() {
+        return Err(OrderRefusal::BundleBehind { local: context.bundle_version, current: time.bundle_version() });
     }
-    if by.roster.version() < time.roster_version() {
-        return Err(OrderRefusal::RosterBehind { held: by.roster.version(), current: time.roster_version() });
+    if context.roster.version() < time.roster_version() {
+        return Err(OrderRefusal::RosterBehind { local: context.roster.version(), current: time.roster_version() });
     }
-    Ok(time.now().max(by.memory.floor()))
+    Ok(time.now().max(context.memory.floor()))
 }
 
-fn in_time(intent: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
-    if intent.issued_at > now.plus(ORDER_AHEAD) {
-        return Err(OrderRefusal::NotYet { issued_at: intent.issued_at, now });
+fn check_validity_period(head: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
+    if head.issued_at > now.plus(ORDER_AHEAD) {
+        return Err(OrderRefusal::NotYet { issued_at: head.issued_at, now });
     }
-    match intent.terms {
+    match head.terms {
         Terms::Once { not_after, .. } if not_after < now => Err(OrderRefusal::Expired { not_after, now }),
         Terms::Once { .. } | Terms::State { .. } => Ok(()),
     }

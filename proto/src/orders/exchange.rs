@@ -33,7 +33,8 @@ pub struct OrdersReport {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NodeOutcome {
     /// Which order.
-    pub intent: OrderId,
+    #[serde(rename = "intent")]
+    pub order_id: OrderId,
     /// Why it was refused; absent when it was carried out.
     pub refused: Option<OrderCode>,
 }
@@ -50,14 +51,15 @@ pub struct OrdersReply {
     /// The answer to the node's worker time request.
     pub freshness: Option<SignedFreshness>,
     /// The node's next order, sent one at a time until its outcome is reported.
-    pub intent: Option<Box<SignedOrder>>,
+    #[serde(rename = "intent")]
+    pub order: Option<Box<SignedOrder>>,
 }
 
 impl OrdersReply {
     /// Returns whether the reply is empty, in which case the member is omitted.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.bundle.is_none() && self.roster.is_none() && self.freshness.is_none() && self.intent.is_none()
+        self.bundle.is_none() && self.roster.is_none() && self.freshness.is_none() && self.order.is_none()
     }
 }
 
@@ -83,8 +85,8 @@ mod tests {
 
     // spec: HB-7
     #[test]
-    fn outcomes_are_bounded_and_each_intent_is_told_of_once() {
-        let outcome = |text: &str| NodeOutcome { intent: OrderId::of(text), refused: None };
+    fn outcomes_are_bounded_and_unique_per_order() {
+        let outcome = |text: &str| NodeOutcome { order_id: OrderId::from_head_json(text), refused: None };
         let many = |count: usize| (0..count).map(|n| outcome(&n.to_string())).collect::<Vec<_>>();
         let beat = report(many(OUTCOMES_MAX)).unwrap();
         let text = json::to_string(&beat).unwrap();
@@ -96,13 +98,13 @@ mod tests {
 
     // spec: HB-8
     #[test]
-    fn what_a_node_lacks_travels_in_one_reply() {
+    fn everything_a_node_lacks_fits_one_reply() {
         let world = OrderWorld::new(NOW);
         let orders = OrdersReply {
             bundle: Some(world.ca.signed_bundle(1, NOW)),
             roster: Some(world.roster.signed().clone()),
             freshness: None,
-            intent: Some(Box::new(world.order(OrderKind::SshKey))),
+            order: Some(Box::new(world.order(OrderKind::SshKey))),
         };
         assert!(!orders.is_empty() && OrdersReply::default().is_empty());
         let reply = HeartbeatReply {

@@ -13,11 +13,13 @@ use crate::base::bounded::Version;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError, json_file};
-use crate::base::limits::{FRESHNESS_FILE_MAX, FRESHNESS_INTERVAL, FRESHNESS_MAX, FRESHNESS_QUESTION, JSON_DEPTH_MAX};
+use crate::base::limits::{
+    FRESHNESS_FILE_MAX, FRESHNESS_INTERVAL, FRESHNESS_MAX, FRESHNESS_QUERY_LIFETIME, JSON_DEPTH_MAX,
+};
 use crate::base::time::UnixTime;
 use crate::node::challenge::Nonce;
 use crate::pki::bundle::VerifiedBundle;
-use crate::pki::key::NodeKey;
+use crate::pki::key::PrivateKey;
 use crate::pki::signed::{SignedPayload, signed_kind};
 
 /// First line of the signed text.
@@ -72,7 +74,7 @@ pub enum FreshnessError {
     },
     /// No request is pending.
     #[error("the worker time was not requested")]
-    NotAsked,
+    NotRequested,
 }
 
 signed_kind! {
@@ -85,14 +87,14 @@ impl SignedFreshness {
     ///
     /// # Errors
     /// The answer cannot be written as JSON.
-    pub fn sign(answer: &FreshnessAnswer, worker_key: &NodeKey) -> Result<Self, FreshnessError> {
+    pub fn sign(answer: &FreshnessAnswer, worker_key: &PrivateKey) -> Result<Self, FreshnessError> {
         let payload = json::to_string(answer).map_err(FreshnessError::Json)?.into_bytes();
         Ok(Self(SignedPayload::sign(TAG, payload, worker_key)))
     }
 
     /// Returns the payload if a worker in the bundle signed it.
     fn verify(&self, bundle: &VerifiedBundle) -> Result<FreshnessAnswer, FreshnessError> {
-        if !self.0.is_of(TAG, bundle.workers()) {
+        if !self.0.is_signed_by(TAG, bundle.workers()) {
             return Err(FreshnessError::Signature);
         }
         json::from_slice(self.0.payload(), FRESHNESS_FILE_MAX, JSON_DEPTH_MAX).map_err(FreshnessError::Json)
@@ -137,20 +139,20 @@ impl OrderTime {
 /// relies on resets at each boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Freshness {
-    asked: Option<Question>,
-    held: Option<HeldAnswer>,
+    pending: Option<PendingRequest>,
+    answer: Option<AcceptedTime>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Question {
+struct PendingRequest {
     nonce: Nonce,
     at: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct HeldAnswer {
+struct AcceptedTime {
     signed: SignedFreshness,
-    asked_at: Duration,
+    requested_at: Duration,
     time: UnixTime,
     bundle_version: u64,
     roster_version: u64,
@@ -160,20 +162,24 @@ impl Freshness {
     /// Returns whether to ask: there is no answer, or it was requested at least six hours ago.
     #[must_use]
     pub fn is_due(&self, since_boot: Duration) -> bool {
-        self.held.as_ref().is_none_or(|held| age(held, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL))
+        self.answer
+            .as_ref()
+            .is_none_or(|accepted| age(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL))
     }
 
     /// Returns the request to send now, if one is due. A pending request is repeated for ten minutes, then replaced by
     /// one with these 32 fresh random bytes. Only the latest request can be answered, and its age counts from when it
     /// was first sent.
-    pub fn ask(&mut self, node: &NodeId, random: &[u8; 32], since_boot: Duration) -> Option<FreshnessRequest> {
+    pub fn next_request(&mut self, node: &NodeId, random: &[u8; 32], since_boot: Duration) -> Option<FreshnessRequest> {
         if !self.is_due(since_boot) {
             return None;
         }
-        let open = |asked: &Question| since_boot.checked_sub(asked.at).is_some_and(|age| age < FRESHNESS_QUESTION);
-        let asked = self.asked.take().filter(open);
-        let asked = asked.unwrap_or_else(|| Question { nonce: Nonce::from_bytes(random), at: since_boot });
-        let nonce = self.asked.insert(asked).nonce.clone();
+        let open = |pending: &PendingRequest| {
+            since_boot.checked_sub(pending.at).is_some_and(|age| age < FRESHNESS_QUERY_LIFETIME)
+        };
+        let pending = self.pending.take().filter(open);
+        let pending = pending.unwrap_or_else(|| PendingRequest { nonce: Nonce::from_bytes(random), at: since_boot });
+        let nonce = self.pending.insert(pending).nonce.clone();
         Some(FreshnessRequest { schema_version: Version, node_id: node.clone(), nonce })
     }
 
@@ -181,60 +187,60 @@ impl Freshness {
     ///
     /// # Errors
     /// If the answer is invalid; the previous one is kept.
-    pub fn take(
+    pub fn accept_answer(
         &mut self,
         signed: &SignedFreshness,
         bundle: &VerifiedBundle,
         fleet: &Digest,
         node: &NodeId,
     ) -> Result<(), FreshnessError> {
-        let Some(asked) = &self.asked else { return Err(FreshnessError::NotAsked) };
+        let Some(pending) = &self.pending else { return Err(FreshnessError::NotRequested) };
         let answer = signed.verify(bundle)?;
         for (field, same) in [
             ("fleet", answer.fleet == *fleet),
             ("nodeId", answer.node_id == *node),
-            ("nonce", answer.nonce == asked.nonce),
+            ("nonce", answer.nonce == pending.nonce),
         ] {
             if !same {
                 return Err(FreshnessError::Field { field });
             }
         }
-        self.held = Some(HeldAnswer {
+        self.answer = Some(AcceptedTime {
             signed: signed.clone(),
-            asked_at: asked.at,
+            requested_at: pending.at,
             time: answer.time,
             bundle_version: answer.bundle_version,
             roster_version: answer.roster_version,
         });
-        self.asked = None;
+        self.pending = None;
         Ok(())
     }
 
     /// Applies a newer bundle: an answer from a worker that it no longer lists is discarded and requested again.
-    pub fn hold_against(&mut self, bundle: &VerifiedBundle) {
-        self.held = self.held.take().filter(|held| held.signed.0.is_of(TAG, bundle.workers()));
+    pub fn revalidate(&mut self, bundle: &VerifiedBundle) {
+        self.answer = self.answer.take().filter(|accepted| accepted.signed.0.is_signed_by(TAG, bundle.workers()));
     }
 
     /// Returns the worker time at which orders stop being accepted without a new answer, or `None` if there was no
     /// answer.
     #[must_use]
-    pub fn until(&self) -> Option<UnixTime> {
-        self.held.as_ref().map(|held| held.time.plus(FRESHNESS_MAX))
+    pub fn valid_until(&self) -> Option<UnixTime> {
+        self.answer.as_ref().map(|accepted| accepted.time.plus(FRESHNESS_MAX))
     }
 
     /// Returns the worker time, or `None` without an answer that was requested less than 24 hours ago.
     #[must_use]
     pub fn time(&self, since_boot: Duration) -> Option<OrderTime> {
-        let held = self.held.as_ref()?;
-        let age = age(held, since_boot).filter(|age| *age < FRESHNESS_MAX)?;
-        let (bundle_version, roster_version) = (held.bundle_version, held.roster_version);
-        Some(OrderTime { now: held.time.plus(age), bundle_version, roster_version })
+        let accepted = self.answer.as_ref()?;
+        let age = age(accepted, since_boot).filter(|age| *age < FRESHNESS_MAX)?;
+        let (bundle_version, roster_version) = (accepted.bundle_version, accepted.roster_version);
+        Some(OrderTime { now: accepted.time.plus(age), bundle_version, roster_version })
     }
 }
 
 /// Returns the time since the request, or `None` if that is in the future and so from another boot.
-const fn age(held: &HeldAnswer, since_boot: Duration) -> Option<Duration> {
-    since_boot.checked_sub(held.asked_at)
+const fn age(accepted: &AcceptedTime, since_boot: Duration) -> Option<Duration> {
+    since_boot.checked_sub(accepted.requested_at)
 }
 
 #[cfg(test)]

@@ -8,19 +8,19 @@ use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{JSON_DEPTH_MAX, ORDER_LIFETIME_MAX, ORDER_MAX, ORDER_NODES_MAX};
-use crate::base::names::is_word;
+use crate::base::names::is_identifier;
 use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::node::challenge::Nonce;
 use crate::orders::owner::OwnerId;
 
 /// First line of the text that an owner key signs, so that no other signature by that key is valid for an order.
-pub const ORDER_HEAD: &str = "lucia-intent-v1\n";
+pub const ORDER_TAG: &str = "lucia-intent-v1\n";
 
 checked_text! {
     /// The subject of a state order, such as the account for SSH keys.
     Subject, BadSubject, "a subject: a-z or _ first, then up to 63 of a-z, 0-9, _, . and -",
-    |text| is_word(text, 64, "_", "_.-")
+    |text| is_identifier(text, 64, "_", "_.-")
 }
 
 /// An order's validity terms.
@@ -44,7 +44,7 @@ pub enum Terms {
 
 /// The head of an order, which is the signed part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Wire", into = "Wire")]
+#[serde(try_from = "OrderHeadWire", into = "OrderHeadWire")]
 pub struct OrderHead {
     /// The kind of order.
     pub kind: OrderKind,
@@ -66,7 +66,7 @@ pub struct OrderHead {
 #[serde_with::skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Wire {
+struct OrderHeadWire {
     kind: OrderKind,
     fleet: Digest,
     owner: OwnerId,
@@ -79,12 +79,12 @@ struct Wire {
     revision: Option<u64>,
 }
 
-impl TryFrom<Wire> for OrderHead {
+impl TryFrom<OrderHeadWire> for OrderHead {
     type Error = OutOfBounds;
 
-    fn try_from(wire: Wire) -> Result<Self, OutOfBounds> {
+    fn try_from(wire: OrderHeadWire) -> Result<Self, OutOfBounds> {
         let refuse = |field, rule| Err(OutOfBounds { field, rule });
-        let Wire { kind, fleet, owner, nodes, body_sha256, issued_at, .. } = wire;
+        let OrderHeadWire { kind, fleet, owner, nodes, body_sha256, issued_at, .. } = wire;
         ensure((1..=ORDER_NODES_MAX).contains(&nodes.len()), "nodes", "1 to 512")?;
         // Strictly ascending, so that a set of nodes has one encoding and no duplicates.
         ensure(
@@ -113,9 +113,9 @@ impl TryFrom<Wire> for OrderHead {
     }
 }
 
-impl From<OrderHead> for Wire {
-    fn from(intent: OrderHead) -> Self {
-        let OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms } = intent;
+impl From<OrderHead> for OrderHeadWire {
+    fn from(head: OrderHead) -> Self {
+        let OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms } = head;
         let (not_after, nonce, subject, revision) = match terms {
             Terms::Once { not_after, nonce } => (Some(not_after), Some(nonce), None, None),
             Terms::State { subject, revision } => (None, None, Some(subject), Some(revision)),
@@ -129,25 +129,25 @@ impl OrderHead {
     ///
     /// # Errors
     /// If it is longer than 24 KiB or not a valid order head.
-    pub fn parse(intent_json: &str) -> Result<Self, JsonError> {
-        json::from_str(intent_json, ORDER_MAX, JSON_DEPTH_MAX)
+    pub fn parse(head_json: &str) -> Result<Self, JsonError> {
+        json::from_str(head_json, ORDER_MAX, JSON_DEPTH_MAX)
     }
 
     /// Checks that the body matches this head.
     ///
     /// # Errors
     /// The first member that does not match.
-    pub fn fits(&self, body: &Body) -> Result<(), OutOfBounds> {
+    pub fn check_body(&self, body: &Body) -> Result<(), OutOfBounds> {
         ensure(body.kind() == self.kind, "kind", "must match the body")?;
         let subject = match &self.terms {
             Terms::State { subject, .. } => Some(subject.as_str()),
             Terms::Once { .. } => None,
         };
-        body.fits(&self.nodes, subject)
+        body.check_head(&self.nodes, subject)
     }
 }
 
 /// Returns the text that an owner key signs.
-pub(super) fn signed_text(intent_json: &str) -> Vec<u8> {
-    [ORDER_HEAD, intent_json].concat().into_bytes()
+pub(super) fn signed_text(head_json: &str) -> Vec<u8> {
+    [ORDER_TAG, head_json].concat().into_bytes()
 }

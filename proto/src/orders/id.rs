@@ -13,15 +13,15 @@ pub struct OrderId(Digest);
 impl OrderId {
     /// Returns the id of this text.
     #[must_use]
-    pub fn of(intent_json: &str) -> Self {
-        Self(Digest::of(intent_json.as_bytes()))
+    pub fn from_head_json(head_json: &str) -> Self {
+        Self(Digest::of(head_json.as_bytes()))
     }
 
     /// Returns the code that a person types to sign the order. It depends only on the text, so the signer can compute
     /// it.
     #[must_use]
     pub fn code(&self) -> VerificationCode {
-        VerificationCode::of(&self.0)
+        VerificationCode::from_digest(&self.0)
     }
 }
 

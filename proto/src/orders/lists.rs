@@ -19,9 +19,9 @@ use crate::base::limits::{
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
 use crate::pki::bundle::VerifiedBundle;
-use crate::pki::key::{Fingerprint, NodeKey};
+use crate::pki::key::{Fingerprint, PrivateKey};
+use crate::pki::rollback::{self, HighWaterMark, RollbackError, SignedBy, VersionMark};
 use crate::pki::signed::SignedPayload;
-use crate::pki::taken::{self, Mark, SignedBy, Stale, Taken};
 
 /// An entry of a signed list.
 pub trait ListEntry: Clone + Serialize + DeserializeOwned {
@@ -30,7 +30,7 @@ pub trait ListEntry: Clone + Serialize + DeserializeOwned {
     /// First line of the signed text, for domain separation.
     const TAG: &'static [u8];
     /// The list's human-readable name.
-    const WHAT: &'static str;
+    const DESCRIPTION: &'static str;
 
     /// Returns this entry's key.
     fn key(&self) -> &Self::Key;
@@ -40,7 +40,7 @@ pub trait ListEntry: Clone + Serialize + DeserializeOwned {
 impl ListEntry for Fingerprint {
     type Key = Self;
     const TAG: &'static [u8] = b"lucia-barred-v1\n";
-    const WHAT: &'static str = "the list of barred keys";
+    const DESCRIPTION: &'static str = "the list of barred keys";
 
     fn key(&self) -> &Self {
         self
@@ -60,7 +60,7 @@ pub struct NamedNode {
 impl ListEntry for NamedNode {
     type Key = NodeId;
     const TAG: &'static [u8] = b"lucia-names-v1\n";
-    const WHAT: &'static str = "the list of names";
+    const DESCRIPTION: &'static str = "the list of names";
 
     fn key(&self) -> &NodeId {
         &self.id
@@ -70,7 +70,7 @@ impl ListEntry for NamedNode {
 /// What the worker signs, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct List<E> {
+pub struct ListPayload<E> {
     /// The SHA-256 of the root, which ties the list to one fleet.
     pub fleet: Digest,
     /// Greater than 0, and only increases.
@@ -154,20 +154,20 @@ pub enum ListError {
 pub struct SignedList<E>(SignedPayload<LIST_PAYLOAD_MAX>, #[serde(skip)] PhantomData<E>);
 
 /// The keys that the worker bars.
-pub type SignedBarred = SignedList<Fingerprint>;
+pub type SignedRevokedKeys = SignedList<Fingerprint>;
 /// The verified list of barred keys.
-pub type Barred = VerifiedList<Fingerprint>;
+pub type RevokedKeys = VerifiedList<Fingerprint>;
 /// The names of the worker's nodes.
 pub type SignedNames = SignedList<NamedNode>;
 /// The verified list of barred keys.
-pub type Names = VerifiedList<NamedNode>;
+pub type VerifiedNames = VerifiedList<NamedNode>;
 
 impl<E: ListEntry> SignedList<E> {
     /// Signs a list with a worker's key. The entries are only validated by [`SignedList::verify`].
     ///
     /// # Errors
     /// The list cannot be written as JSON.
-    pub fn sign(list: &List<E>, worker_key: &NodeKey) -> Result<Self, ListError> {
+    pub fn sign(list: &ListPayload<E>, worker_key: &PrivateKey) -> Result<Self, ListError> {
         let payload = json::to_string(list).map_err(json_error::<E>)?.into_bytes();
         Ok(Self(SignedPayload::sign(E::TAG, payload, worker_key), PhantomData))
     }
@@ -205,43 +205,47 @@ impl<E: ListEntry> SignedList<E> {
     /// # Errors
     /// The first rule that is broken; one bad entry invalidates the list.
     pub fn verify(&self, bundle: &VerifiedBundle, fleet: &Digest) -> Result<VerifiedList<E>, ListError> {
-        let signer = self.0.signer(E::TAG, bundle.workers()).ok_or(ListError::Signature(E::WHAT))?;
-        let list: List<E> =
+        let signer = self.0.signer(E::TAG, bundle.workers()).ok_or(ListError::Signature(E::DESCRIPTION))?;
+        let list: ListPayload<E> =
             json::from_slice(self.0.payload(), LIST_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(json_error::<E>)?;
         if list.number == 0 {
-            return Err(ListError::Number(E::WHAT));
+            return Err(ListError::Number(E::DESCRIPTION));
         }
         if list.fleet != *fleet {
-            return Err(ListError::OtherFleet { what: E::WHAT, fleet: list.fleet });
+            return Err(ListError::OtherFleet { what: E::DESCRIPTION, fleet: list.fleet });
         }
         let count = list.entries.len();
         if count > LIST_ENTRIES_MAX {
-            return Err(ListError::Count { what: E::WHAT, count });
+            return Err(ListError::Count { what: E::DESCRIPTION, count });
         }
         if !list.entries.is_sorted_by(|before, after| before.key() < after.key()) {
-            return Err(ListError::Order(E::WHAT));
+            return Err(ListError::Order(E::DESCRIPTION));
         }
-        let mark = Mark { version: list.number, sha256: Digest::of(self.0.payload()) };
-        Ok(VerifiedList { signed: self.clone(), taken: Taken::new(mark, SignedBy::new(signer, bundle)), list })
+        let mark = VersionMark { version: list.number, sha256: Digest::of(self.0.payload()) };
+        Ok(VerifiedList {
+            signed: self.clone(),
+            high_water_mark: HighWaterMark::new(mark, SignedBy::new(signer, bundle)),
+            list,
+        })
     }
 }
 
 fn json_error<E: ListEntry>(source: JsonError) -> ListError {
-    ListError::Json { what: E::WHAT, source }
+    ListError::Json { what: E::DESCRIPTION, source }
 }
 
 /// A list of valid entries, signed by a worker in the bundle. Only [`SignedList::verify`] creates one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedList<E> {
     signed: SignedList<E>,
-    list: List<E>,
-    taken: Taken,
+    list: ListPayload<E>,
+    high_water_mark: HighWaterMark,
 }
 
 impl<E: ListEntry> VerifiedList<E> {
     /// Returns the contents.
     #[must_use]
-    pub const fn list(&self) -> &List<E> {
+    pub const fn list(&self) -> &ListPayload<E> {
         &self.list
     }
 
@@ -253,8 +257,8 @@ impl<E: ListEntry> VerifiedList<E> {
 
     /// Returns the record that a receiver stores to prevent rollback.
     #[must_use]
-    pub const fn taken(&self) -> &Taken {
-        &self.taken
+    pub const fn high_water_mark(&self) -> &HighWaterMark {
+        &self.high_water_mark
     }
 
     /// Returns the entry with this key.
@@ -275,12 +279,12 @@ impl<E: ListEntry> VerifiedList<E> {
     ///
     /// # Errors
     /// [`ListError::OlderBundle`], [`ListError::Older`], [`ListError::Conflict`].
-    pub fn supersedes(&self, held: Option<&Taken>, bundle: &VerifiedBundle) -> Result<(), ListError> {
-        let what = E::WHAT;
-        taken::supersedes(held, &self.taken.mark(), bundle).map_err(|stale| match stale {
-            Stale::Bundle { current, offered } => ListError::OlderBundle { what, current, offered },
-            Stale::Older { current, offered } => ListError::Older { what, current, offered },
-            Stale::Conflict { version } => ListError::Conflict { what, number: version },
+    pub fn check_supersedes(&self, previous: Option<&HighWaterMark>, bundle: &VerifiedBundle) -> Result<(), ListError> {
+        let what = E::DESCRIPTION;
+        rollback::check_supersedes(previous, &self.high_water_mark.mark(), bundle).map_err(|stale| match stale {
+            RollbackError::Bundle { current, offered } => ListError::OlderBundle { what, current, offered },
+            RollbackError::Older { current, offered } => ListError::Older { what, current, offered },
+            RollbackError::Conflict { version } => ListError::Conflict { what, number: version },
         })
     }
 }

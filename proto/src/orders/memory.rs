@@ -26,7 +26,7 @@ const RESERVED_NONCES: usize = 64;
 #[must_use = "store the memory, then carry it out"]
 pub struct Order {
     id: OrderId,
-    intent: OrderHead,
+    head: OrderHead,
     body: Body,
     signers: Vec<OwnerId>,
 }
@@ -40,8 +40,8 @@ impl Order {
 
     /// Its head.
     #[must_use]
-    pub const fn intent(&self) -> &OrderHead {
-        &self.intent
+    pub const fn head(&self) -> &OrderHead {
+        &self.head
     }
 
     /// Returns its body.
@@ -67,7 +67,7 @@ pub struct OrderMemory {
     /// The lower bound on the time for orders.
     floor: UnixTime,
     nonces: Vec<UsedNonce>,
-    states: Vec<HeldState>,
+    states: Vec<StateInForce>,
 }
 
 #[serde_with::skip_serializing_none]
@@ -80,23 +80,25 @@ struct UsedNonce {
     refused: Option<OrderCode>,
     /// The refused order. Another owner's order with the same nonce is distinct, so an owner cannot cancel a jointly
     /// signed order with one that they may not issue alone.
-    intent: Option<OrderId>,
+    #[serde(rename = "intent")]
+    order_id: Option<OrderId>,
 }
 
 impl UsedNonce {
     /// Returns whether this entry applies to the order.
-    fn is_of(&self, nonce: &Nonce, id: OrderId) -> bool {
-        self.nonce == *nonce && self.intent.is_none_or(|refused| refused == id)
+    fn applies_to(&self, nonce: &Nonce, id: OrderId) -> bool {
+        self.nonce == *nonce && self.order_id.is_none_or(|refused| refused == id)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct HeldState {
+struct StateInForce {
     kind: OrderKind,
     subject: Subject,
     revision: u64,
-    intent: OrderId,
+    #[serde(rename = "intent")]
+    order_id: OrderId,
 }
 
 json_file!(OrderMemory, ORDER_MEMORY_MAX);
@@ -105,7 +107,7 @@ impl OrderMemory {
     /// Creates an empty memory starting at `now`. If an earlier memory was lost, the start time keeps its orders from
     /// being replayed.
     #[must_use]
-    pub const fn begin(now: UnixTime) -> Self {
+    pub const fn starting_at(now: UnixTime) -> Self {
         Self { schema_version: Version, begun_at: now, floor: now, nonces: Vec::new(), states: Vec::new() }
     }
 
@@ -117,16 +119,16 @@ impl OrderMemory {
 
     /// Returns a subject's current revision and the order that set it.
     #[must_use]
-    pub fn held(&self, kind: OrderKind, subject: &Subject) -> Option<(u64, OrderId)> {
-        self.state(kind, subject).map(|state| (state.revision, state.intent))
+    pub fn current_revision(&self, kind: OrderKind, subject: &Subject) -> Option<(u64, OrderId)> {
+        self.state(kind, subject).map(|state| (state.revision, state.order_id))
     }
 
     /// The order of every state in force.
-    pub fn states(&self) -> impl Iterator<Item = OrderId> {
-        self.states.iter().map(|state| state.intent)
+    pub fn orders_in_force(&self) -> impl Iterator<Item = OrderId> {
+        self.states.iter().map(|state| state.order_id)
     }
 
-    fn state(&self, kind: OrderKind, subject: &Subject) -> Option<&HeldState> {
+    fn state(&self, kind: OrderKind, subject: &Subject) -> Option<&StateInForce> {
         self.states.iter().find(|state| state.kind == kind && state.subject == *subject)
     }
 
@@ -134,12 +136,12 @@ impl OrderMemory {
     ///
     /// # Errors
     /// If it is not new, or the memory is full.
-    pub(super) fn judge(&self, id: OrderId, intent: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
-        match &intent.terms {
+    pub(super) fn check_new(&self, id: OrderId, head: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
+        match &head.terms {
             Terms::Once { nonce, .. } => {
-                let used = self.nonces.iter().find(|used| used.is_of(nonce, id));
-                let reserved = if intent.kind.is_job() { RESERVED_NONCES } else { 0 };
-                if intent.issued_at < self.begun_at {
+                let used = self.nonces.iter().find(|used| used.applies_to(nonce, id));
+                let reserved = if head.kind.is_job() { RESERVED_NONCES } else { 0 };
+                if head.issued_at < self.begun_at {
                     Err(OrderRefusal::BeforeMemory(self.begun_at))
                 } else if let Some(used) = used {
                     Err(used.refused.map_or(OrderRefusal::AlreadyDone, OrderRefusal::RefusedBefore))
@@ -150,16 +152,16 @@ impl OrderMemory {
                 }
             }
             Terms::State { subject, revision } => {
-                let state = self.state(intent.kind, subject);
-                let (held, offered) = (state.map_or(0, |state| state.revision), *revision);
-                if offered < held {
-                    Err(OrderRefusal::OlderRevision { held, offered })
-                } else if state.is_some_and(|state| offered == held && state.intent == id) {
-                    Err(OrderRefusal::AlreadyHeld)
-                } else if offered == held {
-                    Err(OrderRefusal::RevisionConflict(held))
-                } else if offered - held > ORDER_REVISION_LEAP {
-                    Err(OrderRefusal::RevisionLeap { held, offered })
+                let state = self.state(head.kind, subject);
+                let (current, offered) = (state.map_or(0, |state| state.revision), *revision);
+                if offered < current {
+                    Err(OrderRefusal::OlderRevision { current, offered })
+                } else if state.is_some_and(|state| offered == current && state.order_id == id) {
+                    Err(OrderRefusal::AlreadyInForce)
+                } else if offered == current {
+                    Err(OrderRefusal::RevisionConflict(current))
+                } else if offered - current > ORDER_REVISION_LEAP {
+                    Err(OrderRefusal::RevisionLeap { current, offered })
                 } else if state.is_none() && self.states.len() >= ORDER_SUBJECTS_MAX {
                     Err(OrderRefusal::MemoryFull)
                 } else {
@@ -174,11 +176,11 @@ impl OrderMemory {
     /// # Errors
     /// If it was recorded, or expired, after it was checked.
     pub fn remember(&mut self, verified: VerifiedOrder) -> Result<Order, OrderRefusal> {
-        let VerifiedOrder { id, intent, body, signers, now } = verified;
+        let VerifiedOrder { id, head, body, signers, now } = verified;
         // Another order may have been remembered since this one was checked.
         let now = now.max(self.floor);
-        self.judge(id, &intent, now)?;
-        match &intent.terms {
+        self.check_new(id, &head, now)?;
+        match &head.terms {
             Terms::Once { not_after, .. } if *not_after < now => {
                 return Err(OrderRefusal::Expired { not_after: *not_after, now });
             }
@@ -188,24 +190,24 @@ impl OrderMemory {
                 self.floor = now;
                 let floor = self.floor;
                 self.nonces.retain(|used| used.until >= floor);
-                self.nonces.push(UsedNonce { nonce: nonce.clone(), until: *not_after, refused: None, intent: None });
+                self.nonces.push(UsedNonce { nonce: nonce.clone(), until: *not_after, refused: None, order_id: None });
             }
             Terms::State { subject, revision } => {
-                self.floor = self.floor.max(intent.issued_at.min(now));
-                let kind = intent.kind;
+                self.floor = self.floor.max(head.issued_at.min(now));
+                let kind = head.kind;
                 self.states.retain(|state| state.kind != kind || state.subject != *subject);
-                self.states.push(HeldState { kind, subject: subject.clone(), revision: *revision, intent: id });
+                self.states.push(StateInForce { kind, subject: subject.clone(), revision: *revision, order_id: id });
             }
         }
-        Ok(Order { id, intent, body, signers })
+        Ok(Order { id, head, body, signers })
     }
 
     /// Marks a remembered order as refused after all, so that a resubmission gets the same refusal whatever the
     /// circumstances. State orders are not marked, since the next revision replaces them.
-    pub fn note_refused(&mut self, id: OrderId, intent: &OrderHead, code: OrderCode) {
-        if let Terms::Once { nonce, .. } = &intent.terms {
-            let used = self.nonces.iter_mut().filter(|used| used.is_of(nonce, id));
-            used.for_each(|used| (used.refused, used.intent) = (Some(code), Some(id)));
+    pub fn note_refused(&mut self, id: OrderId, head: &OrderHead, code: OrderCode) {
+        if let Terms::Once { nonce, .. } = &head.terms {
+            let used = self.nonces.iter_mut().filter(|used| used.applies_to(nonce, id));
+            used.for_each(|used| (used.refused, used.order_id) = (Some(code), Some(id)));
         }
     }
 }

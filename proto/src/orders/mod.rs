@@ -7,7 +7,7 @@
 //! the memory has been stored.
 //!
 //! Suggested reading order: `body`, a kind, this table, `head`, `kind`, `policy`, `signed`, `passkey`, `check`,
-//! `memory`, `words`.
+//! `memory`, `description`.
 
 pub mod application;
 pub mod exchange;
@@ -18,31 +18,21 @@ pub mod owner_proof;
 pub mod roster;
 pub mod ssh_key;
 
-mod account_keys;
-mod admit;
 mod body;
 mod check;
-mod clone_decision;
-mod exec;
-mod exec_stop;
+mod description;
 mod head;
 mod id;
 mod kind;
+mod kinds;
 mod memory;
 mod passkey;
 mod policy;
 mod refusal;
-mod release_lapse;
-mod remove_identity;
-mod rename;
-mod restart;
-mod restart_service;
 mod signed;
 #[cfg(test)]
 mod tests;
-mod updates;
 mod verified;
-mod words;
 
 use serde::{Deserialize, Serialize};
 
@@ -53,31 +43,31 @@ use crate::base::limits::{JSON_DEPTH_MAX, ORDER_BODY_MAX};
 use crate::base::names::Hostname;
 use crate::pki::key::Fingerprint;
 
-pub use account_keys::{LabelledKey, NotPlain, PlainSshKey, SshKeys};
-pub use admit::Admit;
 #[cfg(any(test, feature = "test-support"))]
 pub use body::OrderSample;
-pub use body::{Actor, Effect, Flow, OrderBody, visible};
-pub use check::Checker;
-pub use clone_decision::{CloneDecision, Decision};
-pub use exec::{BadScript, Exec, Interpreter, Script};
-pub use exec_stop::ExecStop;
-pub use head::{BadSubject, ORDER_HEAD, OrderHead, Subject, Terms};
+pub use body::{Actor, Effect, Flow, OrderBody, quote_lines};
+pub use check::CheckContext;
+pub use description::OrderDescription;
+pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
 pub use kind::{BadLaterKind, LaterKind, PageKinds};
+pub use kinds::account_keys::{BadPlainSshKey, LabelledKey, PlainSshKey, SshKeys};
+pub use kinds::admit::Admit;
+pub use kinds::clone_decision::{CloneDecision, Decision};
+pub use kinds::exec::{BadScript, Exec, Interpreter, Script};
+pub use kinds::exec_stop::ExecStop;
+pub use kinds::release_lapse::ReleaseLapse;
+pub use kinds::remove_identity::RemoveIdentity;
+pub use kinds::rename::RenameNode;
+pub use kinds::restart::Restart;
+pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
+pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
-pub use passkey::{Assertion, AssertionError, challenge as passkey_challenge, verify_over};
-pub use policy::{OpenPolicy, OrderPolicy, Rule};
+pub use passkey::{Assertion, AssertionError, challenge as passkey_challenge, verify_assertion};
+pub use policy::{LenientPolicy, OrderPolicy, Rule};
 pub use refusal::{OrderCode, OrderRefusal};
-pub use release_lapse::ReleaseLapse;
-pub use remove_identity::RemoveIdentity;
-pub use rename::RenameNode;
-pub use restart::Restart;
-pub use restart_service::{BadServiceName, RestartService, ServiceName};
-pub use signed::{Draft, DraftError, OrderSignature, ReadDraft, SignedOrder};
-pub use updates::{InstallUpdates, UpdateScope};
+pub use signed::{Draft, DraftError, OrderSignature, ParsedDraft, SignedOrder};
 pub use verified::VerifiedOrder;
-pub use words::OrderWords;
 
 macro_rules! orders {
     ($($(#[$doc:meta])* $name:ident: $body:ty;)*) => {
@@ -94,7 +84,7 @@ macro_rules! orders {
             /// Returns the kind's name, as signed.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$name => <$body>::WORD,)* }
+                match self { $(Self::$name => <$body>::NAME,)* }
             }
 
             /// Returns its title in lists.
@@ -123,7 +113,7 @@ macro_rules! orders {
 
             /// Returns the kind with this name.
             #[must_use]
-            pub fn of_word(word: &str) -> Option<Self> {
+            pub fn from_name(word: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|kind| kind.as_str() == word)
             }
         }
@@ -175,11 +165,11 @@ macro_rules! orders {
                 match self { $(Self::$name(body) => body.effect(),)* }
             }
 
-            /// See [`OrderBody::about`]. Long text is truncated, since [`OrderWords`] shows the signed content in full.
+            /// See [`OrderBody::summary`]. Long text is truncated, since [`OrderDescription`] shows the signed content in full.
             #[must_use]
-            pub fn about(&self, before: Option<&Self>) -> Option<Label> {
-                Label::fitted(&match self {
-                    $(Self::$name(body) => body.about(before.and_then(|before| match before {
+            pub fn summary(&self, before: Option<&Self>) -> Option<Label> {
+                Label::truncated(&match self {
+                    $(Self::$name(body) => body.summary(before.and_then(|before| match before {
                         Self::$name(before) => Some(before),
                         #[allow(unreachable_patterns, reason = "a table may have one row")]
                         _ => None,
@@ -187,22 +177,22 @@ macro_rules! orders {
                 })
             }
 
-            /// See [`OrderBody::before_the_first`].
+            /// See [`OrderBody::initial_state`].
             #[must_use]
-            pub fn before_the_first(&self) -> Option<Self> {
-                match self { $(Self::$name(body) => body.before_the_first().map(Self::$name),)* }
+            pub fn initial_state(&self) -> Option<Self> {
+                match self { $(Self::$name(body) => body.initial_state().map(Self::$name),)* }
             }
 
-            fn hides_text(&self) -> bool {
-                match self { $(Self::$name(body) => body.hides_text(),)* }
+            fn has_unprintable_text(&self) -> bool {
+                match self { $(Self::$name(body) => body.has_unprintable_text(),)* }
             }
 
-            fn fits(&self, nodes: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
-                match self { $(Self::$name(body) => body.fits(nodes, subject),)* }
+            fn check_head(&self, nodes: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
+                match self { $(Self::$name(body) => body.check_head(nodes, subject),)* }
             }
 
-            fn words(&self, lines: &mut Vec<String>) {
-                match self { $(Self::$name(body) => body.words(lines),)* }
+            fn describe(&self, lines: &mut Vec<String>) {
+                match self { $(Self::$name(body) => body.describe(lines),)* }
             }
 
             /// Returns a valid body of this kind, for tests.

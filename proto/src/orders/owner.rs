@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::CREDENTIAL_ID_MAX;
-use crate::base::names::{DnsName, host_of, is_word};
+use crate::base::names::{DnsName, host_of, is_identifier};
 use crate::checked_text;
 use crate::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
-use crate::pki::signed::{some_base64, to_base64};
+use crate::pki::signed::{from_non_empty_base64, to_base64};
 
 checked_text! {
     /// An owner's permanent id, unaffected by key changes: the first 32 hex digits of the first key's fingerprint.
@@ -23,7 +23,7 @@ checked_text! {
 checked_text! {
     /// An owner's name, as displayed and as typed on the worker's host.
     OwnerName, BadOwnerName, "an owner name: a-z first, then up to 31 of a-z, 0-9, _, . and -",
-    |text| is_word(text, 32, "", "_.-")
+    |text| is_identifier(text, 32, "", "_.-")
 }
 
 checked_text! {
@@ -36,7 +36,7 @@ checked_text! {
 impl OwnerId {
     /// Returns the id of the owner whose first key this is.
     #[must_use]
-    pub fn of(first_key: &Fingerprint) -> Self {
+    pub fn from_first_key(first_key: &Fingerprint) -> Self {
         Self(first_key.node_id().as_str().to_owned())
     }
 }
@@ -53,7 +53,7 @@ impl PageOrigin {
 /// Returns the code that a person compares before approving an owner. Like a machine's code, it depends only on the
 /// key, so each side computes it independently.
 #[must_use]
-pub fn code(key: &NodePublicKey) -> VerificationCode {
+pub fn verification_code(key: &NodePublicKey) -> VerificationCode {
     key.fingerprint().verification_code()
 }
 
@@ -83,7 +83,7 @@ pub enum KeyUse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CredentialId(
-    #[serde(serialize_with = "to_base64", deserialize_with = "some_base64::<CREDENTIAL_ID_MAX, _>")] Vec<u8>,
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_non_empty_base64::<CREDENTIAL_ID_MAX, _>")] Vec<u8>,
 );
 
 impl CredentialId {
@@ -141,12 +141,18 @@ mod tests {
 
     // spec: OW-1
     #[test]
-    fn a_code_is_made_from_the_key_alone_as_a_devices_is() {
+    fn verification_code_depends_only_on_the_key() {
         let (mine, other) = (key(7), key(8));
-        assert_eq!(code(mine.public()), mine.public().fingerprint().verification_code());
-        assert_ne!(code(mine.public()), code(other.public()));
-        assert_eq!(code(mine.public()).as_str().replace('-', ""), mine.public().fingerprint().to_string()[..12]);
-        assert_eq!(OwnerId::of(&mine.public().fingerprint()).as_str(), mine.public().fingerprint().node_id().as_str());
+        assert_eq!(verification_code(mine.public()), mine.public().fingerprint().verification_code());
+        assert_ne!(verification_code(mine.public()), verification_code(other.public()));
+        assert_eq!(
+            verification_code(mine.public()).as_str().replace('-', ""),
+            mine.public().fingerprint().to_string()[..12]
+        );
+        assert_eq!(
+            OwnerId::from_first_key(&mine.public().fingerprint()).as_str(),
+            mine.public().fingerprint().node_id().as_str()
+        );
     }
 
     // spec: OW-2
@@ -191,9 +197,9 @@ mod tests {
 
     // spec: IN-40
     #[test]
-    fn a_credential_id_has_1_to_256_bytes_however_it_comes() {
+    fn credential_id_has_1_to_256_bytes() {
         #[derive(Deserialize)]
-        struct Holder {
+        struct Wrapper {
             id: CredentialId,
         }
         for (length, ok) in [(0, false), (1, true), (255, true), (256, true), (257, false), (258, false), (259, false)]
@@ -202,7 +208,7 @@ mod tests {
             let text = format!(r#"{{"id":"{}"}}"#, STANDARD.encode(&bytes));
             let made = CredentialId::from_bytes(bytes);
             assert_eq!(made.is_some(), ok, "{length}");
-            let read = crate::base::json::from_str::<Holder>(&text, 4096, 8).ok().map(|read| read.id);
+            let read = crate::base::json::from_str::<Wrapper>(&text, 4096, 8).ok().map(|read| read.id);
             assert_eq!(read, made, "{length}");
             assert!(made.is_none_or(|made| text.contains(&format!(":\"{}\"", made.to_text()))), "{length}");
         }

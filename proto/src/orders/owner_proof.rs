@@ -15,10 +15,10 @@ use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{JSON_DEPTH_MAX, OWNER_PROOF_HEADER_MAX, OWNER_REQUEST_MAX, REQUEST_TARGET_MAX};
 use crate::checked_text;
-use crate::node::challenge::{Challenge, ChallengeId, Nonce, framed};
+use crate::node::challenge::{Challenge, ChallengeId, Nonce, frame_with_challenge};
 use crate::orders::owner::{Owner, OwnerId, Role};
 use crate::orders::roster::VerifiedRoster;
-use crate::pki::key::{Fingerprint, KeyError, NodeKey, NodePublicKey, Signature, Signer};
+use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey, Signature, Signer};
 
 /// First line of every text that an owner signs for a request.
 pub const OWNER_TEXT_HEAD: &str = "lucia-owner-v1";
@@ -56,7 +56,7 @@ impl Method {
 
     /// Returns the method with this name.
     #[must_use]
-    pub fn of_word(word: &str) -> Option<Self> {
+    pub fn from_name(word: &str) -> Option<Self> {
         [Self::Get, Self::Post, Self::Delete].into_iter().find(|method| method.as_str() == word)
     }
 }
@@ -79,7 +79,7 @@ pub struct OwnerRequest {
 
 /// A request as received.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrived<'a> {
+pub struct ReceivedRequest<'a> {
     /// The SHA-256 of the root of the receiver's fleet.
     pub fleet: &'a Digest,
     /// The method.
@@ -143,7 +143,7 @@ impl OwnerProof {
     ///
     /// # Errors
     /// The request cannot be written as JSON.
-    pub fn sign(request: &OwnerRequest, challenge: &Challenge, key: &NodeKey) -> Result<Self, OwnerProofError> {
+    pub fn sign(request: &OwnerRequest, challenge: &Challenge, key: &PrivateKey) -> Result<Self, OwnerProofError> {
         let request_json = json::to_string(request).map_err(OwnerProofError::Request)?;
         let Ok(proof) = Self::try_sign(request_json, challenge, key);
         Ok(proof)
@@ -191,21 +191,21 @@ impl OwnerProof {
         nonce: &Nonce,
         roster: &VerifiedRoster,
         dummy: &NodePublicKey,
-        arrived: &Arrived<'_>,
+        received: &ReceivedRequest<'_>,
     ) -> Result<VerifiedRequest, OwnerProofError> {
-        self.verify_by(nonce, roster.caller(&self.key), dummy, arrived)
+        self.verify_with_caller(nonce, roster.find_owner_key(&self.key), dummy, received)
     }
 
     /// Like [`verify`](Self::verify), with a key and owner that the receiver has already looked up.
     ///
     /// # Errors
     /// Any [`OwnerProofError`] except the header error.
-    pub fn verify_by(
+    pub fn verify_with_caller(
         &self,
         nonce: &Nonce,
         caller: Option<(&Owner, &NodePublicKey)>,
         dummy: &NodePublicKey,
-        arrived: &Arrived<'_>,
+        received: &ReceivedRequest<'_>,
     ) -> Result<VerifiedRequest, OwnerProofError> {
         let signature = Signature::from_text(&self.signature).map_err(OwnerProofError::Signature)?;
         let text = signed_text(&self.challenge_id, nonce, &self.request_json);
@@ -215,12 +215,12 @@ impl OwnerProof {
         let request: OwnerRequest =
             json::from_str(&self.request_json, OWNER_REQUEST_MAX, JSON_DEPTH_MAX).map_err(OwnerProofError::Request)?;
         for (field, same) in [
-            ("fleet", request.fleet == *arrived.fleet),
+            ("fleet", request.fleet == *received.fleet),
             // A client with an owner's additional key does not know the owner's id before the first response.
-            ("owner", request.owner == owner.id || request.owner == OwnerId::of(&self.key)),
-            ("method", request.method == arrived.method),
-            ("target", request.target.as_str() == arrived.target),
-            ("bodySha256", request.body_sha256 == Digest::of(arrived.body)),
+            ("owner", request.owner == owner.id || request.owner == OwnerId::from_first_key(&self.key)),
+            ("method", request.method == received.method),
+            ("target", request.target.as_str() == received.target),
+            ("bodySha256", request.body_sha256 == Digest::of(received.body)),
         ] {
             if !same {
                 return Err(OwnerProofError::Field { field });
@@ -232,10 +232,10 @@ impl OwnerProof {
 
 /// Returns the bytes that an owner signs.
 fn signed_text(id: &ChallengeId, nonce: &Nonce, request_json: &str) -> Vec<u8> {
-    framed(OWNER_TEXT_HEAD, id, nonce, request_json)
+    frame_with_challenge(OWNER_TEXT_HEAD, id, nonce, request_json)
 }
 
-/// A received request that a roster member signed. Only [`OwnerProof::verify_by`] creates one.
+/// A received request that a roster member signed. Only [`OwnerProof::verify_with_caller`] creates one.
 #[derive(Debug)]
 pub struct VerifiedRequest {
     request: OwnerRequest,
@@ -253,7 +253,7 @@ impl VerifiedRequest {
     ///
     /// # Errors
     /// [`Code::RoleRequired`] if not.
-    pub fn may(&self, role: Role) -> Result<(), Code> {
+    pub fn require_role(&self, role: Role) -> Result<(), Code> {
         if self.owner.role >= role { Ok(()) } else { Err(Code::RoleRequired) }
     }
 }

@@ -33,8 +33,8 @@ const GET: &str = "webauthn.get";
 /// Returns the challenge that a passkey signs for this order. It differs from the order's plain hash, so it cannot be
 /// used where that is accepted.
 #[must_use]
-pub fn challenge(intent_json: &str) -> [u8; 32] {
-    *Digest::of([CHALLENGE_HEAD, intent_json].concat().as_bytes()).as_bytes()
+pub fn challenge(head_json: &str) -> [u8; 32] {
+    *Digest::of([CHALLENGE_HEAD, head_json].concat().as_bytes()).as_bytes()
 }
 
 /// A passkey's signature as returned by a browser, in wire form.
@@ -100,7 +100,7 @@ pub enum AssertionError {
 ///
 /// # Errors
 /// The first of [`AssertionError`] that applies.
-pub fn verify_over(
+pub fn verify_assertion(
     assertion: &Assertion,
     key: &NodePublicKey,
     challenge: &[u8; 32],

@@ -56,7 +56,7 @@ pub struct OrderPolicy {
 
 /// A policy that another version may have written: unknown kinds are preserved and do not invalidate the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenPolicy(pub OrderPolicy);
+pub struct LenientPolicy(pub OrderPolicy);
 
 impl OrderPolicy {
     /// Returns the policy that applies when the file is missing, unreadable or invalid.
@@ -98,19 +98,19 @@ impl OrderPolicy {
 
     /// Returns the rule for `kind` if the policy lists it.
     #[must_use]
-    pub fn named(&self, kind: OrderKind) -> Option<Rule> {
+    pub fn explicit_rule(&self, kind: OrderKind) -> Option<Rule> {
         self.kinds.get(&kind).copied()
     }
 
     /// Returns the rule for `kind`.
     #[must_use]
     pub fn rule(&self, kind: OrderKind) -> Rule {
-        self.named(kind).unwrap_or(self.default)
+        self.explicit_rule(kind).unwrap_or(self.default)
     }
 
     /// Returns the stricter of both policies' rules for `kind`.
     #[must_use]
-    pub fn stricter(&self, other: &Self, kind: OrderKind) -> Rule {
+    pub fn stricter_rule(&self, other: &Self, kind: OrderKind) -> Rule {
         self.rule(kind).max(other.rule(kind))
     }
 }
@@ -123,13 +123,13 @@ impl Serialize for OrderPolicy {
     }
 }
 
-impl<'de> Deserialize<'de> for OpenPolicy {
+impl<'de> Deserialize<'de> for LenientPolicy {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut policy = OrderPolicy::forbid_all();
         for (word, rule) in BTreeMap::<String, Rule>::deserialize(deserializer)? {
             if word == DEFAULT {
                 policy.default = rule;
-            } else if let Some(kind) = OrderKind::of_word(&word) {
+            } else if let Some(kind) = OrderKind::from_name(&word) {
                 policy.kinds.insert(kind, rule);
             } else {
                 policy.later.insert(word.parse().map_err(de::Error::custom)?, rule);
@@ -142,14 +142,14 @@ impl<'de> Deserialize<'de> for OpenPolicy {
 /// Hand-written settings may only name this version's kinds; anything else is a typo.
 impl<'de> Deserialize<'de> for OrderPolicy {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let OpenPolicy(policy) = OpenPolicy::deserialize(deserializer)?;
+        let LenientPolicy(policy) = LenientPolicy::deserialize(deserializer)?;
         if policy.later.is_empty() { Ok(policy) } else { Err(de::Error::custom("unknown order kind")) }
     }
 }
 
-/// Deserializes a member of signed data; see [`OpenPolicy`].
-pub(super) fn open<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OrderPolicy, D::Error> {
-    OpenPolicy::deserialize(deserializer).map(|OpenPolicy(policy)| policy)
+/// Deserializes a member of signed data; see [`LenientPolicy`].
+pub(super) fn deserialize_lenient<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OrderPolicy, D::Error> {
+    LenientPolicy::deserialize(deserializer).map(|LenientPolicy(policy)| policy)
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
 
     // spec: IN-2
     #[test]
-    fn what_is_not_named_goes_by_the_default_and_without_one_is_forbidden() {
+    fn unlisted_kind_follows_default_or_is_forbidden() {
         let policy = read("ssh-key = \"allow\"\nremove-identity = \"two-owners\"\n").unwrap();
         for (kind, rule) in [
             (OrderKind::SshKey, Rule::Allow),
@@ -199,19 +199,19 @@ mod tests {
 
     // spec: IN-4
     #[test]
-    fn of_two_policies_the_stricter_counts() {
+    fn stricter_of_two_policies_wins() {
         let all = [Rule::Allow, Rule::TwoOwners, Rule::Forbid];
         let with = |rule| OrderPolicy::allow_all().with(OrderKind::SshKey, rule);
         for (left, one) in all.into_iter().enumerate() {
             for (right, other) in all.into_iter().enumerate() {
                 let want = all[left.max(right)];
-                assert_eq!(with(one).stricter(&with(other), OrderKind::SshKey), want);
+                assert_eq!(with(one).stricter_rule(&with(other), OrderKind::SshKey), want);
             }
         }
     }
 
     #[test]
-    fn a_policy_survives_its_text() {
+    fn policy_round_trips_through_text() {
         let policy = OrderPolicy::allow_all().with(OrderKind::Admit, Rule::TwoOwners);
         let text = crate::base::json::to_string(&policy).unwrap();
         assert_eq!(text, r#"{"default":"allow","admit":"two-owners"}"#);

@@ -17,7 +17,7 @@ use crate::base::time::UnixTime;
 use crate::orders::owner::{OwnerId, OwnerName};
 
 macro_rules! codes {
-    ($($(#[$meta:meta])* $name:ident = $text:literal, $cure:literal;)*) => {
+    ($($(#[$meta:meta])* $name:ident = $text:literal, $hint:literal;)*) => {
         /// Why an order was refused. These codes are stable: they never change.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
@@ -37,8 +37,8 @@ macro_rules! codes {
 
             /// Returns what a person can do about it.
             #[must_use]
-            pub const fn cure(self) -> &'static str {
-                match self { $(Self::$name => $cure,)* }
+            pub const fn hint(self) -> &'static str {
+                match self { $(Self::$name => $hint,)* }
             }
         }
     };
@@ -91,7 +91,7 @@ codes! {
     /// It has already been executed.
     AlreadyDone = "already_done", "no action needed: it was already carried out; to repeat it, draft a new order";
     /// It is already in force.
-    AlreadyHeld = "already_held", "no action needed: this revision is already in force";
+    AlreadyInForce = "already_held", "no action needed: this revision is already in force";
     /// A later revision is in force.
     OlderRevision = "older_revision", "no action needed if the later order is correct; otherwise draft this one again with the next revision";
     /// A different order with the same revision is in force.
@@ -109,7 +109,7 @@ impl OrderCode {
     /// Returns whether the same order arrived again, so that there is nothing to do or report.
     #[must_use]
     pub const fn is_repeat(self) -> bool {
-        matches!(self, Self::AlreadyDone | Self::AlreadyHeld)
+        matches!(self, Self::AlreadyDone | Self::AlreadyInForce)
     }
 
     /// Returns whether an owner issued the order and the obstacle may go away later. For a one-shot order such a
@@ -121,7 +121,7 @@ impl OrderCode {
 
     /// Returns whether a later order for the same subject replaced it, which needs no action.
     #[must_use]
-    pub const fn is_overtaken(self) -> bool {
+    pub const fn is_superseded(self) -> bool {
         matches!(self, Self::OlderRevision)
     }
 }
@@ -134,7 +134,7 @@ pub enum OrderRefusal {
     Malformed(#[source] JsonError),
     /// See [`OrderCode::Malformed`]: head and body do not match.
     #[error("the order is malformed")]
-    DoesNotFit(#[source] OutOfBounds),
+    HeadMismatch(#[source] OutOfBounds),
     /// See [`OrderCode::Malformed`]: no signatures, or too many.
     #[error("the order has {count} signatures, expected 1 or 2")]
     Signatures {
@@ -189,18 +189,18 @@ pub enum OrderRefusal {
     #[error("no worker time was received in the last 24 h")]
     NoFreshness,
     /// See [`OrderCode::BundleBehind`].
-    #[error("the worker has bundle {current}, but the local one is {held}")]
+    #[error("the worker has bundle {current}, but the local one is {local}")]
     BundleBehind {
         /// The executor's version.
-        held: u64,
+        local: u64,
         /// The worker's version.
         current: u64,
     },
     /// See [`OrderCode::RosterBehind`].
-    #[error("the worker has roster {current}, but the local one is {held}")]
+    #[error("the worker has roster {current}, but the local one is {local}")]
     RosterBehind {
         /// The executor's version.
-        held: u64,
+        local: u64,
         /// The worker's version.
         current: u64,
     },
@@ -240,14 +240,14 @@ pub enum OrderRefusal {
     /// It was refused before, with this code.
     #[error("the order was refused earlier ({}) and will not be reconsidered; draft it again", .0.as_str())]
     RefusedBefore(OrderCode),
-    /// See [`OrderCode::AlreadyHeld`].
+    /// See [`OrderCode::AlreadyInForce`].
     #[error("the order is already in force")]
-    AlreadyHeld,
+    AlreadyInForce,
     /// See [`OrderCode::OlderRevision`].
-    #[error("revision {offered} is older than the current revision {held}")]
+    #[error("revision {offered} is older than the current revision {current}")]
     OlderRevision {
         /// The current revision.
-        held: u64,
+        current: u64,
         /// The order's revision.
         offered: u64,
     },
@@ -255,10 +255,10 @@ pub enum OrderRefusal {
     #[error("another order with revision {0} is in force")]
     RevisionConflict(u64),
     /// See [`OrderCode::RevisionLeap`].
-    #[error("revision {offered} is too far ahead of the current revision {held}")]
+    #[error("revision {offered} is too far ahead of the current revision {current}")]
     RevisionLeap {
         /// The current revision, or 0 without one.
-        held: u64,
+        current: u64,
         /// The order's revision.
         offered: u64,
     },
@@ -272,7 +272,7 @@ impl OrderRefusal {
     #[must_use]
     pub const fn code(&self) -> OrderCode {
         match self {
-            Self::Malformed(_) | Self::DoesNotFit(_) | Self::Signatures { .. } => OrderCode::Malformed,
+            Self::Malformed(_) | Self::HeadMismatch(_) | Self::Signatures { .. } => OrderCode::Malformed,
             Self::KindElsewhere { .. } => OrderCode::KindElsewhere,
             Self::KindForbidden(_) => OrderCode::KindForbidden,
             Self::SecondOwnerNeeded(_) => OrderCode::SecondOwnerNeeded,
@@ -293,7 +293,7 @@ impl OrderRefusal {
             Self::BeforeMemory(_) => OrderCode::BeforeMemory,
             Self::AlreadyDone => OrderCode::AlreadyDone,
             Self::RefusedBefore(code) => *code,
-            Self::AlreadyHeld => OrderCode::AlreadyHeld,
+            Self::AlreadyInForce => OrderCode::AlreadyInForce,
             Self::OlderRevision { .. } => OrderCode::OlderRevision,
             Self::RevisionConflict(_) => OrderCode::RevisionConflict,
             Self::RevisionLeap { .. } => OrderCode::RevisionLeap,

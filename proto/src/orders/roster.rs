@@ -15,10 +15,10 @@ use crate::base::time::UnixTime;
 use crate::orders::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerName, PageOrigin, Role};
 use crate::orders::{OrderKind, OrderPolicy, PageKinds, policy};
 use crate::pki::bundle::VerifiedBundle;
-use crate::pki::key::{Fingerprint, KeyError, NodeKey, NodePublicKey};
+use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey};
+use crate::pki::rollback::{self, RollbackError, SignedBy};
+pub use crate::pki::rollback::{HighWaterMark as TakenRoster, VersionMark as RosterMark};
 use crate::pki::signed::{SignedPayload, signed_kind};
-use crate::pki::taken::{self, SignedBy, Stale};
-pub use crate::pki::taken::{Mark as RosterMark, Taken as TakenRoster};
 
 /// First line of the signed text, for domain separation.
 const TAG: &[u8] = b"lucia-roster-v1\n";
@@ -37,12 +37,12 @@ pub struct Roster {
     /// Owners and viewers, at most 32.
     pub owners: Vec<Owner>,
     /// Kinds that may be signed with a passkey on the page. Empty by default.
-    #[serde(default, skip_serializing_if = "PageKinds::names_none")]
+    #[serde(default, skip_serializing_if = "PageKinds::has_no_kinds")]
     pub page_kinds: PageKinds,
     /// The page's origin; present if `pageKinds` is not empty.
     pub page_origin: Option<PageOrigin>,
     /// The fleet-wide order policy.
-    #[serde(deserialize_with = "policy::open")]
+    #[serde(deserialize_with = "policy::deserialize_lenient")]
     pub policy: OrderPolicy,
 }
 
@@ -75,7 +75,7 @@ pub enum RosterError {
     },
     /// A value that must be unique appears twice.
     #[error("the roster has a duplicate {what}")]
-    Twice {
+    Duplicate {
         /// An owner's id or name, a key, a credential or a kind.
         what: &'static str,
     },
@@ -135,7 +135,7 @@ impl SignedRoster {
     ///
     /// # Errors
     /// The roster cannot be written as JSON.
-    pub fn sign(roster: &Roster, worker_key: &NodeKey) -> Result<Self, RosterError> {
+    pub fn sign(roster: &Roster, worker_key: &PrivateKey) -> Result<Self, RosterError> {
         let payload = json::to_string(roster).map_err(RosterError::Json)?.into_bytes();
         Ok(Self(SignedPayload::sign(TAG, payload, worker_key)))
     }
@@ -156,18 +156,18 @@ impl SignedRoster {
         if roster.fleet != *fleet {
             return Err(RosterError::OtherFleet(roster.fleet));
         }
-        if roster.page_origin.is_none() && !roster.page_kinds.names_none() {
+        if roster.page_origin.is_none() && !roster.page_kinds.has_no_kinds() {
             return Err(RosterError::NoPage);
         }
-        count("owners", roster.owners.len(), 0, OWNERS_MAX)?;
-        if roster.page_kinds.repeats() {
-            return Err(RosterError::Twice { what: "kind" });
+        check_count("owners", roster.owners.len(), 0, OWNERS_MAX)?;
+        if roster.page_kinds.has_duplicates() {
+            return Err(RosterError::Duplicate { what: "kind" });
         }
-        once("owner's id", roster.owners.iter().map(|owner| &owner.id))?;
-        once("owner's name", roster.owners.iter().map(|owner| &owner.name))?;
+        check_unique("owner's id", roster.owners.iter().map(|owner| &owner.id))?;
+        check_unique("owner's name", roster.owners.iter().map(|owner| &owner.name))?;
         let mut keys = Vec::new();
         for owner in &roster.owners {
-            count("keys for one owner", owner.keys.len(), 1, OWNER_KEYS_MAX)?;
+            check_count("keys for one owner", owner.keys.len(), 1, OWNER_KEYS_MAX)?;
             for (index, key) in owner.keys.iter().enumerate() {
                 let public = NodePublicKey::from_pem(&key.public_key_pem).map_err(|source| RosterError::Key {
                     owner: owner.name.clone(),
@@ -181,29 +181,29 @@ impl SignedRoster {
                 if !right {
                     return Err(RosterError::Credential { owner: owner.name.clone(), index });
                 }
-                keys.push(KnownKey { owner: owner.id.clone(), key_use: key.key_use, public });
+                keys.push(RosterKey { owner: owner.id.clone(), key_use: key.key_use, public });
             }
         }
         // A key shared by two owners would count as two people.
-        once("key", keys.iter().map(|key| key.public.fingerprint()))?;
+        check_unique("key", keys.iter().map(|key| key.public.fingerprint()))?;
         let credentials =
             roster.owners.iter().flat_map(|owner| &owner.keys).filter_map(|key| key.credential_id.as_ref());
-        once("credential", credentials.map(CredentialId::as_bytes))?;
+        check_unique("credential", credentials.map(CredentialId::as_bytes))?;
         Ok(VerifiedRoster { signed: self.clone(), roster, keys, by })
     }
 }
 
-fn count(what: &'static str, count: usize, least: usize, most: usize) -> Result<(), RosterError> {
+fn check_count(what: &'static str, count: usize, least: usize, most: usize) -> Result<(), RosterError> {
     if (least..=most).contains(&count) { Ok(()) } else { Err(RosterError::Count { what, count, least, most }) }
 }
 
-fn once<T: Ord>(what: &'static str, mut values: impl Iterator<Item = T>) -> Result<(), RosterError> {
+fn check_unique<T: Ord>(what: &'static str, mut values: impl Iterator<Item = T>) -> Result<(), RosterError> {
     let mut seen = BTreeSet::new();
-    if values.all(|value| seen.insert(value)) { Ok(()) } else { Err(RosterError::Twice { what }) }
+    if values.all(|value| seen.insert(value)) { Ok(()) } else { Err(RosterError::Duplicate { what }) }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct KnownKey {
+struct RosterKey {
     owner: OwnerId,
     key_use: KeyUse,
     public: NodePublicKey,
@@ -214,7 +214,7 @@ struct KnownKey {
 pub struct VerifiedRoster {
     signed: SignedRoster,
     roster: Roster,
-    keys: Vec<KnownKey>,
+    keys: Vec<RosterKey>,
     by: SignedBy,
 }
 
@@ -251,7 +251,7 @@ impl VerifiedRoster {
 
     /// Returns the record that a receiver stores to prevent rollback, even once this roster can no longer be trusted.
     #[must_use]
-    pub fn taken(&self) -> TakenRoster {
+    pub fn high_water_mark(&self) -> TakenRoster {
         TakenRoster::new(self.mark(), self.by)
     }
 
@@ -270,7 +270,7 @@ impl VerifiedRoster {
 
     /// Looks up an owner key and its owner.
     #[must_use]
-    pub fn caller(&self, key: &Fingerprint) -> Option<(&Owner, &NodePublicKey)> {
+    pub fn find_owner_key(&self, key: &Fingerprint) -> Option<(&Owner, &NodePublicKey)> {
         let known = self.keys.iter().find(|known| known.public.fingerprint() == *key)?;
         let owner = self.owner(&known.owner)?;
         (known.key_use == KeyUse::OwnerKey).then_some((owner, &known.public))
@@ -309,15 +309,15 @@ impl VerifiedRoster {
 /// [`RosterError::OlderBundle`] if it came with an older bundle, [`RosterError::Older`] for a lower version,
 /// [`RosterError::Conflict`] for a different roster with the same version.
 pub fn accept(
-    held: Option<&TakenRoster>,
+    previous: Option<&TakenRoster>,
     new: VerifiedRoster,
     bundle: &VerifiedBundle,
 ) -> Result<VerifiedRoster, RosterError> {
-    match taken::supersedes(held, &new.mark(), bundle) {
+    match rollback::check_supersedes(previous, &new.mark(), bundle) {
         Ok(()) => Ok(new),
-        Err(Stale::Bundle { current, offered }) => Err(RosterError::OlderBundle { current, offered }),
-        Err(Stale::Older { current, offered }) => Err(RosterError::Older { current, offered }),
-        Err(Stale::Conflict { version }) => Err(RosterError::Conflict { version }),
+        Err(RollbackError::Bundle { current, offered }) => Err(RosterError::OlderBundle { current, offered }),
+        Err(RollbackError::Older { current, offered }) => Err(RosterError::Older { current, offered }),
+        Err(RollbackError::Conflict { version }) => Err(RosterError::Conflict { version }),
     }
 }
 

@@ -5,22 +5,23 @@ use serde::{Deserialize, Serialize};
 use super::head::{OrderHead, signed_text};
 use super::id::OrderId;
 use super::passkey::Assertion;
-use super::{Body, words::OrderWords};
+use super::{Body, description::OrderDescription};
 use crate::base::bounded::OutOfBounds;
 use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError, json_file};
-use crate::base::limits::SIGNED_INTENT_MAX;
+use crate::base::limits::SIGNED_ORDER_MAX;
 use crate::orders::owner::OwnerId;
-use crate::pki::key::{Fingerprint, NodeKey, Signer, VerificationCode};
+use crate::pki::key::{Fingerprint, PrivateKey, Signer, VerificationCode};
 
-/// An unsigned order, as the controller returns it. A signer must read it with [`Draft::read`] and trust nothing else
+/// An unsigned order, as the controller returns it. A signer must read it with [`Draft::parse`] and trust nothing else
 /// about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Draft {
     /// The order's header: exactly the text that will be signed.
-    pub intent_json: String,
+    #[serde(rename = "intentJson")]
+    pub head_json: String,
     /// The body: exactly the text whose hash is in the header.
     pub body: String,
 }
@@ -39,10 +40,10 @@ pub enum DraftError {
     BodyMismatch,
     /// Head and body do not match.
     #[error("the draft is inconsistent; draft it again")]
-    DoesNotFit(#[source] OutOfBounds),
+    HeadMismatch(#[source] OutOfBounds),
     /// A label has invisible characters.
     #[error("a label in the draft contains invisible characters; draft the order again with another label")]
-    Hidden,
+    UnprintableLabel,
     /// It would exceed the size limit once signed.
     #[error("the draft is too large to send; select fewer nodes")]
     TooLong,
@@ -53,53 +54,53 @@ impl Draft {
     ///
     /// # Errors
     /// If it could not be signed; see [`DraftError`].
-    pub fn new(mut intent: OrderHead, body: &Body) -> Result<Self, DraftError> {
+    pub fn new(mut head: OrderHead, body: &Body) -> Result<Self, DraftError> {
         let body = body.to_text().map_err(DraftError::Body)?;
-        intent.body_sha256 = Digest::of(body.as_bytes());
-        let draft = Self { intent_json: json::to_string(&intent).map_err(DraftError::OrderHead)?, body };
-        draft.read_new()?;
+        head.body_sha256 = Digest::of(body.as_bytes());
+        let draft = Self { head_json: json::to_string(&head).map_err(DraftError::OrderHead)?, body };
+        draft.parse_for_signing()?;
         // Both texts are escaped again on the wire; two signatures take 4 KiB.
         let length = json::to_string(&draft).map_err(DraftError::OrderHead)?.len();
-        if length + 4096 > SIGNED_INTENT_MAX { Err(DraftError::TooLong) } else { Ok(draft) }
+        if length + 4096 > SIGNED_ORDER_MAX { Err(DraftError::TooLong) } else { Ok(draft) }
     }
 
     /// Parses a draft that is about to be signed or offered for signing, and checks that all of it is visible.
     ///
     /// # Errors
-    /// As for [`Draft::read`], and if a label has hidden characters.
-    pub fn read_new(&self) -> Result<ReadDraft<'_>, DraftError> {
-        let read = self.read()?;
-        if read.body.hides_text() { Err(DraftError::Hidden) } else { Ok(read) }
+    /// As for [`Draft::parse`], and if a label has hidden characters.
+    pub fn parse_for_signing(&self) -> Result<ParsedDraft<'_>, DraftError> {
+        let read = self.parse()?;
+        if read.body.has_unprintable_text() { Err(DraftError::UnprintableLabel) } else { Ok(read) }
     }
 
     /// Parses a whole drafted or signed order.
     ///
     /// # Errors
     /// If no executor would accept it.
-    pub fn read(&self) -> Result<ReadDraft<'_>, DraftError> {
-        let intent = OrderHead::parse(&self.intent_json).map_err(DraftError::OrderHead)?;
-        if intent.body_sha256 != Digest::of(self.body.as_bytes()) {
+    pub fn parse(&self) -> Result<ParsedDraft<'_>, DraftError> {
+        let head = OrderHead::parse(&self.head_json).map_err(DraftError::OrderHead)?;
+        if head.body_sha256 != Digest::of(self.body.as_bytes()) {
             return Err(DraftError::BodyMismatch);
         }
-        let body = Body::parse(intent.kind, &self.body).map_err(DraftError::Body)?;
-        intent.fits(&body).map_err(DraftError::DoesNotFit)?;
-        Ok(ReadDraft { draft: self, intent, body })
+        let body = Body::parse(head.kind, &self.body).map_err(DraftError::Body)?;
+        head.check_body(&body).map_err(DraftError::HeadMismatch)?;
+        Ok(ParsedDraft { draft: self, head, body })
     }
 }
 
-/// A fully parsed draft. Only [`Draft::read`] creates one, and nothing else is displayed or signed.
+/// A fully parsed draft. Only [`Draft::parse`] creates one, and nothing else is displayed or signed.
 #[derive(Debug)]
-pub struct ReadDraft<'a> {
+pub struct ParsedDraft<'a> {
     draft: &'a Draft,
-    intent: OrderHead,
+    head: OrderHead,
     body: Body,
 }
 
-impl ReadDraft<'_> {
+impl ParsedDraft<'_> {
     /// Its head.
     #[must_use]
-    pub const fn intent(&self) -> &OrderHead {
-        &self.intent
+    pub const fn head(&self) -> &OrderHead {
+        &self.head
     }
 
     /// Its body.
@@ -111,24 +112,24 @@ impl ReadDraft<'_> {
     /// Returns the code of exactly these bytes, to compare with the requested one.
     #[must_use]
     pub fn code(&self) -> VerificationCode {
-        OrderId::of(&self.draft.intent_json).code()
+        OrderId::from_head_json(&self.draft.head_json).code()
     }
 
     /// Returns the lines that a person reads before signing, derived only from the signed bytes.
     #[must_use]
-    pub fn words(&self) -> Vec<String> {
-        self.words_by_subject().lines()
+    pub fn describe(&self) -> Vec<String> {
+        self.description().lines()
     }
 
     /// Returns the same lines, grouped by subject.
     #[must_use]
-    pub fn words_by_subject(&self) -> OrderWords {
-        OrderWords::new(&self.draft.intent_json, &self.intent, &self.body)
+    pub fn description(&self) -> OrderDescription {
+        OrderDescription::new(&self.draft.head_json, &self.head, &self.body)
     }
 
     /// Signs it with an owner key.
     #[must_use]
-    pub fn sign(&self, owner: OwnerId, key: &NodeKey) -> OrderSignature {
+    pub fn sign(&self, owner: OwnerId, key: &PrivateKey) -> OrderSignature {
         let Ok(signature) = self.try_sign(owner, key);
         signature
     }
@@ -138,14 +139,14 @@ impl ReadDraft<'_> {
     /// # Errors
     /// Any error from the signer.
     pub fn try_sign<S: Signer>(&self, owner: OwnerId, key: &S) -> Result<OrderSignature, S::Error> {
-        let signature = key.try_sign(&signed_text(&self.draft.intent_json))?;
+        let signature = key.try_sign(&signed_text(&self.draft.head_json))?;
         Ok(OrderSignature::with_key(owner, key.public().fingerprint(), signature.to_text()))
     }
 
     /// Returns the order with these signatures, ready to send.
     #[must_use]
-    pub fn signed(&self, signatures: Vec<OrderSignature>) -> SignedOrder {
-        SignedOrder { intent_json: self.draft.intent_json.clone(), body: self.draft.body.clone(), signatures }
+    pub fn with_signatures(&self, signatures: Vec<OrderSignature>) -> SignedOrder {
+        SignedOrder { head_json: self.draft.head_json.clone(), body: self.draft.body.clone(), signatures }
     }
 }
 
@@ -226,19 +227,20 @@ impl OrderSignature {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct SignedOrder {
     /// The order's head, exactly as it was signed.
-    pub intent_json: String,
+    #[serde(rename = "intentJson")]
+    pub head_json: String,
     /// The body: exactly the text whose hash is in the header.
     pub body: String,
     /// One or two.
     pub signatures: Vec<OrderSignature>,
 }
 
-json_file!(SignedOrder, SIGNED_INTENT_MAX);
+json_file!(SignedOrder, SIGNED_ORDER_MAX);
 
 impl SignedOrder {
     /// Returns the order's id, which does not depend on its signers.
     #[must_use]
     pub fn id(&self) -> OrderId {
-        OrderId::of(&self.intent_json)
+        OrderId::from_head_json(&self.head_json)
     }
 }

@@ -126,14 +126,14 @@ impl FromStr for SshKey {
         let kind = SshKeyKind::ALL.into_iter().find(|kind| kind.as_str() == first).ok_or(BadSshKey::Kind)?;
         // Strict: canonical padding and no trailing bits.
         let blob = STANDARD.decode(words.next().unwrap_or_default()).map_err(|_| BadSshKey::Base64)?;
-        check(kind, &blob)?;
+        check_blob(kind, &blob)?;
         Ok(Self { kind, blob })
     }
 }
 
 /// Checks that `blob` is exactly one key of `kind` (RFC 4253 section 6.6, RFC 5656 section 3.1, RFC 8709 section 4; for
 /// FIDO kinds, OpenSSH's PROTOCOL.u2f: the key, then its application).
-fn check(kind: SshKeyKind, blob: &[u8]) -> Result<(), BadSshKey> {
+fn check_blob(kind: SshKeyKind, blob: &[u8]) -> Result<(), BadSshKey> {
     let mut rest = blob;
     let mut field = || -> Result<&[u8], BadSshKey> {
         let (length, after) = rest.split_first_chunk::<4>().ok_or(BadSshKey::Blob)?;
@@ -160,7 +160,7 @@ fn check(kind: SshKeyKind, blob: &[u8]) -> Result<(), BadSshKey> {
             }
         }
         SshKeyKind::Rsa => {
-            let (exponent, modulus) = (bits(field()?)?, bits(field()?)?);
+            let (exponent, modulus) = (inspect_mpint(field()?)?, inspect_mpint(field()?)?);
             if !exponent.odd || exponent.count < 2 || !(RSA_BITS_MIN..=RSA_BITS_MAX).contains(&modulus.count) {
                 return Err(BadSshKey::Rsa);
             }
@@ -177,13 +177,13 @@ fn check(kind: SshKeyKind, blob: &[u8]) -> Result<(), BadSshKey> {
     if rest.is_empty() { Ok(()) } else { Err(BadSshKey::Blob) }
 }
 
-struct Bits {
+struct MpintInfo {
     count: usize,
     odd: bool,
 }
 
 /// Returns the size of a positive `mpint` in its shortest form (RFC 4251 section 5).
-fn bits(number: &[u8]) -> Result<Bits, BadSshKey> {
+fn inspect_mpint(number: &[u8]) -> Result<MpintInfo, BadSshKey> {
     let digits = match number {
         [0, rest @ ..] if rest.first().is_some_and(|first| *first >= 0x80) => rest,
         [0x01..=0x7f, ..] => number,
@@ -191,7 +191,7 @@ fn bits(number: &[u8]) -> Result<Bits, BadSshKey> {
     };
     let (Some(first), Some(last)) = (digits.first(), digits.last()) else { return Err(BadSshKey::Blob) };
     let unused = usize::try_from(first.leading_zeros()).unwrap_or(0);
-    Ok(Bits { count: digits.len() * 8 - unused, odd: last & 1 == 1 })
+    Ok(MpintInfo { count: digits.len() * 8 - unused, odd: last & 1 == 1 })
 }
 
 impl fmt::Display for SshKey {

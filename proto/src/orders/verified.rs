@@ -7,11 +7,11 @@ use crate::base::time::UnixTime;
 use crate::orders::owner::OwnerId;
 
 /// An order that an owner in the roster issued for this node and this time, and that has not run yet. Only
-/// [`SignedOrder::check`] creates one. It is executed as a [`super::Order`] once remembered.
+/// [`super::SignedOrder::check`] creates one. It is executed as a [`super::Order`] once remembered.
 #[derive(Debug)]
 pub struct VerifiedOrder {
     pub(super) id: OrderId,
-    pub(super) intent: OrderHead,
+    pub(super) head: OrderHead,
     pub(super) body: Body,
     pub(super) signers: Vec<OwnerId>,
     pub(super) now: UnixTime,
@@ -26,8 +26,8 @@ impl VerifiedOrder {
 
     /// Its head.
     #[must_use]
-    pub const fn intent(&self) -> &OrderHead {
-        &self.intent
+    pub const fn head(&self) -> &OrderHead {
+        &self.head
     }
 
     /// Returns the distinct owners who signed it.

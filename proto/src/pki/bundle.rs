@@ -18,14 +18,14 @@ use crate::base::limits::{BUNDLE_ENTRIES_MAX, BUNDLE_PAYLOAD_MAX, JSON_DEPTH_MAX
 use crate::base::time::UnixTime;
 use crate::pki::certificate::CertificateError;
 use crate::pki::chain::Root;
-use crate::pki::key::{KeyError, NodeKey, NodePublicKey};
+use crate::pki::key::{KeyError, NodePublicKey, PrivateKey};
 use crate::pki::signed::{SignedPayload, signed_kind};
-use crate::pki::x509::Parsed;
+use crate::pki::x509::ParsedCertificate;
 
 /// The first line of what the root signs.
 const TAG: &[u8] = b"lucia-bundle-v1\n";
 /// The empty tag of bundles signed before there was a first line.
-const BEFORE: &[u8] = b"";
+const LEGACY_TAG: &[u8] = b"";
 
 /// What the root signs, as JSON. Member names follow the reference; `workers` and `release_keys` are our additions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ impl SignedBundle {
     ///
     /// # Errors
     /// The bundle cannot be written as JSON.
-    pub fn sign(bundle: &Bundle, root_key: &NodeKey) -> Result<Self, BundleError> {
+    pub fn sign(bundle: &Bundle, root_key: &PrivateKey) -> Result<Self, BundleError> {
         let payload = json::to_string(bundle).map_err(BundleError::Json)?.into_bytes();
         Ok(Self(SignedPayload::sign(TAG, payload, root_key)))
     }
@@ -130,7 +130,7 @@ impl SignedBundle {
     pub fn verify(&self, root: &Root) -> Result<VerifiedBundle, BundleError> {
         let payload = self.0.payload();
         let root_key = [root.public_key().clone()];
-        if ![TAG, BEFORE].iter().any(|tag| self.0.is_of(tag, &root_key)) {
+        if ![TAG, LEGACY_TAG].iter().any(|tag| self.0.is_signed_by(tag, &root_key)) {
             return Err(BundleError::Signature);
         }
         let bundle: Bundle =
@@ -153,15 +153,15 @@ impl SignedBundle {
         });
         Ok(VerifiedBundle {
             issuing: issuing.collect::<Result<_, _>>()?,
-            workers: keys("workers", &bundle.workers)?,
-            release_keys: keys("release keys", &bundle.release_keys)?,
+            workers: parse_keys("workers", &bundle.workers)?,
+            release_keys: parse_keys("release keys", &bundle.release_keys)?,
             signed: self.clone(),
             bundle,
         })
     }
 }
 
-fn keys(what: &'static str, texts: &[String]) -> Result<Vec<NodePublicKey>, BundleError> {
+fn parse_keys(what: &'static str, texts: &[String]) -> Result<Vec<NodePublicKey>, BundleError> {
     let read = |(index, text): (usize, &String)| {
         NodePublicKey::from_pem(text).map_err(|source| BundleError::Key { what, index, source })
     };
@@ -173,7 +173,7 @@ fn keys(what: &'static str, texts: &[String]) -> Result<Vec<NodePublicKey>, Bund
 pub struct VerifiedBundle {
     signed: SignedBundle,
     bundle: Bundle,
-    issuing: Vec<Parsed>,
+    issuing: Vec<ParsedCertificate>,
     workers: Vec<NodePublicKey>,
     release_keys: Vec<NodePublicKey>,
 }
@@ -205,7 +205,7 @@ impl VerifiedBundle {
 
     /// The issuing CAs, DER.
     pub fn issuing_cas(&self) -> impl Iterator<Item = &[u8]> {
-        self.issuing.iter().map(Parsed::der)
+        self.issuing.iter().map(ParsedCertificate::der)
     }
 }
 
@@ -215,11 +215,11 @@ impl VerifiedBundle {
 /// [`BundleError::Older`] for a lower version, [`BundleError::Conflict`] for another bundle with the same one.
 pub fn accept(current: Option<&VerifiedBundle>, new: VerifiedBundle) -> Result<VerifiedBundle, BundleError> {
     let Some(current) = current else { return Ok(new) };
-    let (held, offered) = (current.bundle.version, new.bundle.version);
-    if offered < held {
-        Err(BundleError::Older { current: held, offered })
-    } else if offered == held && current.signed != new.signed {
-        Err(BundleError::Conflict { version: held })
+    let (known, offered) = (current.bundle.version, new.bundle.version);
+    if offered < known {
+        Err(BundleError::Older { current: known, offered })
+    } else if offered == known && current.signed != new.signed {
+        Err(BundleError::Conflict { version: known })
     } else {
         Ok(new)
     }

@@ -5,7 +5,7 @@
 
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, CLIENT_AUTH, EXTENDED_KEY_USAGE, KEY_USAGE, OID, PRINTABLE_STRING, SEQUENCE,
-    SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, common_name, content, parts, tlv,
+    SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, children, common_name, content, tlv,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
@@ -15,7 +15,7 @@ use crate::base::pem;
 use crate::base::time::UnixTime;
 use crate::pki::general_names;
 use crate::pki::key::{Fingerprint, NodePublicKey};
-use crate::pki::x509::{LABEL, Parsed};
+use crate::pki::x509::{LABEL, ParsedCertificate};
 
 pub use crate::pki::certificate_error::CertificateError;
 
@@ -33,8 +33,8 @@ pub struct LeafRules<'a> {
 /// An untrusted chain as received: 1 to 4 certificates in canonical DER, leaf first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaf {
-    leaf: Parsed,
-    issuers: Vec<Parsed>,
+    leaf: ParsedCertificate,
+    issuers: Vec<ParsedCertificate>,
 }
 
 impl Leaf {
@@ -44,8 +44,8 @@ impl Leaf {
     /// If it exceeds a limit, or is not strict PEM or canonical DER.
     pub fn parse(pem_chain: &str) -> Result<Self, CertificateError> {
         let blocks =
-            pem::many(pem_chain, LABEL, CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).map_err(CertificateError::Pem)?;
-        let mut read = blocks.into_iter().enumerate().map(|(index, der)| Parsed::read(der, index));
+            pem::decode_many(pem_chain, LABEL, CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).map_err(CertificateError::Pem)?;
+        let mut read = blocks.into_iter().enumerate().map(|(index, der)| ParsedCertificate::read(der, index));
         let leaf = read.next().unwrap_or(Err(CertificateError::NotCanonical { index: 0 }))?;
         Ok(Self { leaf, issuers: read.collect::<Result<_, _>>()? })
     }
@@ -64,13 +64,14 @@ impl Leaf {
         leaf.ensure(subjects.contains(&leaf.subject()), "subject")?;
         let value = |oid| leaf.extension(oid).map(|extension| extension.extn_value.as_bytes());
         leaf.ensure(
-            value(SUBJECT_ALT_NAME) == Some(&general_names::one_dns(rules.hostname.as_str())),
+            value(SUBJECT_ALT_NAME) == Some(&general_names::single_dns_name(rules.hostname.as_str())),
             "subjectAltName",
         )?;
         // CA defaults to false, and DER never encodes a default.
         leaf.ensure(value(BASIC_CONSTRAINTS).is_none_or(|value| value == tlv(SEQUENCE, &[])), "basicConstraints")?;
         leaf.ensure(value(KEY_USAGE) == Some(&DIGITAL_SIGNATURE_ONLY), "keyUsage")?;
-        let server_auth = usages(value(EXTENDED_KEY_USAGE)).ok_or_else(|| leaf.wrong("extKeyUsage"))?;
+        let server_auth =
+            has_server_auth_usage(value(EXTENDED_KEY_USAGE)).ok_or_else(|| leaf.field_error("extKeyUsage"))?;
         leaf.ensure(leaf.not_after().since(leaf.not_before()) <= LEAF_LIFETIME_MAX, "validity")?;
         Ok(CheckedLeaf { public_key, server_auth, chain: self })
     }
@@ -80,8 +81,8 @@ impl Leaf {
 const DIGITAL_SIGNATURE_ONLY: [u8; 4] = [BIT_STRING, 0x02, 0x07, 0x80];
 
 /// Returns whether serverAuth is present in addition to clientAuth, or `None` if the usages are invalid for a node.
-fn usages(value: Option<&[u8]>) -> Option<bool> {
-    let usages = parts(value.filter(|value| value.first() == Some(&SEQUENCE))?).ok()?;
+fn has_server_auth_usage(value: Option<&[u8]>) -> Option<bool> {
+    let usages = children(value.filter(|value| value.first() == Some(&SEQUENCE))?).ok()?;
     let oids: Vec<&[u8]> = usages.into_iter().map(|usage| content(OID, usage)).collect::<Option<_>>()?;
     match oids.as_slice() {
         [CLIENT_AUTH] => Some(false),
@@ -135,11 +136,11 @@ impl CheckedLeaf {
         std::iter::once(&self.chain.leaf).chain(&self.chain.issuers).map(|one| pem::encode(one.der(), LABEL)).collect()
     }
 
-    pub(crate) fn leaf(&self) -> &Parsed {
+    pub(crate) fn leaf(&self) -> &ParsedCertificate {
         &self.chain.leaf
     }
 
-    pub(crate) fn issuers(&self) -> &[Parsed] {
+    pub(crate) fn issuers(&self) -> &[ParsedCertificate] {
         &self.chain.issuers
     }
 

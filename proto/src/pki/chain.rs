@@ -18,7 +18,7 @@ use crate::base::pem;
 use crate::base::time::UnixTime;
 use crate::pki::certificate::{CertificateError, CheckedLeaf};
 use crate::pki::key::NodePublicKey;
-use crate::pki::x509::{LABEL, Parsed};
+use crate::pki::x509::{LABEL, ParsedCertificate};
 
 /// The only allowed certificate signature algorithm.
 const ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[webpki::ring::ECDSA_P256_SHA256];
@@ -73,7 +73,7 @@ pub enum ChainError {
 /// A private root: a self-signed authority with a P-256 key. Only [`Root::from_pem`] makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Root {
-    certificate: Parsed,
+    certificate: ParsedCertificate,
     key: NodePublicKey,
     path_length: Option<u8>,
 }
@@ -85,8 +85,8 @@ impl Root {
     /// # Errors
     /// If it is not; the error names the field.
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
-        let der = pem::one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
-        let certificate = Parsed::read(der, 0)?;
+        let der = pem::decode_one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
+        let certificate = ParsedCertificate::read(der, 0)?;
         let path_length = certificate.check_authority()?;
         let key = certificate.key()?;
         if !certificate.is_signed_by(&certificate) {
@@ -132,9 +132,9 @@ impl Root {
     }
 
     /// Checks that a certificate is an authority other than the root, signed by the root itself.
-    pub(crate) fn check_issuing(&self, text: &str, index: usize) -> Result<Parsed, CertificateError> {
-        let der = pem::one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
-        let issuing = Parsed::read(der, index)?;
+    pub(crate) fn check_issuing(&self, text: &str, index: usize) -> Result<ParsedCertificate, CertificateError> {
+        let der = pem::decode_one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
+        let issuing = ParsedCertificate::read(der, index)?;
         issuing.check_authority()?;
         if issuing.der() == self.der() || !issuing.is_signed_by(&self.certificate) {
             return Err(CertificateError::Signature { index });
@@ -183,7 +183,7 @@ impl LapsedChain {
 /// # Errors
 /// If there is no path. An expired or not yet valid leaf or path is distinguished from an invalid one.
 pub fn verify(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<VerifiedChain, ChainError> {
-    let not_after = path(leaf, roots, at, usage)?;
+    let not_after = verify_path(leaf, roots, at, usage)?;
     Ok(VerifiedChain { leaf: leaf.sha256(), not_after })
 }
 
@@ -195,17 +195,17 @@ pub fn verify_lapsed(leaf: &CheckedLeaf, roots: &[Root], now: UnixTime) -> Resul
     if now < leaf.not_before() {
         return Err(ChainError::NotYetValid { not_before: leaf.not_before() });
     }
-    path(leaf, roots, leaf.not_before().plus(LAPSED_CHAIN_OFFSET), Usage::Client)?;
+    verify_path(leaf, roots, leaf.not_before().plus(LAPSED_CHAIN_OFFSET), Usage::Client)?;
     Ok(LapsedChain { leaf: leaf.sha256() })
 }
 
 /// Returns the earliest expiry in the first valid path.
-fn path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<UnixTime, ChainError> {
+fn verify_path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<UnixTime, ChainError> {
     let issuers = leaf.issuers();
     if issuers.is_empty() {
         return Err(ChainError::TooShort { count: 1 });
     }
-    within(at, leaf.not_before(), leaf.not_after())?;
+    check_validity(at, leaf.not_before(), leaf.not_after())?;
     let key_usage = match usage {
         Usage::Client => KeyUsage::client_auth(),
         Usage::Server if leaf.has_server_auth() => KeyUsage::server_auth(),
@@ -216,7 +216,7 @@ fn path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Resul
     }
     let mut refused = ChainError::NoRoot;
     for root in roots {
-        match path_to(leaf, root, at, key_usage) {
+        match verify_path_to_root(leaf, root, at, key_usage) {
             Ok(not_after) => return Ok(not_after),
             Err(error) => refused = error,
         }
@@ -224,8 +224,8 @@ fn path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Resul
     Err(refused)
 }
 
-fn path_to(leaf: &CheckedLeaf, root: &Root, at: UnixTime, usage: KeyUsage) -> Result<UnixTime, ChainError> {
-    within(at, root.not_before(), root.not_after())?;
+fn verify_path_to_root(leaf: &CheckedLeaf, root: &Root, at: UnixTime, usage: KeyUsage) -> Result<UnixTime, ChainError> {
+    check_validity(at, root.not_before(), root.not_after())?;
     let leaf_der = CertificateDer::from(leaf.leaf().der());
     let root_der = CertificateDer::from(root.der());
     let issuers: Vec<CertificateDer<'_>> =
@@ -239,7 +239,7 @@ fn path_to(leaf: &CheckedLeaf, root: &Root, at: UnixTime, usage: KeyUsage) -> Re
     let mut between = 0_u8;
     for issuer in path.intermediate_certificates() {
         let der = issuer.der();
-        let end = leaf.issuers().iter().find(|known| known.der() == der.as_ref()).map(Parsed::not_after);
+        let end = leaf.issuers().iter().find(|known| known.der() == der.as_ref()).map(ParsedCertificate::not_after);
         not_after = not_after.min(end.unwrap_or(UnixTime::EPOCH));
         between = between.saturating_add(1);
     }
@@ -250,7 +250,7 @@ fn path_to(leaf: &CheckedLeaf, root: &Root, at: UnixTime, usage: KeyUsage) -> Re
     Ok(not_after)
 }
 
-fn within(at: UnixTime, not_before: UnixTime, not_after: UnixTime) -> Result<(), ChainError> {
+fn check_validity(at: UnixTime, not_before: UnixTime, not_after: UnixTime) -> Result<(), ChainError> {
     if at < not_before {
         Err(ChainError::NotYetValid { not_before })
     } else if at > not_after {

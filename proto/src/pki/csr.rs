@@ -3,13 +3,13 @@
 //! A node's request is a template with three variables: node id, hostname and key. [`build`] fills it in; [`check`]
 //! splits the received request, fills in the template itself and compares each part byte for byte. Nothing can hide in
 //! an attribute, a second name or an unusual string type: any deviation is rejected, naming the field. The controller's
-//! endpoint request ([`endpoint_build`], [`endpoint_check`]) works the same way with its configured names.
+//! endpoint request ([`build_endpoint`], [`check_endpoint`]) works the same way with its configured names.
 //!
 //! The costly check, the request's own signature, comes last.
 
 use crate::base::der::{
-    CONTEXT_0, EXTENSION_REQUEST, INTEGER, OID, SET, SUBJECT_ALT_NAME, UTF8_STRING, bit_string, common_name,
-    constructed, content, ecdsa_with_sha256, extension, parts, sequence, tlv,
+    CONTEXT_0, EXTENSION_REQUEST, INTEGER, OID, SET, SUBJECT_ALT_NAME, UTF8_STRING, bit_string, children, common_name,
+    constructed, content, ecdsa_with_sha256, extension, sequence, tlv,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
@@ -18,7 +18,7 @@ use crate::base::names::Hostname;
 use crate::base::pem;
 use crate::pki::endpoint_names::EndpointNames;
 use crate::pki::general_names;
-use crate::pki::key::{Fingerprint, NodeKey, NodePublicKey};
+use crate::pki::key::{Fingerprint, NodePublicKey, PrivateKey};
 
 /// The label of a request's PEM block.
 pub(crate) const LABEL: &str = "CERTIFICATE REQUEST";
@@ -70,7 +70,7 @@ impl CheckedCsr {
     }
 }
 
-/// An endpoint's request: its names are exactly the configured ones. Only [`endpoint_check`] makes one.
+/// An endpoint's request: its names are exactly the configured ones. Only [`check_endpoint`] makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedEndpointCsr {
     csr: CheckedCsr,
@@ -93,14 +93,14 @@ impl CheckedEndpointCsr {
 
 /// Builds a node's request as PEM. Signing is deterministic, so the same arguments give the same bytes.
 #[must_use]
-pub fn build(node_id: &NodeId, hostname: &Hostname, key: &NodeKey) -> String {
-    let names = general_names::one_dns(hostname.as_str());
+pub fn build(node_id: &NodeId, hostname: &Hostname, key: &PrivateKey) -> String {
+    let names = general_names::single_dns_name(hostname.as_str());
     Template::new(node_id.as_str(), key.public(), &names).signed_by(key)
 }
 
 /// Builds the controller endpoint's request as PEM, for all the names, with the first as CN.
 #[must_use]
-pub fn endpoint_build(names: &EndpointNames, key: &NodeKey) -> String {
+pub fn build_endpoint(names: &EndpointNames, key: &PrivateKey) -> String {
     Template::new(&names.first().to_string(), key.public(), &names.general_names()).signed_by(key)
 }
 
@@ -114,19 +114,19 @@ pub fn check(
     hostname: &Hostname,
     fingerprint: &Fingerprint,
 ) -> Result<CheckedCsr, CsrError> {
-    let parsed = Parsed::read(text)?;
+    let parsed = ParsedCsr::read(text)?;
     if parsed.public_key.fingerprint() != *fingerprint {
         return Err(CsrError::Field { field: "subjectPublicKey" });
     }
-    parsed.compare(node_id.as_str(), &general_names::one_dns(hostname.as_str()))
+    parsed.compare_with_template(node_id.as_str(), &general_names::single_dns_name(hostname.as_str()))
 }
 
 /// Checks the controller's own request against the names in the worker's configuration, whatever its key.
 ///
 /// # Errors
 /// As [`check`].
-pub fn endpoint_check(text: &str, names: &EndpointNames) -> Result<CheckedEndpointCsr, CsrError> {
-    let csr = Parsed::read(text)?.compare(&names.first().to_string(), &names.general_names())?;
+pub fn check_endpoint(text: &str, names: &EndpointNames) -> Result<CheckedEndpointCsr, CsrError> {
+    let csr = ParsedCsr::read(text)?.compare_with_template(&names.first().to_string(), &names.general_names())?;
     Ok(CheckedEndpointCsr { csr, names: names.clone() })
 }
 
@@ -150,7 +150,7 @@ impl Template {
         }
     }
 
-    fn signed_by(&self, key: &NodeKey) -> String {
+    fn signed_by(&self, key: &PrivateKey) -> String {
         let info = sequence(&[&self.version, &self.subject, &self.key, &self.attributes]);
         let signature = key.sign_der(&info);
         pem::encode(&sequence(&[&info, &ecdsa_with_sha256(), &bit_string(&signature)]), LABEL)
@@ -158,26 +158,26 @@ impl Template {
 }
 
 /// A request split into its parts; only the key has been parsed.
-struct Parsed {
+struct ParsedCsr {
     der: Vec<u8>,
     public_key: NodePublicKey,
 }
 
 /// Splits a value into exactly `N` parts, or fails naming `field`.
 fn split<'a, const N: usize>(whole: &'a [u8], field: &'static str) -> Result<[&'a [u8]; N], CsrError> {
-    parts(whole).map_err(CsrError::Der)?.try_into().map_err(|_| CsrError::Field { field })
+    children(whole).map_err(CsrError::Der)?.try_into().map_err(|_| CsrError::Field { field })
 }
 
-impl Parsed {
+impl ParsedCsr {
     fn read(text: &str) -> Result<Self, CsrError> {
-        let der = pem::one(text, LABEL, CSR_PEM_MAX).map_err(CsrError::Pem)?;
+        let der = pem::decode_one(text, LABEL, CSR_PEM_MAX).map_err(CsrError::Pem)?;
         let [info, _, _] = split(&der, "structure")?;
         let [_, _, key, _] = split(info, "structure")?;
         let public_key = NodePublicKey::from_der(key).map_err(|_| CsrError::Field { field: "subjectPublicKey" })?;
         Ok(Self { der, public_key })
     }
 
-    fn compare(self, common_name_text: &str, general_names: &[u8]) -> Result<CheckedCsr, CsrError> {
+    fn compare_with_template(self, common_name_text: &str, general_names: &[u8]) -> Result<CheckedCsr, CsrError> {
         let template = Template::new(common_name_text, &self.public_key, general_names);
         let [info, algorithm, signature] = split(&self.der, "structure")?;
         let [version, subject, key, attributes] = split(info, "structure")?;
@@ -208,17 +208,17 @@ impl Parsed {
 
 /// Names the differing part, for the log, of attributes that are known not to match the template.
 fn attribute_field(attributes: &[u8]) -> &'static str {
-    let only = |whole| match parts(whole).as_deref() {
+    let only = |whole| match children(whole).as_deref() {
         Ok([one]) => Some(*one),
         _ => None,
     };
     let Some(attribute) = content(CONTEXT_0, attributes).and_then(|_| only(attributes)) else { return "attributes" };
-    let values = match parts(attribute).as_deref() {
+    let values = match children(attribute).as_deref() {
         Ok([oid, values]) if content(OID, oid) == Some(EXTENSION_REQUEST) => *values,
         _ => return "attributes",
     };
     let Some(extension) = only(values).and_then(only) else { return "extensions" };
-    match parts(extension).as_deref() {
+    match children(extension).as_deref() {
         Ok([oid, ..]) if content(OID, oid) == Some(SUBJECT_ALT_NAME) => "subjectAltName",
         _ => "extensions",
     }

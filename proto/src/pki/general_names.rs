@@ -3,6 +3,6 @@
 use crate::base::der::{DNS_NAME, SEQUENCE, tlv};
 
 /// One dNSName.
-pub(crate) fn one_dns(name: &str) -> Vec<u8> {
+pub(crate) fn single_dns_name(name: &str) -> Vec<u8> {
     tlv(SEQUENCE, &tlv(DNS_NAME, name.as_bytes()))
 }

@@ -69,28 +69,28 @@ impl Fingerprint {
     /// Returns the code that a person compares: the first 12 hex digits as `xxxx-xxxx-xxxx`.
     #[must_use]
     pub fn verification_code(&self) -> VerificationCode {
-        VerificationCode::of(&self.0)
+        VerificationCode::from_digest(&self.0)
     }
 
     /// Formats it for comparison, as on every screen: two rows of eight space-separated groups of four digits.
     #[must_use]
-    pub fn rows(&self) -> [String; 2] {
+    pub fn display_rows(&self) -> [String; 2] {
         let text = self.0.to_string();
         let (first, second) = text.split_at(text.len() / 2);
-        [in_groups(first, " "), in_groups(second, " ")]
+        [group_digits(first, " "), group_digits(second, " ")]
     }
 
     /// Parses a typed or pasted fingerprint: 64 digits in either case, with any spaces and line ends between them.
     ///
     /// # Errors
     /// [`BadDigest`](crate::base::digest::BadDigest) if the rest is not 64 hex digits.
-    pub fn typed(text: &str) -> Result<Self, crate::base::digest::BadDigest> {
+    pub fn parse_lenient(text: &str) -> Result<Self, crate::base::digest::BadDigest> {
         text.split_whitespace().collect::<String>().to_ascii_lowercase().parse()
     }
 }
 
 /// Splits hex digits into groups of four.
-fn in_groups(digits: &str, separator: &str) -> String {
+fn group_digits(digits: &str, separator: &str) -> String {
     digits.as_bytes().chunks(4).map(String::from_utf8_lossy).collect::<Vec<_>>().join(separator)
 }
 
@@ -125,8 +125,8 @@ pub struct BadVerificationCode;
 impl VerificationCode {
     /// The short form of any SHA-256 value.
     #[must_use]
-    pub fn of(value: &Digest) -> Self {
-        Self(in_groups(value.to_string().split_at(12).0, "-"))
+    pub fn from_digest(value: &Digest) -> Self {
+        Self(group_digits(value.to_string().split_at(12).0, "-"))
     }
 
     /// The code as `xxxx-xxxx-xxxx`.
@@ -156,7 +156,7 @@ impl std::str::FromStr for VerificationCode {
         if !crate::base::ids::is_lower_hex(&hex) {
             return Err(BadVerificationCode);
         }
-        Ok(Self(in_groups(&hex, "-")))
+        Ok(Self(group_digits(&hex, "-")))
     }
 }
 
@@ -215,7 +215,7 @@ pub trait Signer {
     fn try_sign(&self, text: &[u8]) -> Result<Signature, Self::Error>;
 }
 
-impl Signer for NodeKey {
+impl Signer for PrivateKey {
     type Error = Infallible;
 
     fn public(&self) -> &NodePublicKey {
@@ -251,7 +251,7 @@ impl NodePublicKey {
     /// # Errors
     /// When the text is not that, or not a P-256 key.
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
-        let der = pem::one(text, PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX).map_err(KeyError::Pem)?;
+        let der = pem::decode_one(text, PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX).map_err(KeyError::Pem)?;
         Self::from_der(&der)
     }
 
@@ -311,12 +311,12 @@ impl fmt::Debug for NodePublicKey {
 }
 
 /// A P-256 private key. Its Debug output shows only the fingerprint, so it never reaches a log.
-pub struct NodeKey {
+pub struct PrivateKey {
     secret: p256::ecdsa::SigningKey,
     public: NodePublicKey,
 }
 
-impl NodeKey {
+impl PrivateKey {
     /// Creates a key from 32 random bytes. Returns `None` for the rare invalid values (under one in 2^32); the caller
     /// then retries.
     #[must_use]
@@ -373,7 +373,7 @@ impl NodeKey {
     }
 }
 
-impl fmt::Debug for NodeKey {
+impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "NodeKey({})", self.public.fingerprint)
     }

@@ -9,7 +9,7 @@ pub mod endpoint_names;
 pub(crate) mod general_names;
 pub mod key;
 pub mod release;
+pub mod rollback;
 pub mod sealed;
 pub mod signed;
-pub mod taken;
 pub(crate) mod x509;

@@ -43,13 +43,13 @@ pub enum ArchiveError {
     },
     /// A name appears twice, ignoring case.
     #[error("block {block}: duplicate file name")]
-    Twice {
+    DuplicateName {
         /// Which block of the archive, from 0.
         block: u64,
     },
     /// A size or count exceeds its limit.
     #[error("block {block}: more than {what}")]
-    TooMuch {
+    LimitExceeded {
         /// Which block of the archive, from 0.
         block: u64,
         /// The limit.
@@ -118,7 +118,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// Why the archive is refused.
-    pub fn block<'a>(&mut self, block: &'a [u8; BLOCK]) -> Result<ReleaseStep<'a>, ArchiveError> {
+    pub fn read_block<'a>(&mut self, block: &'a [u8; BLOCK]) -> Result<ReleaseStep<'a>, ArchiveError> {
         let at = self.block;
         self.block += 1;
         match self.state {
@@ -126,7 +126,7 @@ impl ArchiveReader {
                 self.state = ReleaseState::OneZero;
                 Ok(ReleaseStep::End)
             }
-            ReleaseState::Header => self.header(block, at).map(ReleaseStep::File),
+            ReleaseState::Header => self.read_header(block, at).map(ReleaseStep::File),
             ReleaseState::Data { left } => {
                 let here = usize::try_from(left).unwrap_or(BLOCK).min(BLOCK);
                 let (data, padding) = block.split_at_checked(here).unwrap_or((block, &[]));
@@ -160,28 +160,28 @@ impl ArchiveReader {
         self.state = if left == 0 { ReleaseState::Header } else { ReleaseState::Data { left } };
     }
 
-    fn header(&mut self, block: &[u8; BLOCK], at: u64) -> Result<ReleaseEntry, ArchiveError> {
+    fn read_header(&mut self, block: &[u8; BLOCK], at: u64) -> Result<ReleaseEntry, ArchiveError> {
         let refuse = |field| ArchiveError::Header { block: at, field };
         let name = read_name(block).ok_or_else(|| refuse("name"))?;
         let size = read_size(block).ok_or_else(|| refuse("size"))?;
         // The header may have either of two modes; the receiver decides whether the file is executable.
         let mode = if block.get(100..108) == Some(b"0000755\0") { MODE_PROGRAM } else { MODE_FILE };
-        let expected = header(&name, size, mode).ok_or_else(|| refuse("size"))?;
+        let expected = build_header(&name, size, mode).ok_or_else(|| refuse("size"))?;
         if let Some(field) = first_difference(&expected, block) {
             return Err(refuse(field));
         }
         if self.names.len() == RELEASE_FILES_MAX {
-            return Err(ArchiveError::TooMuch { block: at, what: "512 files" });
+            return Err(ArchiveError::LimitExceeded { block: at, what: "512 files" });
         }
         self.total = self.total.saturating_add(size);
         if size > RELEASE_FILE_MAX {
-            return Err(ArchiveError::TooMuch { block: at, what: "256 MiB in one file" });
+            return Err(ArchiveError::LimitExceeded { block: at, what: "256 MiB in one file" });
         }
         if self.total > RELEASE_MAX {
-            return Err(ArchiveError::TooMuch { block: at, what: "512 MiB in total" });
+            return Err(ArchiveError::LimitExceeded { block: at, what: "512 MiB in total" });
         }
         if !self.names.insert(name.as_str().to_ascii_lowercase()) {
-            return Err(ArchiveError::Twice { block: at });
+            return Err(ArchiveError::DuplicateName { block: at });
         }
         self.advance(size);
         Ok(ReleaseEntry { name, size })
@@ -192,12 +192,12 @@ impl ArchiveReader {
 ///
 /// # Errors
 /// Why the archive is refused.
-pub fn files(archive: &[u8]) -> Result<Vec<(FileName, Vec<u8>)>, ArchiveError> {
+pub fn read_files(archive: &[u8]) -> Result<Vec<(FileName, Vec<u8>)>, ArchiveError> {
     let mut reader = ArchiveReader::default();
     let mut files: Vec<(FileName, Vec<u8>)> = Vec::new();
     let (blocks, rest) = archive.as_chunks::<BLOCK>();
     for block in blocks {
-        match reader.block(block)? {
+        match reader.read_block(block)? {
             ReleaseStep::File(entry) => files.push((entry.name, Vec::new())),
             ReleaseStep::Data(data) => files.last_mut().map(|file| file.1.extend_from_slice(data)).unwrap_or_default(),
             ReleaseStep::End => {}
@@ -238,29 +238,29 @@ const FIELDS: [(&str, usize); 16] = [
 /// Builds the canonical header of a plain file. Returns `None` if the size needs more than 11 octal digits or the mode
 /// more than 7.
 #[must_use]
-pub fn header(name: &FileName, size: u64, mode: u32) -> Option<[u8; BLOCK]> {
+pub fn build_header(name: &FileName, size: u64, mode: u32) -> Option<[u8; BLOCK]> {
     if size >= 1 << 33 || mode >= 1 << 21 {
         return None;
     }
     let mut text = String::with_capacity(BLOCK);
     text.push_str(name.as_str());
-    fill(&mut text, 100);
+    pad_with_nul(&mut text, 100);
     // Writing to a String cannot fail.
     let _ = write!(text, "{mode:07o}\0{:07o}\0{:07o}\0{size:011o}\0{:011o}\0", 0, 0, 0);
     // The checksum counts its own eight bytes as spaces.
     let before = text.len();
     text.push_str("        0");
-    fill(&mut text, 257);
+    pad_with_nul(&mut text, 257);
     text.push_str("ustar\x0000");
-    fill(&mut text, 329);
+    pad_with_nul(&mut text, 329);
     text.push_str("0000000\x000000000\0");
-    fill(&mut text, BLOCK);
+    pad_with_nul(&mut text, BLOCK);
     let sum: u32 = text.bytes().map(u32::from).sum();
     text.replace_range(before..before + 8, &format!("{sum:06o}\0 "));
     text.into_bytes().try_into().ok()
 }
 
-fn fill(text: &mut String, end: usize) {
+fn pad_with_nul(text: &mut String, end: usize) {
     while text.len() < end {
         text.push('\0');
     }
@@ -305,7 +305,7 @@ pub fn release_id(files: &BTreeMap<FileName, Digest>) -> Result<Digest, ArchiveE
         return Err(ArchiveError::Empty);
     }
     if files.len() > RELEASE_FILES_MAX {
-        return Err(ArchiveError::TooMuch { block: 0, what: "512 files" });
+        return Err(ArchiveError::LimitExceeded { block: 0, what: "512 files" });
     }
     let mut list = String::new();
     for (name, digest) in files {

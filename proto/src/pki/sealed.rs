@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
-use crate::pki::key::{NodeKey, NodePublicKey};
+use crate::pki::key::{NodePublicKey, PrivateKey};
 
 type Kem256 = DhP256HkdfSha256;
 
@@ -36,15 +36,15 @@ pub const SECRET_MAX: usize = 256;
 
 /// A sealed secret in wire form: `{"enc": base64, "ciphertext": base64}`, in canonical padded base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Wire", into = "Wire")]
-pub struct Sealed {
+#[serde(try_from = "SealedWire", into = "SealedWire")]
+pub struct SealedSecret {
     enc: [u8; ENC_LEN],
     ciphertext: Vec<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wire {
+struct SealedWire {
     enc: String,
     ciphertext: String,
 }
@@ -94,7 +94,7 @@ impl TryRng for Seed<'_> {
 
 impl TryCryptoRng for Seed<'_> {}
 
-impl Sealed {
+impl SealedSecret {
     /// Seals `secret` (1 to [`SECRET_MAX`] bytes) to a node's key, for its answer to this CSR.
     ///
     /// `ephemeral` must be 32 fresh random bytes; reusing them would reveal whether two secrets are equal.
@@ -115,7 +115,7 @@ impl Sealed {
         let (enc, ciphertext) = hpke::single_shot_seal_with_rng::<AesGcm256, HkdfSha256, Kem256>(
             &OpModeS::Base,
             &to,
-            &info(node_id, csr_sha256),
+            &hpke_info(node_id, csr_sha256),
             secret,
             &[],
             &mut Seed(ephemeral),
@@ -131,7 +131,7 @@ impl Sealed {
     /// [`SealedError::Open`]: not for this key, node and CSR, or changed on its way.
     pub fn open(
         &self,
-        key: &NodeKey,
+        key: &PrivateKey,
         node_id: &NodeId,
         csr_sha256: &Digest,
     ) -> Result<Zeroizing<Vec<u8>>, SealedError> {
@@ -142,7 +142,7 @@ impl Sealed {
             &OpModeR::Base,
             &key,
             &enc,
-            &info(node_id, csr_sha256),
+            &hpke_info(node_id, csr_sha256),
             &self.ciphertext,
             &[],
         )
@@ -151,20 +151,20 @@ impl Sealed {
     }
 }
 
-fn info(node_id: &NodeId, csr_sha256: &Digest) -> Vec<u8> {
+fn hpke_info(node_id: &NodeId, csr_sha256: &Digest) -> Vec<u8> {
     format!("lucia-reader-v1\n{node_id}\n{csr_sha256}").into_bytes()
 }
 
-impl std::fmt::Debug for Sealed {
+impl std::fmt::Debug for SealedSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Sealed({} bytes)", self.ciphertext.len())
     }
 }
 
-impl TryFrom<Wire> for Sealed {
+impl TryFrom<SealedWire> for SealedSecret {
     type Error = SealedError;
 
-    fn try_from(wire: Wire) -> Result<Self, SealedError> {
+    fn try_from(wire: SealedWire) -> Result<Self, SealedError> {
         // Check the length first, to avoid decoding oversized input.
         if wire.enc.len() > 2 * ENC_LEN || wire.ciphertext.len() > 2 * (TAG_LEN + SECRET_MAX) {
             return Err(SealedError::Form);
@@ -179,8 +179,8 @@ impl TryFrom<Wire> for Sealed {
     }
 }
 
-impl From<Sealed> for Wire {
-    fn from(sealed: Sealed) -> Self {
+impl From<SealedSecret> for SealedWire {
+    fn from(sealed: SealedSecret) -> Self {
         Self { enc: STANDARD.encode(sealed.enc), ciphertext: STANDARD.encode(sealed.ciphertext) }
     }
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::base::limits::{SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX};
-use crate::pki::key::{NodeKey, NodePublicKey};
+use crate::pki::key::{NodePublicKey, PrivateKey};
 
 /// A payload of at most `MAX` bytes and an ASN.1 DER signature, not checked yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,13 +23,13 @@ pub struct SignedPayload<const MAX: usize = SIGNED_PAYLOAD_MAX> {
 impl<const MAX: usize> SignedPayload<MAX> {
     /// Signs `tag` and the payload.
     #[must_use]
-    pub(crate) fn sign(tag: &[u8], payload: Vec<u8>, key: &NodeKey) -> Self {
+    pub(crate) fn sign(tag: &[u8], payload: Vec<u8>, key: &PrivateKey) -> Self {
         let signature = key.sign_der(&signed_text(tag, &payload));
         Self { payload, signature }
     }
 
     /// Returns whether one of these keys signed `tag` and the payload.
-    pub(crate) fn is_of(&self, tag: &[u8], keys: &[NodePublicKey]) -> bool {
+    pub(crate) fn is_signed_by(&self, tag: &[u8], keys: &[NodePublicKey]) -> bool {
         self.signer(tag, keys).is_some()
     }
 
@@ -105,7 +105,9 @@ pub fn from_base64<'de, const MAX: usize, D: Deserializer<'de>>(deserializer: D)
 }
 
 /// Like [`from_base64`], but requires at least one byte.
-pub(crate) fn some_base64<'de, const MAX: usize, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+pub(crate) fn from_non_empty_base64<'de, const MAX: usize, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<u8>, D::Error> {
     let bytes = from_base64::<MAX, D>(deserializer)?;
     if bytes.is_empty() { Err(de::Error::custom("no bytes in base64")) } else { Ok(bytes) }
 }
@@ -135,13 +137,13 @@ mod tests {
 
     /// Collects every `"lucia-...-v<number>` outside test code.
     #[expect(clippy::disallowed_methods, reason = "a test looks through the sources")]
-    fn found(dir: &Path, at: &str, all: &mut BTreeMap<String, BTreeSet<String>>) {
+    fn collect_tags(dir: &Path, at: &str, all: &mut BTreeMap<String, BTreeSet<String>>) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let entry = entry.unwrap();
             let name = entry.file_name().into_string().unwrap();
             if entry.file_type().unwrap().is_dir() {
                 if name != "tests" && name != "test_support" {
-                    found(&entry.path(), &format!("{at}{name}/"), all);
+                    collect_tags(&entry.path(), &format!("{at}{name}/"), all);
                 }
                 continue;
             }
@@ -163,11 +165,11 @@ mod tests {
 
     // spec: BU-240
     #[test]
-    fn everything_signed_has_a_first_line_of_its_own() {
+    fn every_signed_text_has_its_own_tag() {
         let mut all = BTreeMap::new();
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-        found(&here.join("src"), "", &mut all);
-        found(&here.join("people/src"), "people/", &mut all);
+        collect_tags(&here.join("src"), "", &mut all);
+        collect_tags(&here.join("people/src"), "people/", &mut all);
         for (head, file) in HEADS.iter().chain(&OTHERS) {
             assert!(all.get(*head).is_some_and(|files| files.contains(*file)), "{head}: {file}");
         }

@@ -7,7 +7,7 @@ use x509_cert::ext::Extension;
 
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, BOOLEAN, EXTENDED_KEY_USAGE, INTEGER, KEY_USAGE, NAME_CONSTRAINTS, SUBJECT_ALT_NAME,
-    content, ecdsa_with_sha256, parts,
+    children, content, ecdsa_with_sha256,
 };
 use crate::base::time::UnixTime;
 use crate::pki::certificate_error::CertificateError;
@@ -21,18 +21,19 @@ const SERIAL_MAX: usize = 20;
 const KEY_CERT_SIGN: u8 = 0x04;
 
 /// Extensions that validation checks, and that may therefore be critical.
-const UNDERSTOOD: [&[u8]; 5] = [BASIC_CONSTRAINTS, KEY_USAGE, EXTENDED_KEY_USAGE, NAME_CONSTRAINTS, SUBJECT_ALT_NAME];
+const KNOWN_EXTENSIONS: [&[u8]; 5] =
+    [BASIC_CONSTRAINTS, KEY_USAGE, EXTENDED_KEY_USAGE, NAME_CONSTRAINTS, SUBJECT_ALT_NAME];
 
 /// A canonically encoded certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedCertificate {
     der: Vec<u8>,
     certificate: Certificate,
     /// Position in its chain, for errors; 0 is the leaf.
     index: usize,
 }
 
-impl Parsed {
+impl ParsedCertificate {
     pub(crate) fn read(der: Vec<u8>, index: usize) -> Result<Self, CertificateError> {
         let bad = |source| CertificateError::Der { index, source };
         let certificate = Certificate::from_der(&der).map_err(bad)?;
@@ -47,19 +48,19 @@ impl Parsed {
     }
 
     /// Returns an error about a field of this certificate.
-    pub(crate) fn wrong(&self, field: &'static str) -> CertificateError {
+    pub(crate) fn field_error(&self, field: &'static str) -> CertificateError {
         CertificateError::Field { index: self.index, field }
     }
 
-    /// Fails with `field` unless `holds` is true.
-    pub(crate) fn ensure(&self, holds: bool, field: &'static str) -> Result<(), CertificateError> {
-        if holds { Ok(()) } else { Err(self.wrong(field)) }
+    /// Fails with `field` unless `condition` is true.
+    pub(crate) fn ensure(&self, condition: bool, field: &'static str) -> Result<(), CertificateError> {
+        if condition { Ok(()) } else { Err(self.field_error(field)) }
     }
 
     /// Returns the key if it is P-256 in canonical form.
     pub(crate) fn key(&self) -> Result<NodePublicKey, CertificateError> {
         let der = self.tbs().subject_public_key_info().to_der().unwrap_or_default();
-        NodePublicKey::from_der(&der).map_err(|_| self.wrong("subjectPublicKey"))
+        NodePublicKey::from_der(&der).map_err(|_| self.field_error("subjectPublicKey"))
     }
 
     /// Subject, DER.
@@ -108,7 +109,7 @@ impl Parsed {
         for (at, extension) in extensions.iter().enumerate() {
             let oid = extension.extn_id.as_bytes();
             self.ensure(extensions.iter().take(at).all(|earlier| earlier.extn_id.as_bytes() != oid), "extensions")?;
-            self.ensure(!extension.critical || UNDERSTOOD.contains(&oid), "critical extension")?;
+            self.ensure(!extension.critical || KNOWN_EXTENSIONS.contains(&oid), "critical extension")?;
         }
         Ok(())
     }
@@ -122,11 +123,11 @@ impl Parsed {
         let usage = self.extension(KEY_USAGE).and_then(|usage| content(BIT_STRING, usage.extn_value.as_bytes()));
         self.ensure(matches!(usage, Some([_, first, ..]) if first & KEY_CERT_SIGN != 0), "keyUsage")?;
         // RFC 5280, 4.2.1.10 forbids empty constraints, but webpki accepts them.
-        let constraints = self.extension(NAME_CONSTRAINTS).map(|found| parts(found.extn_value.as_bytes()));
+        let constraints = self.extension(NAME_CONSTRAINTS).map(|found| children(found.extn_value.as_bytes()));
         self.ensure(!matches!(constraints, Some(Ok(subtrees)) if subtrees.is_empty()), "nameConstraints")?;
-        let wrong = || self.wrong("basicConstraints");
+        let wrong = || self.field_error("basicConstraints");
         let constraints = self.extension(BASIC_CONSTRAINTS).filter(|found| found.critical).ok_or_else(wrong)?;
-        let parts = parts(constraints.extn_value.as_bytes()).map_err(|_| wrong())?;
+        let parts = children(constraints.extn_value.as_bytes()).map_err(|_| wrong())?;
         let is_ca = parts.first().and_then(|flag| content(BOOLEAN, flag)) == Some(&[0xff]);
         match parts.get(1..) {
             Some([]) if is_ca => Ok(None),

@@ -16,7 +16,7 @@ use crate::pki::bundle::{Bundle, SignedBundle};
 use crate::pki::certificate::LeafRules;
 use crate::pki::chain::Root;
 use crate::pki::csr;
-use crate::pki::key::{Fingerprint, NodeKey};
+use crate::pki::key::{Fingerprint, PrivateKey};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -24,7 +24,7 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug)]
 pub struct TestNode {
     /// Its key.
-    pub key: NodeKey,
+    pub key: PrivateKey,
     /// Its id, from the key.
     pub node_id: NodeId,
     /// Its fingerprint, from the key.
@@ -65,7 +65,7 @@ impl TestNode {
     /// SHA-256 of its request's DER.
     #[must_use]
     pub fn csr_sha256(&self) -> Digest {
-        Digest::of(&pem::one(&self.csr(), csr::LABEL, usize::MAX).unwrap_or_default())
+        Digest::of(&pem::decode_one(&self.csr(), csr::LABEL, usize::MAX).unwrap_or_default())
     }
 }
 
@@ -73,11 +73,11 @@ impl TestNode {
 #[derive(Debug)]
 pub struct TestCa {
     /// The root's key.
-    pub root_key: NodeKey,
+    pub root_key: PrivateKey,
     /// The issuing CA's key.
-    pub issuing_key: NodeKey,
+    pub issuing_key: PrivateKey,
     /// The key that signs answers.
-    pub worker_key: NodeKey,
+    pub worker_key: PrivateKey,
     /// The root, DER.
     pub root_der: Vec<u8>,
     /// The issuing CA, DER.
@@ -136,12 +136,12 @@ impl TestCa {
     /// Issues a node's certificate at `now`, and returns it with the issuing CA as PEM.
     #[must_use]
     pub fn issue(&self, node: &TestNode, now: UnixTime) -> String {
-        self.finish(&self.leaf_spec(node, now))
+        self.sign_chain(&self.leaf_spec(node, now))
     }
 
     /// Signs any certificate and appends the issuing CA, as PEM.
     #[must_use]
-    pub fn finish(&self, spec: &CertificateSpec) -> String {
+    pub fn sign_chain(&self, spec: &CertificateSpec) -> String {
         chain_pem(&[&spec.sign(&self.issuing_key), &self.issuing_der])
     }
 

@@ -16,7 +16,7 @@ use crate::node::answer::SignedAnswer;
 use crate::pki::bundle::SignedBundle;
 use crate::pki::certificate::{Leaf, LeafRules};
 use crate::pki::chain::{self, Root, Usage};
-use crate::pki::general_names::one_dns;
+use crate::pki::general_names::single_dns_name;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const GENERALIZED_TIME: u8 = 0x18;
@@ -30,7 +30,7 @@ const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
 
 /// An input that must be refused, and the expected reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hostile {
+pub struct HostileInput {
     /// Threat id and case.
     pub name: &'static str,
     /// What `field()` of the error must say.
@@ -43,7 +43,7 @@ pub struct Hostile {
 ///
 /// # Errors
 /// The error's `field()`.
-pub fn judge_leaf(pem: &str, rules: &LeafRules<'_>, root: &Root, now: UnixTime) -> Result<(), &'static str> {
+pub fn verify_leaf(pem: &str, rules: &LeafRules<'_>, root: &Root, now: UnixTime) -> Result<(), &'static str> {
     let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(rules)).map_err(|error| error.field())?;
     chain::verify(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(|error| error.field())?;
     Ok(())
@@ -51,17 +51,17 @@ pub fn judge_leaf(pem: &str, rules: &LeafRules<'_>, root: &Root, now: UnixTime) 
 
 /// Returns chains that every program must reject for this node at `now`.
 #[must_use]
-pub fn hostile_leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
-    let mut out = texts(ca, node, now);
-    out.extend(leaves(ca, node, now));
-    out.extend(extensions(ca, node, now));
-    out.extend(encodings(ca, node, now));
-    out.extend(chains(ca, node, now));
-    out.extend(authorities(ca, node, now));
+pub fn hostile_leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
+    let mut out = pem_cases(ca, node, now);
+    out.extend(leaf_cases(ca, node, now));
+    out.extend(extension_cases(ca, node, now));
+    out.extend(encoding_cases(ca, node, now));
+    out.extend(chain_cases(ca, node, now));
+    out.extend(authority_cases(ca, node, now));
     out
 }
 
-fn texts(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn pem_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let pem = ca.issue(node, now);
     [
         ("C-1 empty", String::new()),
@@ -72,15 +72,15 @@ fn texts(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
         ("C-9 chain of five", format!("{pem}{}", ca.issuing_pem().repeat(3))),
     ]
     .into_iter()
-    .map(|(name, pem)| Hostile { name, field: "pem", pem })
+    .map(|(name, pem)| HostileInput { name, field: "pem", pem })
     .collect()
 }
 
-fn leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn leaf_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let case = |name, field, change: &dyn Fn(&mut CertificateSpec)| {
         let mut spec = ca.leaf_spec(node, now);
         change(&mut spec);
-        Hostile { name, field, pem: ca.finish(&spec) }
+        HostileInput { name, field, pem: ca.sign_chain(&spec) }
     };
     let (id, host) = (node.node_id.as_str(), node.hostname.as_str());
     let from = now.minus(HOUR);
@@ -91,7 +91,7 @@ fn leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     let mut out = vec![
         case("C-9 CN and SAN swapped", "subject", &|spec| {
             spec.subject = subject(host);
-            spec.replace(SUBJECT_ALT_NAME, Some(extension(SUBJECT_ALT_NAME, false, &one_dns(id))));
+            spec.replace(SUBJECT_ALT_NAME, Some(extension(SUBJECT_ALT_NAME, false, &single_dns_name(id))));
         }),
         case("C-9 subject empty", "subject", &|spec| spec.subject = sequence(&[])),
         case("C-9 another node's CN", "subject", &|spec| spec.subject = subject(TestNode::new(98).node_id.as_str())),
@@ -129,17 +129,17 @@ fn leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     out
 }
 
-fn extensions(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let case = |name, field, oid: &[u8], critical, value: Option<Vec<u8>>| {
         let mut spec = ca.leaf_spec(node, now);
         spec.replace(oid, value.map(|value| extension(oid, critical, &value)));
-        Hostile { name, field, pem: ca.finish(&spec) }
+        HostileInput { name, field, pem: ca.sign_chain(&spec) }
     };
     let twice = |name, oid: &[u8], value: &[u8]| {
         let mut spec = ca.leaf_spec(node, now);
         spec.replace(oid, None);
         spec.extensions.extend([extension(oid, false, value), extension(oid, false, value)]);
-        Hostile { name, field: "extensions", pem: ca.finish(&spec) }
+        HostileInput { name, field: "extensions", pem: ca.sign_chain(&spec) }
     };
     let host = node.hostname.as_str();
     let dns = |names: &[&str]| {
@@ -183,18 +183,18 @@ fn extensions(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
             Some([usages(&[CLIENT_AUTH]), vec![0]].concat()),
         ),
         case("C-9 unknown critical extension", "critical extension", UNKNOWN, true, Some(vec![NULL, 0])),
-        twice("C-9 SAN twice", san, &one_dns(host)),
+        twice("C-9 SAN twice", san, &single_dns_name(host)),
         twice("C-9 EKU twice", eku, &usages(&[CLIENT_AUTH])),
         twice("C-9 unknown extension twice", UNKNOWN, &[NULL, 0]),
     ]
 }
 
-fn encodings(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn encoding_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let spec = ca.leaf_spec(node, now);
     let der = spec.sign(&ca.issuing_key);
     let content = crate::base::der::content(SEQUENCE, &der).unwrap_or_default();
     let [.., high, low] = content.len().to_be_bytes();
-    let raw = |name, field, der: &[u8]| Hostile { name, field, pem: chain_pem(&[der, &ca.issuing_der]) };
+    let raw = |name, field, der: &[u8]| HostileInput { name, field, pem: chain_pem(&[der, &ca.issuing_der]) };
     let mut generalized = spec.clone();
     let time = |at| tlv(GENERALIZED_TIME, format!("20{}", utc(at)).as_bytes());
     generalized.validity = sequence(&[&time(now), &time(now.plus(HOUR))]);
@@ -202,7 +202,7 @@ fn encodings(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     let san = sequence(&[
         &tlv(OID, SUBJECT_ALT_NAME),
         &tlv(BOOLEAN, &[0]),
-        &tlv(OCTET_STRING, &one_dns(node.hostname.as_str())),
+        &tlv(OCTET_STRING, &single_dns_name(node.hostname.as_str())),
     ]);
     default_written.replace(SUBJECT_ALT_NAME, Some(san));
     let mut other_true = spec;
@@ -220,7 +220,7 @@ fn encodings(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     ]
 }
 
-fn chains(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn chain_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let spec = ca.leaf_spec(node, now);
     let leaf = spec.sign(&ca.issuing_key);
     let other = TestCa::with_keys(now, 211);
@@ -244,7 +244,7 @@ fn chains(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     let look_alikes: Vec<Vec<u8>> = (0..3).map(|at| TestCa::with_keys(now, 221 + 3 * at).issuing_der).collect();
     let mut crowd: Vec<&[u8]> = vec![&leaf];
     crowd.extend(look_alikes.iter().map(Vec::as_slice));
-    let case = |name, field, chain: &[&[u8]]| Hostile { name, field, pem: chain_pem(chain) };
+    let case = |name, field, chain: &[&[u8]]| HostileInput { name, field, pem: chain_pem(chain) };
     vec![
         case("C-9 leaf alone", "too short", &[&leaf]),
         case("C-9 leaf twice", "issuer", &[&leaf, &leaf]),
@@ -261,7 +261,7 @@ fn chains(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     ]
 }
 
-fn authorities(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
+fn authority_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let from = now.minus(HOUR);
     let leaf = ca.leaf_spec(node, now).sign(&ca.issuing_key);
     let spec =
@@ -269,7 +269,7 @@ fn authorities(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
     let case = |name, field, change: &dyn Fn(&mut CertificateSpec)| {
         let mut spec = spec.clone();
         change(&mut spec);
-        Hostile { name, field, pem: chain_pem(&[&leaf, &spec.sign(&ca.root_key)]) }
+        HostileInput { name, field, pem: chain_pem(&[&leaf, &spec.sign(&ca.root_key)]) }
     };
     let constraints = |kind: u8, name: &str| {
         let subtree = sequence(&[&tlv(DNS_NAME, name.as_bytes())]);
@@ -287,8 +287,8 @@ fn authorities(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostile> {
         *last ^= 1;
     }
     vec![
-        Hostile { name: "C-10 path length", field: "path", pem: too_long },
-        Hostile {
+        HostileInput { name: "C-10 path length", field: "path", pem: too_long },
+        HostileInput {
             name: "C-10 signature of the authority changed",
             field: "path",
             pem: chain_pem(&[&leaf, &wrong_signature]),

@@ -1,6 +1,6 @@
 //! Requests that must be refused (C-1 to C-6, C-8).
 
-use super::hostile::Hostile;
+use super::hostile::HostileInput;
 use super::spec::{CsrSpec, attributes, request, usages};
 use super::{TestNode, key};
 use crate::base::der::{
@@ -10,7 +10,7 @@ use crate::base::der::{
 };
 use crate::base::pem;
 use crate::pki::csr::LABEL;
-use crate::pki::general_names::one_dns;
+use crate::pki::general_names::single_dns_name;
 
 const T61_STRING: u8 = 0x14;
 const BMP_STRING: u8 = 0x1e;
@@ -29,32 +29,37 @@ const ECDSA_WITH_SHA384: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x0
 
 /// Returns requests that every program must reject for this node, each with the offending field.
 #[must_use]
-pub fn hostile_csrs(node: &TestNode) -> Vec<Hostile> {
-    let mut out = texts(node);
-    out.extend(encodings(node));
-    out.extend(subjects(node));
-    out.extend(names(node));
-    out.extend(attribute_sets(node));
-    out.extend(keys(node));
+pub fn hostile_csrs(node: &TestNode) -> Vec<HostileInput> {
+    let mut out = pem_cases(node);
+    out.extend(encoding_cases(node));
+    out.extend(subject_cases(node));
+    out.extend(name_cases(node));
+    out.extend(attribute_cases(node));
+    out.extend(key_cases(node));
     out
 }
 
-fn good(node: &TestNode) -> CsrSpec {
+fn valid_spec(node: &TestNode) -> CsrSpec {
     CsrSpec::new(node.node_id.as_str(), node.hostname.as_str(), node.key.public())
 }
 
-fn hostile(name: &'static str, field: &'static str, der: &[u8]) -> Hostile {
-    Hostile { name, field, pem: pem::encode(der, LABEL) }
+fn hostile(name: &'static str, field: &'static str, der: &[u8]) -> HostileInput {
+    HostileInput { name, field, pem: pem::encode(der, LABEL) }
 }
 
 /// Returns the valid request with one part changed, correctly signed.
-fn changed(node: &TestNode, name: &'static str, field: &'static str, change: impl FnOnce(&mut CsrSpec)) -> Hostile {
-    let mut spec = good(node);
+fn changed_case(
+    node: &TestNode,
+    name: &'static str,
+    field: &'static str,
+    change: impl FnOnce(&mut CsrSpec),
+) -> HostileInput {
+    let mut spec = valid_spec(node);
     change(&mut spec);
     hostile(name, field, &spec.sign(&node.key))
 }
 
-fn texts(node: &TestNode) -> Vec<Hostile> {
+fn pem_cases(node: &TestNode) -> Vec<HostileInput> {
     let block = node.csr();
     [
         ("C-1 empty", String::new()),
@@ -71,12 +76,12 @@ fn texts(node: &TestNode) -> Vec<Hostile> {
         ("C-1 DER", "0\u{81}\u{2}".to_owned()),
     ]
     .into_iter()
-    .map(|(name, pem)| Hostile { name, field: "pem", pem })
+    .map(|(name, pem)| HostileInput { name, field: "pem", pem })
     .collect()
 }
 
-fn encodings(node: &TestNode) -> Vec<Hostile> {
-    let spec = good(node);
+fn encoding_cases(node: &TestNode) -> Vec<HostileInput> {
+    let spec = valid_spec(node);
     let der = spec.sign(&node.key);
     let info = spec.info();
     let content = crate::base::der::content(SEQUENCE, &der).unwrap_or_default();
@@ -103,14 +108,14 @@ fn encodings(node: &TestNode) -> Vec<Hostile> {
             sequence(&[&set, &ecdsa_with_sha256(), &bit_string(&node.key.sign_der(&set))])
         }),
         hostile("C-2 four parts", "structure", &sequence(&[content, &[NULL, 0]])),
-        changed(node, "C-2 negative version", "version", |spec| spec.version = tlv(INTEGER, &[0xff])),
-        changed(node, "C-2 version 1", "version", |spec| spec.version = tlv(INTEGER, &[1])),
-        changed(node, "C-2 version in two bytes", "version", |spec| spec.version = tlv(INTEGER, &[0, 0])),
-        changed(node, "C-2 no attributes", "structure", |spec| spec.attributes = Vec::new()),
-        changed(node, "C-2 algorithm with NULL", "signatureAlgorithm", |spec| {
+        changed_case(node, "C-2 negative version", "version", |spec| spec.version = tlv(INTEGER, &[0xff])),
+        changed_case(node, "C-2 version 1", "version", |spec| spec.version = tlv(INTEGER, &[1])),
+        changed_case(node, "C-2 version in two bytes", "version", |spec| spec.version = tlv(INTEGER, &[0, 0])),
+        changed_case(node, "C-2 no attributes", "structure", |spec| spec.attributes = Vec::new()),
+        changed_case(node, "C-2 algorithm with NULL", "signatureAlgorithm", |spec| {
             spec.algorithm = sequence(&[&tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
         }),
-        changed(node, "C-2 SHA-384 named", "signatureAlgorithm", |spec| {
+        changed_case(node, "C-2 SHA-384 named", "signatureAlgorithm", |spec| {
             spec.algorithm = sequence(&[&tlv(OID, ECDSA_WITH_SHA384)]);
         }),
         hostile("C-2 signature changed", "signature", &signature(&flipped)),
@@ -141,7 +146,7 @@ fn rdn(pairs: &[&[u8]]) -> Vec<u8> {
     constructed(SET, pairs)
 }
 
-fn subjects(node: &TestNode) -> Vec<Hostile> {
+fn subject_cases(node: &TestNode) -> Vec<HostileInput> {
     let id = node.node_id.as_str();
     let cn = attribute(COMMON_NAME, UTF8_STRING, id.as_bytes());
     let other = attribute(COMMON_NAME, UTF8_STRING, b"admin");
@@ -169,7 +174,7 @@ fn subjects(node: &TestNode) -> Vec<Hostile> {
         ("C-3 organization alone", sequence(&[&rdn(&[&attribute(ORGANIZATION, UTF8_STRING, id.as_bytes())])])),
     ]
     .into_iter()
-    .map(|(name, subject)| changed(node, name, "subject", |spec| spec.subject = subject))
+    .map(|(name, subject)| changed_case(node, name, "subject", |spec| spec.subject = subject))
     .collect()
 }
 
@@ -177,7 +182,7 @@ fn dns(text: &str) -> Vec<u8> {
     tlv(DNS_NAME, text.as_bytes())
 }
 
-fn names(node: &TestNode) -> Vec<Hostile> {
+fn name_cases(node: &TestNode) -> Vec<HostileInput> {
     let host = node.hostname.as_str();
     let with = |tag: u8, value: &[u8]| vec![dns(host), tlv(tag, value)];
     let other_name = [tlv(OID, UNKNOWN), constructed(0xa0, &[&tlv(UTF8_STRING, b"x")])].concat();
@@ -211,16 +216,19 @@ fn names(node: &TestNode) -> Vec<Hostile> {
     .into_iter()
     .map(|(name, names)| {
         let san = extension(SUBJECT_ALT_NAME, false, &tlv(SEQUENCE, &names.concat()));
-        changed(node, name, "subjectAltName", |spec| spec.attributes = attributes(&[request(&[san])]))
+        changed_case(node, name, "subjectAltName", |spec| spec.attributes = attributes(&[request(&[san])]))
     })
     .collect()
 }
 
-fn attribute_sets(node: &TestNode) -> Vec<Hostile> {
-    let san = extension(SUBJECT_ALT_NAME, false, &one_dns(node.hostname.as_str()));
-    let critical_san = extension(SUBJECT_ALT_NAME, true, &one_dns(node.hostname.as_str()));
-    let explicit_false =
-        sequence(&[&tlv(OID, SUBJECT_ALT_NAME), &tlv(BOOLEAN, &[0]), &tlv(4, &one_dns(node.hostname.as_str()))]);
+fn attribute_cases(node: &TestNode) -> Vec<HostileInput> {
+    let san = extension(SUBJECT_ALT_NAME, false, &single_dns_name(node.hostname.as_str()));
+    let critical_san = extension(SUBJECT_ALT_NAME, true, &single_dns_name(node.hostname.as_str()));
+    let explicit_false = sequence(&[
+        &tlv(OID, SUBJECT_ALT_NAME),
+        &tlv(BOOLEAN, &[0]),
+        &tlv(4, &single_dns_name(node.hostname.as_str())),
+    ]);
     let password = sequence(&[&tlv(OID, CHALLENGE_PASSWORD), &rdn(&[&tlv(UTF8_STRING, b"secret")])]);
     let with = |extra: Vec<u8>| attributes(&[request(&[san.clone(), extra])]);
     let right = request(std::slice::from_ref(&san));
@@ -252,18 +260,18 @@ fn attribute_sets(node: &TestNode) -> Vec<Hostile> {
         ("C-6 attributes in a SET", "attributes", tlv(SET, &right)),
     ]
     .into_iter()
-    .map(|(name, field, attributes)| changed(node, name, field, |spec| spec.attributes = attributes))
+    .map(|(name, field, attributes)| changed_case(node, name, field, |spec| spec.attributes = attributes))
     .collect()
 }
 
-fn keys(node: &TestNode) -> Vec<Hostile> {
-    let mut another = good(node);
+fn key_cases(node: &TestNode) -> Vec<HostileInput> {
+    let mut another = valid_spec(node);
     another.key = key(99).public().der().to_vec();
     let mut out = vec![hostile("C-8 another key", "subjectPublicKey", &another.sign(&key(99)))];
     out.extend(
         wrong_keys(node.key.public().der())
             .into_iter()
-            .map(|(name, spki)| changed(node, name, "subjectPublicKey", |spec| spec.key = spki)),
+            .map(|(name, spki)| changed_case(node, name, "subjectPublicKey", |spec| spec.key = spki)),
     );
     out
 }

@@ -10,7 +10,7 @@ mod clock;
 mod fields;
 mod hostile;
 mod hostile_csr;
-mod hostile_intents;
+mod hostile_orders;
 #[cfg(test)]
 mod order_vectors;
 mod orders;
@@ -25,24 +25,24 @@ use zeroize::Zeroizing;
 
 pub use ca::{TestCa, TestNode};
 pub use clock::ManualClock;
-pub use hostile::{Hostile, hostile_answers, hostile_leaves, judge_leaf};
+pub use hostile::{HostileInput, hostile_answers, hostile_leaves, verify_leaf};
 pub use hostile_csr::hostile_csrs;
-pub use hostile_intents::{HostileOrder, hostile_intents};
+pub use hostile_orders::{HostileOrder, hostile_orders};
 pub use orders::{OrderWorld, TestOwner, assertion};
 pub use spec::{CertificateSpec, CsrSpec};
 
 use crate::base::json::{JsonError, JsonErrorKind};
-use crate::pki::key::NodeKey;
+use crate::pki::key::PrivateKey;
 
 /// Returns a fixed key for each non-zero number.
 #[must_use]
-pub fn key(number: u8) -> NodeKey {
-    NodeKey::from_random(&Zeroizing::new([number; 32])).unwrap_or_else(|| unreachable!("1 to 254 give keys"))
+pub fn key(number: u8) -> PrivateKey {
+    PrivateKey::from_random(&Zeroizing::new([number; 32])).unwrap_or_else(|| unreachable!("1 to 254 give keys"))
 }
 
 /// Returns an error's location and kind, such as `disks[0].path: Refused`, which stays stable when its wording changes.
 #[must_use]
-pub fn fault(error: &JsonError) -> String {
+pub fn json_error_summary(error: &JsonError) -> String {
     let field = match error.kind() {
         // A whole-object rule starts its message with the offending field.
         JsonErrorKind::Refused(words) if error.path().is_empty() => words.split(':').next().unwrap_or_default(),

@@ -13,7 +13,7 @@ use crate::base::time::UnixTime;
 use crate::node::challenge::{Challenge, ChallengeId, Nonce};
 use crate::orders::application::Application;
 use crate::orders::freshness::{Freshness, FreshnessAnswer, FreshnessRequest, SignedFreshness};
-use crate::orders::owner_proof::{Arrived, Method, OwnerProof, OwnerRequest};
+use crate::orders::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
 use crate::orders::roster::SignedRoster;
 use crate::orders::{Draft, OrderKind, OrderMemory, SignedOrder};
 
@@ -38,7 +38,7 @@ fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
 
 // spec: RO-6
 #[test]
-fn a_roster() {
+fn roster_matches_its_vector() {
     let world = world();
     let text = vector!("roster.json");
     let signed: SignedRoster = read(text);
@@ -64,54 +64,54 @@ fn vector_of(kind: OrderKind, end: &str) -> String {
 
 // spec: IN-26
 #[test]
-fn an_order_of_each_kind_and_its_words() {
+fn each_order_kind_matches_its_vector_and_description() {
     let world = world();
     for kind in OrderKind::ALL {
         let (text, words) = (vector_of(*kind, ".json"), vector_of(*kind, "-words.txt"));
         let order = SignedOrder::from_bytes(text.as_bytes()).unwrap();
         assert_eq!(order.to_bytes().unwrap(), text.as_bytes(), "{kind:?}");
         assert_eq!(order, world.order(*kind), "{kind:?}");
-        order.check(&world.checker(*kind)).unwrap();
-        let draft = Draft { intent_json: order.intent_json, body: order.body };
-        assert_eq!(draft.read().unwrap().words().join("\n") + "\n", words, "{kind:?}");
+        order.check(&world.check_context(*kind)).unwrap();
+        let draft = Draft { head_json: order.head_json, body: order.body };
+        assert_eq!(draft.parse().unwrap().describe().join("\n") + "\n", words, "{kind:?}");
     }
 }
 
 // spec: IN-26
 #[test]
-fn an_order_of_two_owners_one_of_them_by_a_passkey() {
+fn two_owner_passkey_order_matches_its_vector() {
     let world = world();
     let text = vector!("ssh-key-two-owners.json");
     let order = SignedOrder::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(order.to_bytes().unwrap(), text.as_bytes());
-    assert_eq!(order, two_owners(&world));
-    assert_eq!(order.check(&world.checker(OrderKind::SshKey)).unwrap().signers().len(), 2);
+    assert_eq!(order, two_owner_order(&world));
+    assert_eq!(order.check(&world.check_context(OrderKind::SshKey)).unwrap().signers().len(), 2);
 }
 
-fn two_owners(world: &OrderWorld) -> SignedOrder {
+fn two_owner_order(world: &OrderWorld) -> SignedOrder {
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    world.signed(&draft, vec![world.alice.touch(&draft, &OrderWorld::origin()), world.bob.sign(&draft)])
+    world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin()), world.bob.sign(&draft)])
 }
 
 // spec: IN-26
 #[test]
-fn what_was_ordered_before() {
+fn order_memory_matches_its_vector() {
     let text = vector!("memory.json");
     let memory = OrderMemory::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(memory.to_bytes().unwrap(), text.as_bytes());
-    assert_eq!(memory, remembered(&world()));
+    assert_eq!(memory, filled_memory(&world()));
 }
 
-fn remembered(world: &OrderWorld) -> OrderMemory {
+fn filled_memory(world: &OrderWorld) -> OrderMemory {
     let mut memory = world.memory.clone();
     for kind in [OrderKind::RemoveIdentity, OrderKind::SshKey] {
-        let verified = world.order(kind).check(&world.checker(kind)).unwrap();
-        assert_eq!(memory.remember(verified).unwrap().intent().kind, kind);
+        let verified = world.order(kind).check(&world.check_context(kind)).unwrap();
+        assert_eq!(memory.remember(verified).unwrap().head().kind, kind);
     }
     memory
 }
 
-fn asked(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness) {
+fn freshness_exchange(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness) {
     let node_id = world.node.node_id.clone();
     let nonce = Nonce::from_bytes(&[5; 32]);
     let answer = FreshnessAnswer {
@@ -128,18 +128,18 @@ fn asked(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness) {
 
 // spec: FR-6
 #[test]
-fn a_question_how_late_it_is_and_its_answer() {
+fn freshness_exchange_matches_its_vectors() {
     let world = world();
     let (question, answer) = (vector!("freshness-request.json"), vector!("freshness.json"));
     let request = FreshnessRequest::from_bytes(question.as_bytes()).unwrap();
     assert_eq!(request.to_bytes().unwrap(), question.as_bytes());
     let signed: SignedFreshness = read(answer);
     assert_eq!(json::to_string(&signed).unwrap(), answer);
-    assert_eq!((request.clone(), signed.clone()), asked(&world));
+    assert_eq!((request.clone(), signed.clone()), freshness_exchange(&world));
     let mut fresh = Freshness::default();
     let up = std::time::Duration::from_secs(10);
-    assert_eq!(fresh.ask(&world.node.node_id, &[5; 32], up), Some(request));
-    fresh.take(&signed, &world.bundle, &world.fleet, &world.node.node_id).unwrap();
+    assert_eq!(fresh.next_request(&world.node.node_id, &[5; 32], up), Some(request));
+    fresh.accept_answer(&signed, &world.bundle, &world.fleet, &world.node.node_id).unwrap();
     assert_eq!(fresh.time(up).map(|time| time.now()), Some(NOW));
 }
 
@@ -160,14 +160,14 @@ fn proof(world: &OrderWorld, owner: &TestOwner) -> OwnerProof {
 
 // spec: OW-10
 #[test]
-fn a_request_of_an_owner_and_of_somebody_who_wants_to_be_one() {
+fn owner_proof_and_application_match_their_vectors() {
     let world = world();
     let header = vector!("owner-proof-header.txt");
     let read_proof = OwnerProof::from_header(header.as_bytes()).unwrap();
     assert_eq!(read_proof.to_header(), header);
     assert_eq!(read_proof, proof(&world, &world.alice));
     let target = "/api/host/onboarding/window";
-    let arrived = Arrived { fleet: &world.fleet, method: Method::Post, target, body: br#"{"minutes":30}"# };
+    let arrived = ReceivedRequest { fleet: &world.fleet, method: Method::Post, target, body: br#"{"minutes":30}"# };
     read_proof.verify(&challenge().nonce, &world.roster, key(90).public(), &arrived).unwrap();
     // The form from before the fleet and the time were signed. No released program produced it, and none accepts it.
     let former = json::from_str::<Application>(vector!("application.json"), ANSWER_MAX, JSON_DEPTH_MAX);
@@ -178,5 +178,5 @@ fn a_request_of_an_owner_and_of_somebody_who_wants_to_be_one() {
     let signed = Application::sign("mallory".parse().unwrap(), world.fleet, NOW, &world.mallory.key);
     assert_eq!(application, signed);
     assert!(application.verify().is_ok());
-    assert_eq!(application.is_for(&world.fleet, NOW), Ok(()));
+    assert_eq!(application.check_fleet_and_age(&world.fleet, NOW), Ok(()));
 }

@@ -12,11 +12,11 @@ use crate::orders::freshness::OrderTime;
 use crate::orders::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerKey, PageOrigin, Role};
 use crate::orders::roster::{Roster, SignedRoster, VerifiedRoster};
 use crate::orders::{
-    Actor, Assertion, Body, Checker, Draft, OrderHead, OrderKind, OrderMemory, OrderPolicy, OrderSample,
+    Actor, Assertion, Body, CheckContext, Draft, OrderHead, OrderKind, OrderMemory, OrderPolicy, OrderSample,
     OrderSignature, SignedOrder, Terms, passkey_challenge,
 };
 use crate::pki::bundle::VerifiedBundle;
-use crate::pki::key::NodeKey;
+use crate::pki::key::PrivateKey;
 
 /// A person with an owner key and a passkey for orders.
 #[derive(Debug)]
@@ -26,9 +26,9 @@ pub struct TestOwner {
     /// Their name.
     pub name: &'static str,
     /// Signs requests and orders.
-    pub key: NodeKey,
+    pub key: PrivateKey,
     /// Signs orders on the page.
-    pub passkey: NodeKey,
+    pub passkey: PrivateKey,
 }
 
 impl TestOwner {
@@ -36,13 +36,13 @@ impl TestOwner {
     #[must_use]
     pub fn new(name: &'static str, number: u8) -> Self {
         let (key, passkey) = (key(number), key(number.saturating_add(1)));
-        Self { id: OwnerId::of(&key.public().fingerprint()), name, key, passkey }
+        Self { id: OwnerId::from_first_key(&key.public().fingerprint()), name, key, passkey }
     }
 
     /// Returns their roster entry.
     #[must_use]
     pub fn entry(&self, role: Role) -> Owner {
-        let pem = |key: &NodeKey| key.public().to_pem();
+        let pem = |key: &PrivateKey| key.public().to_pem();
         Owner {
             id: self.id.clone(),
             name: self.name.parse().unwrap_or_else(|_| unreachable!("a name of a test")),
@@ -61,14 +61,14 @@ impl TestOwner {
     /// Signs a draft with the owner key.
     #[must_use]
     pub fn sign(&self, draft: &Draft) -> OrderSignature {
-        let read = draft.read().unwrap_or_else(|error| unreachable!("{error}"));
+        let read = draft.parse().unwrap_or_else(|error| unreachable!("{error}"));
         read.sign(self.id.clone(), &self.key)
     }
 
     /// Signs a draft with the passkey, as a browser at `origin` would.
     #[must_use]
-    pub fn touch(&self, draft: &Draft, origin: &PageOrigin) -> OrderSignature {
-        let assertion = assertion(&self.passkey, &passkey_challenge(&draft.intent_json), origin, |_, _| ());
+    pub fn sign_with_passkey(&self, draft: &Draft, origin: &PageOrigin) -> OrderSignature {
+        let assertion = assertion(&self.passkey, &passkey_challenge(&draft.head_json), origin, |_, _| ());
         OrderSignature::with_passkey(self.id.clone(), self.passkey.public().fingerprint(), assertion)
     }
 }
@@ -76,7 +76,7 @@ impl TestOwner {
 /// An assertion over any challenge; `change` is given `clientDataJSON` and `authenticatorData` before they are signed.
 #[must_use]
 pub fn assertion(
-    passkey: &NodeKey,
+    passkey: &PrivateKey,
     challenge: &[u8; 32],
     origin: &PageOrigin,
     change: impl FnOnce(&mut String, &mut Vec<u8>),
@@ -142,7 +142,7 @@ impl OrderWorld {
             page_origin: Some(Self::origin()),
             policy: OrderPolicy::allow_all(),
         };
-        let roster = Self::verified(&ca, &bundle, &roster);
+        let roster = Self::sign_and_verify_roster(&ca, &bundle, &roster);
         Self {
             now,
             ca,
@@ -156,7 +156,7 @@ impl OrderWorld {
             node: TestNode::new(7),
             other: TestNode::new(8),
             policy: OrderPolicy::allow_all(),
-            memory: OrderMemory::begin(now.minus(std::time::Duration::from_secs(3600))),
+            memory: OrderMemory::starting_at(now.minus(std::time::Duration::from_secs(3600))),
             time: Some(OrderTime::at_worker(now, 3, 5)),
         }
     }
@@ -167,7 +167,7 @@ impl OrderWorld {
         "https://controller.test:8443".parse().unwrap_or_else(|_| unreachable!("an origin of a test"))
     }
 
-    fn verified(ca: &TestCa, bundle: &VerifiedBundle, roster: &Roster) -> VerifiedRoster {
+    fn sign_and_verify_roster(ca: &TestCa, bundle: &VerifiedBundle, roster: &Roster) -> VerifiedRoster {
         let signed = SignedRoster::sign(roster, &ca.worker_key).unwrap_or_else(|error| unreachable!("{error}"));
         signed.verify(bundle, &roster.fleet).unwrap_or_else(|error| unreachable!("{error}"))
     }
@@ -177,7 +177,7 @@ impl OrderWorld {
         let mut roster = self.roster.roster().clone();
         roster.version += 1;
         change(&mut roster);
-        self.roster = Self::verified(&self.ca, &self.bundle, &roster);
+        self.roster = Self::sign_and_verify_roster(&self.ca, &self.bundle, &roster);
     }
 
     /// Returns a valid body of this kind for the node.
@@ -189,7 +189,7 @@ impl OrderWorld {
 
     /// Returns the head of Alice's order of this kind for the node, issued now.
     #[must_use]
-    pub fn intent(&self, kind: OrderKind) -> OrderHead {
+    pub fn head(&self, kind: OrderKind) -> OrderHead {
         let terms = if kind.is_state() {
             let subject = "alice".parse().unwrap_or_else(|_| unreachable!("a subject of a test"));
             Terms::State { subject, revision: 4 }
@@ -210,9 +210,9 @@ impl OrderWorld {
     /// Returns a draft of this kind with a modified head.
     #[must_use]
     pub fn draft(&self, kind: OrderKind, change: impl FnOnce(&mut OrderHead)) -> Draft {
-        let mut intent = self.intent(kind);
-        change(&mut intent);
-        Draft::new(intent, &self.body(kind)).unwrap_or_else(|error| unreachable!("{error}"))
+        let mut head = self.head(kind);
+        change(&mut head);
+        Draft::new(head, &self.body(kind)).unwrap_or_else(|error| unreachable!("{error}"))
     }
 
     /// Returns a valid order of this kind, signed by Alice.
@@ -225,13 +225,13 @@ impl OrderWorld {
     /// A draft with these signatures.
     #[must_use]
     pub fn signed(&self, draft: &Draft, signatures: Vec<OrderSignature>) -> SignedOrder {
-        SignedOrder { intent_json: draft.intent_json.clone(), body: draft.body.clone(), signatures }
+        SignedOrder { head_json: draft.head_json.clone(), body: draft.body.clone(), signatures }
     }
 
     /// Returns the state of the executor for this kind.
     #[must_use]
-    pub fn checker(&self, kind: OrderKind) -> Checker<'_> {
-        Checker {
+    pub fn check_context(&self, kind: OrderKind) -> CheckContext<'_> {
+        CheckContext {
             actor: kind.actors().first().copied().unwrap_or(Actor::Node),
             policy: &self.policy,
             fleet: &self.fleet,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Value, json};
 
-use crate::base::acts::Act;
+use crate::base::actions::AuditAction;
 use crate::base::bounded::{List, Text};
 use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
@@ -37,12 +37,13 @@ const HEX_32: &str = "^[0-9a-f]{64}$";
 const PRINTABLE: &str = "^[^\\u0000-\\u001f\\u007f-\\u009f\\u00ad\\u061c\\u200b-\\u200f\\u2028-\\u202e\\u2060-\\u206f\\ufeff\\ufff0-\\uffff]*$";
 
 /// Implements `JsonSchema` for each `Type => schema`. The first word names the generator, for schemas that refer to others.
+/// `Type as "Name"` publishes it under another name, so that generated clients survive a rename.
 #[macro_export]
 macro_rules! schemas {
-    ($generator:ident; $($name:ident => $schema:expr,)*) => {$(
+    ($generator:ident; $($name:ident $(as $published:literal)? => $schema:expr,)*) => {$(
         impl schemars::JsonSchema for $name {
             fn schema_name() -> std::borrow::Cow<'static, str> {
-                stringify!($name).into()
+                [$($published,)? stringify!($name)][0].into()
             }
 
             #[allow(unused_variables, reason = "most schemas refer to no other")]
@@ -81,9 +82,9 @@ schemas! {
             "^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}Z$",
             20,
         );
-        with(time, "format", json!("date-time"))
+        with_keyword(time, "format", json!("date-time"))
     },
-    Hostname => without(
+    Hostname => excluding(
         text(
             "A node's name: one lower-case DNS label that begins with a letter.",
             "^[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?$",
@@ -92,35 +93,35 @@ schemas! {
         json!({"anyOf": [{"const": "localhost"}, {"pattern": "^xn--"}]}),
     ),
     OwnerName => text("The name of a member of the roster.", "^[a-z][a-z0-9_.-]{0,31}$", 32),
-    DiskId => without(
+    DiskId => excluding(
         text("A disk, as the machine reported it.", "^[A-Za-z0-9._:+/-]{1,256}$", 256),
         json!({"pattern": "\\.\\."}),
     ),
-    DevicePath => without(
+    DevicePath => excluding(
         text("Where the installer finds a disk.", "^/dev/[A-Za-z0-9._:+/-]{1,123}$", 128),
         json!({"pattern": "\\.\\."}),
     ),
     InterfaceName => text("A network interface, as the kernel names it.", "^[!-.0-~]{1,15}$", 15),
     MacAddress => text("A hardware address.", "^[0-9a-f]{2}(?::[0-9a-f]{2}){5}$", 17),
     GpuUuid => text("One GPU, as its driver names it.", "^GPU-[A-Za-z0-9-]{1,60}$", 64),
-    Act => json!({
+    AuditAction as "Act" => json!({
         "type": "string", "description": "Something that happened or was done. A closed list.",
-        "enum": Act::ALL.iter().map(|act| act.word()).collect::<Vec<_>>(),
+        "enum": AuditAction::ALL.iter().map(|act| act.audit_name()).collect::<Vec<_>>(),
     }),
-    SignedRoster => named::<SignedPayload>(generator, "The roster, signed by a worker listed in the bundle."),
-    SignedBundle => named::<SignedPayload>(generator, "The bundle, signed by the fleet's root."),
-    HardwareInventory => named::<InventoryFields>(generator, "The hardware that a machine reports."),
-    OrderSignature => signature(generator),
+    SignedRoster => described_subschema::<SignedPayload>(generator, "The roster, signed by a worker listed in the bundle."),
+    SignedBundle => described_subschema::<SignedPayload>(generator, "The bundle, signed by the fleet's root."),
+    HardwareInventory => described_subschema::<InventoryFields>(generator, "The hardware that a machine reports."),
+    OrderSignature => order_signature_schema(generator),
     CredentialId => {
-        let id = with(base64(CREDENTIAL_ID_MAX), "minLength", json!(4));
-        with(id, "description", json!("The raw id by which a browser finds a passkey."))
+        let id = with_keyword(base64(CREDENTIAL_ID_MAX), "minLength", json!(4));
+        with_keyword(id, "description", json!("The raw id by which a browser finds a passkey."))
     },
     Script => {
-        let script = with(base64(SCRIPT_MAX), "minLength", json!(4));
-        with(script, "description", json!("A script: 1 to 16,384 bytes of UTF-8 without NUL."))
+        let script = with_keyword(base64(SCRIPT_MAX), "minLength", json!(4));
+        with_keyword(script, "description", json!("A script: 1 to 16,384 bytes of UTF-8 without NUL."))
     },
-    SignedPayload => signed("A payload and an ASN.1 DER signature, not checked yet.", SIGNED_PAYLOAD_MAX),
-    SignedNames => signed("The list of names, signed by a worker listed in the bundle.", LIST_PAYLOAD_MAX),
+    SignedPayload => signed_payload_schema("A payload and an ASN.1 DER signature, not checked yet.", SIGNED_PAYLOAD_MAX),
+    SignedNames => signed_payload_schema("The list of names, signed by a worker listed in the bundle.", LIST_PAYLOAD_MAX),
 }
 
 impl<const MIN: usize, const MAX: usize> JsonSchema for Text<MIN, MAX> {
@@ -167,8 +168,8 @@ impl<T: JsonSchema, const MAX: usize> JsonSchema for List<T, MAX> {
 
 /// A string of at most `most` characters that matches `pattern`.
 #[must_use]
-pub fn text(words: &str, pattern: &str, most: usize) -> Value {
-    json!({"type": "string", "description": words, "pattern": pattern, "maxLength": most})
+pub fn text(description: &str, pattern: &str, most: usize) -> Value {
+    json!({"type": "string", "description": description, "pattern": pattern, "maxLength": most})
 }
 
 /// At most `most` bytes in base64.
@@ -177,30 +178,30 @@ pub fn base64(most: usize) -> Value {
     json!({"type": "string", "contentEncoding": "base64", "maxLength": most.div_ceil(3) * 4, "pattern": BASE64})
 }
 
-fn with(mut schema: Value, keyword: &str, value: Value) -> Value {
+fn with_keyword(mut schema: Value, keyword: &str, value: Value) -> Value {
     if let Some(keywords) = schema.as_object_mut() {
         keywords.insert(keyword.to_owned(), value);
     }
     schema
 }
 
-fn without(schema: Value, not: Value) -> Value {
-    with(schema, "not", not)
+fn excluding(schema: Value, not: Value) -> Value {
+    with_keyword(schema, "not", not)
 }
 
-fn named<T: JsonSchema>(generator: &mut SchemaGenerator, words: &str) -> Value {
-    with(generator.subschema_for::<T>().to_value(), "description", json!(words))
+fn described_subschema<T: JsonSchema>(generator: &mut SchemaGenerator, description: &str) -> Value {
+    with_keyword(generator.subschema_for::<T>().to_value(), "description", json!(description))
 }
 
-fn signed(words: &str, most: usize) -> Value {
+fn signed_payload_schema(description: &str, most: usize) -> Value {
     json!({
-        "type": "object", "description": words, "additionalProperties": false, "required": ["payload", "signature"],
+        "type": "object", "description": description, "additionalProperties": false, "required": ["payload", "signature"],
         "properties": {"payload": base64(most), "signature": base64(SIGNATURE_DER_MAX)},
     })
 }
 
 /// The schema of an order's signature, in either form.
-fn signature(generator: &mut SchemaGenerator) -> Value {
+fn order_signature_schema(generator: &mut SchemaGenerator) -> Value {
     let (owner, key) = (generator.subschema_for::<OwnerId>(), generator.subschema_for::<Fingerprint>());
     let of = |name: &str, form: Value| {
         json!({

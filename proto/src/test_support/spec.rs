@@ -7,8 +7,8 @@ use crate::base::der::{
 };
 use crate::base::pem;
 use crate::base::time::UnixTime;
-use crate::pki::general_names::one_dns;
-use crate::pki::key::{NodeKey, NodePublicKey};
+use crate::pki::general_names::single_dns_name;
+use crate::pki::key::{NodePublicKey, PrivateKey};
 
 /// `[3]` constructed: a certificate's extensions.
 const CONTEXT_3: u8 = 0xa3;
@@ -64,7 +64,7 @@ impl CertificateSpec {
         spec.extensions = vec![
             extension(KEY_USAGE, true, &tlv(BIT_STRING, &[7, 0x80])),
             extension(EXTENDED_KEY_USAGE, false, &usages(&[CLIENT_AUTH])),
-            extension(SUBJECT_ALT_NAME, false, &one_dns(dns)),
+            extension(SUBJECT_ALT_NAME, false, &single_dns_name(dns)),
         ];
         spec
     }
@@ -89,7 +89,7 @@ impl CertificateSpec {
 
     /// The certificate, DER.
     #[must_use]
-    pub fn sign(&self, issuer_key: &NodeKey) -> Vec<u8> {
+    pub fn sign(&self, issuer_key: &PrivateKey) -> Vec<u8> {
         let extensions = match self.extensions.is_empty() {
             true => Vec::new(),
             false => constructed(CONTEXT_3, &[&tlv(SEQUENCE, &self.extensions.concat())]),
@@ -133,7 +133,7 @@ impl CsrSpec {
             version: tlv(INTEGER, &[0]),
             subject: common_name(UTF8_STRING, cn),
             key: key.der().to_vec(),
-            attributes: attributes(&[request(&[extension(SUBJECT_ALT_NAME, false, &one_dns(dns))])]),
+            attributes: attributes(&[request(&[extension(SUBJECT_ALT_NAME, false, &single_dns_name(dns))])]),
             algorithm: ecdsa_with_sha256(),
         }
     }
@@ -146,7 +146,7 @@ impl CsrSpec {
 
     /// The request, DER.
     #[must_use]
-    pub fn sign(&self, key: &NodeKey) -> Vec<u8> {
+    pub fn sign(&self, key: &PrivateKey) -> Vec<u8> {
         sequence(&[&self.info(), &self.algorithm, &bit_string(&key.sign_der(&self.info()))])
     }
 }

@@ -24,27 +24,27 @@ macro_rules! vector {
 
 // spec: CS-6
 #[test]
-fn requests() {
+fn csrs_match_their_vectors() {
     let node = TestNode::new(7);
     let text = vector!("node.csr");
     assert_eq!(csr::build(&node.node_id, &node.hostname, &node.key), text);
     csr::check(text, &node.node_id, &node.hostname, &node.fingerprint).unwrap();
 
-    let names = json::from_str::<Names>(vector!("endpoint-names.json"), 1024, 4).unwrap().names;
+    let names = json::from_str::<EndpointNamesFile>(vector!("endpoint-names.json"), 1024, 4).unwrap().names;
     let text = vector!("endpoint.csr");
-    assert_eq!(csr::endpoint_build(&names, &super::key(9)), text);
-    csr::endpoint_check(text, &names).unwrap();
+    assert_eq!(csr::build_endpoint(&names, &super::key(9)), text);
+    csr::check_endpoint(text, &names).unwrap();
 }
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Names {
+struct EndpointNamesFile {
     names: crate::pki::endpoint_names::EndpointNames,
 }
 
 // spec: CE-12
 #[test]
-fn a_leaf_its_chain_and_its_root() {
+fn leaf_chain_and_root_match_their_vectors() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let (text, root) = (vector!("leaf-chain.pem"), vector!("root.pem"));
     assert_eq!(ca.issue(&node, NOW), text);
@@ -61,7 +61,7 @@ macro_rules! vector_v2 {
 
 // spec: BU-5
 #[test]
-fn a_bundle() {
+fn bundle_matches_its_vector() {
     let (before, text) = (vector!("bundle.json"), vector_v2!("bundle.json"));
     for text in [before, text] {
         let signed: SignedBundle = json::from_str(text.trim_end(), ANSWER_MAX, JSON_DEPTH_MAX).unwrap();
@@ -72,16 +72,16 @@ fn a_bundle() {
 
 // spec: EN-4
 #[test]
-fn an_answer() {
+fn answer_matches_its_vector() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let (before, text) = (vector!("answer.json"), vector_v2!("answer.json"));
     assert_eq!(json::to_string(&ca.sign_answer(&ca.answer(&node, NOW))).unwrap(), text.trim_end());
     for text in [before, text] {
-        accepted(text, &node);
+        assert_accepted(text, &node);
     }
 }
 
-fn accepted(text: &str, node: &TestNode) {
+fn assert_accepted(text: &str, node: &TestNode) {
     let signed: SignedAnswer = json::from_str(text.trim_end(), ANSWER_MAX, JSON_DEPTH_MAX).unwrap();
     let accepted = signed.accept(&AnswerExpectation {
         root: &Root::from_pem(vector!("root.pem")).unwrap(),

@@ -29,12 +29,12 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let broken: Vec<&str> = list.lines().filter(|line| !holds(line)).collect();
+    let broken: Vec<&str> = list.lines().filter(|line| !check_passes(line)).collect();
     if !broken.is_empty() {
         eprintln!("does not hold: {}", broken.join("; "));
         return ExitCode::FAILURE;
     }
-    if let Err(err) = ready() {
+    if let Err(err) = notify_ready() {
         eprintln!("cannot send READY: {err}");
         return ExitCode::FAILURE;
     }
@@ -43,11 +43,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn holds(line: &str) -> bool {
+fn check_passes(line: &str) -> bool {
     let words: Vec<&str> = line.split(' ').collect();
     match words.as_slice() {
-        ["write", directory] => make_in(directory).is_ok(),
-        ["refused", directory] => make_in(directory).is_err(),
+        ["write", directory] => create_file_in(directory).is_ok(),
+        ["refused", directory] => create_file_in(directory).is_err(),
         ["read", file] => fs::read(file).is_ok(),
         ["hidden", path] => fs::read_dir(path).is_err() && fs::read(path).is_err(),
         ["noexec", program] => access(*program, AccessFlags::X_OK).is_err(),
@@ -62,11 +62,11 @@ fn holds(line: &str) -> bool {
     }
 }
 
-fn make_in(directory: &str) -> io::Result<()> {
+fn create_file_in(directory: &str) -> io::Result<()> {
     fs::write(Path::new(directory).join("probe"), "x")
 }
 
-fn ready() -> io::Result<()> {
+fn notify_ready() -> io::Result<()> {
     let socket = std::env::var_os("NOTIFY_SOCKET").ok_or(io::ErrorKind::NotFound)?;
     UnixDatagram::unbound()?.send_to(b"READY=1", Path::new(&socket)).map(drop)
 }

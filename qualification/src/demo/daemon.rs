@@ -9,8 +9,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::DemoError;
-use super::place::Place;
-use crate::seat::Seat;
+use super::demo_dir::DemoDir;
+use crate::run_as::RunAs;
 
 /// A running program. Dropping it stops the program and waits for it.
 pub(super) struct Daemon {
@@ -22,8 +22,8 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts the program in its seat, with output going to `log/NAME.log`.
     pub(super) fn start(
-        place: &Place,
-        seat: &Seat,
+        place: &DemoDir,
+        seat: &RunAs,
         name: &'static str,
         program: &Path,
         arguments: &[&str],
@@ -31,24 +31,24 @@ impl Daemon {
         let log = place.path(&format!("log/{name}.log"));
         let not_run = |err| DemoError::NotRun { program: program.to_owned(), err };
         let out = File::options().create(true).append(true).open(&log);
-        let out = out.map_err(|err| DemoError::Place { path: log.clone(), err })?;
+        let out = out.map_err(|err| DemoError::Io { path: log.clone(), err })?;
         let mut command = seat.command(&place.helper, program, arguments).map_err(|err| not_run(err.into()))?;
         command.stdin(Stdio::null()).stdout(out.try_clone().map_err(not_run)?).stderr(out).process_group(0);
         Ok(Self { name, child: command.spawn().map_err(not_run)?, log })
     }
 
     /// Fails with the end of the log if the program has exited.
-    pub(super) fn lives(&mut self) -> Result<(), DemoError> {
+    pub(super) fn check_alive(&mut self) -> Result<(), DemoError> {
         match self.child.try_wait() {
             Ok(Some(status)) => {
-                Err(DemoError::Ended { name: self.name, status: status.to_string(), said: self.last_words() })
+                Err(DemoError::Exited { name: self.name, status: status.to_string(), output: self.log_tail() })
             }
             _ => Ok(()),
         }
     }
 
     /// The last few lines of its log, with its path.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines.get(lines.len().saturating_sub(8)..).unwrap_or_default().join("\n");
@@ -66,7 +66,7 @@ impl Drop for Daemon {
 }
 
 /// Runs a command with `input` on its standard input, and returns its standard output.
-pub(super) fn ran_with(command: &mut Command, input: &[u8]) -> Result<String, DemoError> {
+pub(super) fn run_with_input(command: &mut Command, input: &[u8]) -> Result<String, DemoError> {
     use std::io::Write as _;
     let program = PathBuf::from(command.get_program());
     let not_run = |err| DemoError::NotRun { program: program.clone(), err };
@@ -80,14 +80,14 @@ pub(super) fn ran_with(command: &mut Command, input: &[u8]) -> Result<String, De
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy().into_owned()).collect();
-    Err(DemoError::Refused {
+    Err(DemoError::CommandFailed {
         command: format!("{} {}", program.display(), arguments.join(" ")),
         status: output.status.to_string(),
-        said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        output: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
     })
 }
 
 /// Runs a command and returns its standard output.
-pub(super) fn ran(command: &mut Command) -> Result<String, DemoError> {
-    ran_with(command, &[])
+pub(super) fn run_command(command: &mut Command) -> Result<String, DemoError> {
+    run_with_input(command, &[])
 }

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::machine::{heartbeat, on};
-use super::screen::{Screen, Who};
-use super::{DemoError, Options, RunningDemo, raise};
+use super::machine::{run_on, wait_for_heartbeat};
+use super::timeline::{Actor, Timeline};
+use super::{DemoError, Options, RunningDemo, start_fleet};
 use crate::node::Node;
 use crate::skip::workspace;
 
@@ -25,7 +25,7 @@ const SCRAPES: u64 = 8;
 /// The figures of one run.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Figures {
+pub struct AgentFigures {
     /// The size of the agent's binary as given; a release build is stripped.
     pub binary_bytes: u64,
     /// The agent's resident memory after ten heartbeats.
@@ -39,42 +39,42 @@ pub struct Figures {
 }
 
 /// Brings a node up and measures its agent, in about five minutes. The timeline goes to standard error.
-pub fn measure(options: &Options) -> Result<Figures, DemoError> {
-    let screen = Screen::stderr();
-    let mut demo = raise(options, &screen)?;
-    let figures = figures(&mut demo, &screen);
-    demo.end()?;
+pub fn measure(options: &Options) -> Result<AgentFigures, DemoError> {
+    let screen = Timeline::stderr();
+    let mut demo = start_fleet(options, &screen)?;
+    let figures = take_measurements(&mut demo, &screen);
+    demo.shut_down()?;
     figures
 }
 
-fn figures(demo: &mut RunningDemo, screen: &Screen) -> Result<Figures, DemoError> {
+fn take_measurements(demo: &mut RunningDemo, screen: &Timeline) -> Result<AgentFigures, DemoError> {
     let program = demo.site.place.program("lucia-node-agent");
-    let size = fs::metadata(&program).map_err(|err| DemoError::Place { path: program, err })?;
+    let size = fs::metadata(&program).map_err(|err| DemoError::Io { path: program, err })?;
     let exporter = start_exporter(&demo.node.node)?;
-    heartbeats(demo, FIRST, screen)?;
+    wait_for_heartbeats(demo, FIRST, screen)?;
     let before = cpu_nanos(&demo.node.node, pid_of(&demo.node.node, "lucia-node-agent")?)?;
-    heartbeats(demo, HEARTBEATS, screen)?;
+    wait_for_heartbeats(demo, HEARTBEATS, screen)?;
     let node = &demo.node.node;
     let agent = pid_of(node, "lucia-node-agent")?;
     let spent = cpu_nanos(node, agent)?.saturating_sub(before);
     let beats = u64::try_from(HEARTBEATS - FIRST).unwrap_or(1);
-    let resident_bytes = resident(node, agent)?;
+    let resident_bytes = read_resident_bytes(node, agent)?;
     let exporter = if exporter { Some(pid_of(node, EXPORTER)?) } else { None };
-    Ok(Figures {
+    Ok(AgentFigures {
         binary_bytes: size.len(),
         resident_bytes,
         cpu_micros_per_heartbeat: spent / beats / 1000,
-        exporter_resident_bytes: exporter.map(|pid| resident(node, pid)).transpose()?,
-        exporter_cpu_micros_per_scrape: exporter.map(|pid| scraped(node, pid)).transpose()?,
+        exporter_resident_bytes: exporter.map(|pid| read_resident_bytes(node, pid)).transpose()?,
+        exporter_cpu_micros_per_scrape: exporter.map(|pid| scrape_cpu_micros(node, pid)).transpose()?,
     })
 }
 
 /// Waits for the heartbeats up to this one.
-fn heartbeats(demo: &mut RunningDemo, upto: usize, screen: &Screen) -> Result<(), DemoError> {
+fn wait_for_heartbeats(demo: &mut RunningDemo, upto: usize, screen: &Timeline) -> Result<(), DemoError> {
     for number in demo.node.heartbeats + 1..=upto {
-        heartbeat(&mut demo.site, &demo.node.node_id, number)?;
+        wait_for_heartbeat(&mut demo.site, &demo.node.node_id, number)?;
         demo.node.heartbeats = number;
-        screen.say(Who::Node, &format!("heartbeat {number} of {HEARTBEATS}"));
+        screen.print_entry(Actor::Node, &format!("heartbeat {number} of {HEARTBEATS}"));
     }
     Ok(())
 }
@@ -89,17 +89,17 @@ fn start_exporter(node: &Node) -> Result<bool, DemoError> {
     }
     let inside = format!("/usr/local/bin/{EXPORTER}");
     let copied = fs::copy(&program, node.root().join(inside.trim_start_matches('/')));
-    copied.map_err(|err| DemoError::Place { path: program, err })?;
-    on(node, &["systemd-run", "--quiet", "--unit", EXPORTER, &inside, "--web.listen-address=127.0.0.1:9100"])?;
+    copied.map_err(|err| DemoError::Io { path: program, err })?;
+    run_on(node, &["systemd-run", "--quiet", "--unit", EXPORTER, &inside, "--web.listen-address=127.0.0.1:9100"])?;
     Ok(true)
 }
 
 /// Measures the CPU time of one scrape, not counting the first.
-fn scraped(node: &Node, pid: u32) -> Result<u64, DemoError> {
+fn scrape_cpu_micros(node: &Node, pid: u32) -> Result<u64, DemoError> {
     let scrape = || {
         let line =
             "exec 3<>/dev/tcp/127.0.0.1/9100; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3 >/dev/null";
-        on(node, &["bash", "-c", line])
+        run_on(node, &["bash", "-c", line])
     };
     scrape()?;
     let before = cpu_nanos(node, pid)?;
@@ -111,38 +111,38 @@ fn scraped(node: &Node, pid: u32) -> Result<u64, DemoError> {
 
 /// Returns a unit's main process id, in the node's pid namespace.
 fn pid_of(node: &Node, unit: &str) -> Result<u32, DemoError> {
-    let said = on(node, &["systemctl", "show", "--property=MainPID", "--value", unit])?;
-    let pid = said.trim().parse().ok().filter(|pid| *pid != 0);
-    pid.ok_or_else(|| DemoError::NotShown { what: "a running unit", said: format!("{unit}: {}", said.trim()) })
+    let output = run_on(node, &["systemctl", "show", "--property=MainPID", "--value", unit])?;
+    let pid = output.trim().parse().ok().filter(|pid| *pid != 0);
+    pid.ok_or_else(|| DemoError::NotShown { what: "a running unit", output: format!("{unit}: {}", output.trim()) })
 }
 
-fn process(node: &Node, pid: u32) -> PathBuf {
+fn proc_dir(node: &Node, pid: u32) -> PathBuf {
     node.root().join("proc").join(pid.to_string())
 }
 
 fn read(path: &Path) -> Result<String, DemoError> {
-    fs::read_to_string(path).map_err(|err| DemoError::Place { path: path.to_owned(), err })
+    fs::read_to_string(path).map_err(|err| DemoError::Io { path: path.to_owned(), err })
 }
 
-fn resident(node: &Node, pid: u32) -> Result<u64, DemoError> {
-    let status = read(&process(node, pid).join("status"))?;
-    resident_bytes(&status).ok_or(DemoError::NotShown { what: "VmRSS", said: status })
+fn read_resident_bytes(node: &Node, pid: u32) -> Result<u64, DemoError> {
+    let status = read(&proc_dir(node, pid).join("status"))?;
+    parse_resident_bytes(&status).ok_or(DemoError::NotShown { what: "VmRSS", output: status })
 }
 
-fn resident_bytes(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// Returns the CPU time of all live threads, in nanoseconds.
 fn cpu_nanos(node: &Node, pid: u32) -> Result<u64, DemoError> {
-    let tasks = process(node, pid).join("task");
-    let failed = |err| DemoError::Place { path: tasks.clone(), err };
+    let tasks = proc_dir(node, pid).join("task");
+    let failed = |err| DemoError::Io { path: tasks.clone(), err };
     let mut sum = 0_u64;
     for task in fs::read_dir(&tasks).map_err(failed)? {
         let text = read(&task.map_err(failed)?.path().join("schedstat"))?;
         let nanos = text.split(' ').next().and_then(|word| word.parse::<u64>().ok());
-        sum = sum.saturating_add(nanos.ok_or(DemoError::NotShown { what: "processor time", said: text })?);
+        sum = sum.saturating_add(nanos.ok_or(DemoError::NotShown { what: "processor time", output: text })?);
     }
     Ok(sum)
 }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn resident_memory_is_read_in_bytes() {
-        assert_eq!(resident_bytes("VmPeak:\t  9 kB\nVmRSS:\t    3200 kB\nRssAnon:\t 1 kB\n"), Some(3_276_800));
-        assert_eq!(resident_bytes("VmRSS:\t 1 MB\n"), None);
+        assert_eq!(parse_resident_bytes("VmPeak:\t  9 kB\nVmRSS:\t    3200 kB\nRssAnon:\t 1 kB\n"), Some(3_276_800));
+        assert_eq!(parse_resident_bytes("VmRSS:\t 1 MB\n"), None);
     }
 }

@@ -9,10 +9,10 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Deserialize;
 
 use super::DemoError;
-use super::daemon::{ran, ran_with};
-use super::place::{NAME, Place, quoted_path};
-use super::screen::{Screen, Who, room};
-use super::site::{SOON, Site, parsed};
+use super::daemon::{run_command, run_with_input};
+use super::demo_dir::{DemoDir, NAME, quoted_path};
+use super::site::{SHORT_TIMEOUT, Site, parse_json};
+use super::timeline::{Actor, Timeline, output_width};
 use crate::program::Program;
 
 /// Her name in the roster and in the directory.
@@ -29,35 +29,38 @@ struct LoginOutput {
 }
 
 /// Adds the first owner to a fleet that has only an operator.
-pub(super) fn first(site: &mut Site, screen: &Screen) -> Result<(), DemoError> {
-    let laid = lay(&site.place, site.network.holder_pid());
-    laid.map_err(|err| DemoError::Place { path: site.place.path(MACHINE), err })?;
+pub(super) fn add_first_owner(site: &mut Site, screen: &Timeline) -> Result<(), DemoError> {
+    let laid = set_up_computer(&site.place, site.network.netns_pid());
+    laid.map_err(|err| DemoError::Io { path: site.place.path(MACHINE), err })?;
     let root = site.place.root_file().to_string_lossy().into_owned();
     let url = format!("https://{NAME}:8443");
     let login = ["--json", "login", "--controller", &url, "--root", &root, "--name", OWNER, "--no-wait"];
-    let asked: LoginOutput = parsed(&site.owner(&login)?)?;
-    let (code, hex) = (asked.verification_code.to_string(), asked.fingerprint.to_string());
-    let [first, second] = asked.fingerprint.rows();
-    screen.say(
-        Who::Person,
+    let application: LoginOutput = parse_json(&site.ctl_as_owner(&login)?)?;
+    let (code, hex) = (application.verification_code.to_string(), application.fingerprint.to_string());
+    let [first, second] = application.fingerprint.display_rows();
+    screen.print_entry(
+        Actor::Person,
         &format!(
             "luciactl login --controller {url} --root root.pem --name {OWNER}\n\
              code         {code}\nfingerprint  {first}\n             {second}"
         ),
     );
-    let pending = site.wait("her application on the worker's host", SOON, |site| {
-        site.worker(&["owner", "pending"]).ok().filter(|said| said.contains(&code))
+    let pending = site.wait("her application on the worker's host", SHORT_TIMEOUT, |site| {
+        site.worker(&["owner", "pending"]).ok().filter(|output| output.contains(&code))
     })?;
-    screen.say(Who::Worker, &format!("lucia-enrollment-worker owner pending\n{pending}"));
-    let said = site.worker(&["owner", "approve", &code, "--fingerprint", &hex])?;
-    screen.say(Who::Worker, &format!("lucia-enrollment-worker owner approve {code} \\\n--fingerprint {hex}\n{said}"));
-    let roster = site.wait("the roster on her computer", SOON, |site| site.owner(&["owners"]).ok())?;
-    screen.say(Who::Person, &format!("luciactl account owners\n{roster}"));
+    screen.print_entry(Actor::Worker, &format!("lucia-enrollment-worker owner pending\n{pending}"));
+    let output = site.worker(&["owner", "approve", &code, "--fingerprint", &hex])?;
+    screen.print_entry(
+        Actor::Worker,
+        &format!("lucia-enrollment-worker owner approve {code} \\\n--fingerprint {hex}\n{output}"),
+    );
+    let roster = site.wait("the roster on her computer", SHORT_TIMEOUT, |site| site.ctl_as_owner(&["owners"]).ok())?;
+    screen.print_entry(Actor::Person, &format!("luciactl account owners\n{roster}"));
     Ok(())
 }
 
 /// Sets up her computer: a private passphrase, and a name for the controller's address.
-fn lay(place: &Place, holder: u32) -> io::Result<()> {
+fn set_up_computer(place: &DemoDir, netns_pid: u32) -> io::Result<()> {
     let dir = place.path(MACHINE);
     fs::create_dir(&dir)?;
     let mut random = [0; 16];
@@ -79,25 +82,27 @@ fn lay(place: &Place, holder: u32) -> io::Result<()> {
         quoted_path(&dir.join("passphrase")),
     );
     let line = format!(
-        "nsenter --net=/proc/{holder}/ns/net unshare --mount --propagation private sh -c {} {OWNER} \"$@\"",
-        super::place::quoted(&inside)
+        "nsenter --net=/proc/{netns_pid}/ns/net unshare --mount --propagation private sh -c {} {OWNER} \"$@\"",
+        super::demo_dir::quoted(&inside)
     );
-    place.command(OWNER, &line)
+    place.write_command(OWNER, &line)
 }
 
 impl Site {
     /// Types these lines at a terminal on the owner's computer, and returns the screen.
     pub(super) fn owner_at_terminal(&self, arguments: &[&str], lines: &[&str]) -> Result<String, DemoError> {
-        let words: Vec<String> = arguments.iter().map(|word| super::place::quoted(word)).collect();
+        let words: Vec<String> = arguments.iter().map(|word| super::demo_dir::quoted(word)).collect();
         let line = format!("{} {}", quoted_path(&self.place.path(OWNER)), words.join(" "));
         let mut script = Program::Script.command();
-        script.env("COLUMNS", room().to_string()).args(["-q", "-e", "-c", &line, "/dev/null"]);
+        script.env("COLUMNS", output_width().to_string()).args(["-q", "-e", "-c", &line, "/dev/null"]);
         let typed: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        ran_with(&mut script, typed.as_bytes())
+        run_with_input(&mut script, typed.as_bytes())
     }
 
     /// Runs `luciactl` on the owner's computer and returns its output.
-    pub(super) fn owner(&self, arguments: &[&str]) -> Result<String, DemoError> {
-        ran(Program::Built(self.place.path(OWNER)).command().env("COLUMNS", room().to_string()).args(arguments))
+    pub(super) fn ctl_as_owner(&self, arguments: &[&str]) -> Result<String, DemoError> {
+        run_command(
+            Program::Built(self.place.path(OWNER)).command().env("COLUMNS", output_width().to_string()).args(arguments),
+        )
     }
 }

@@ -10,21 +10,21 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lucia_browser::{Browser, BrowserError, Wanted};
+use lucia_browser::{Browser, BrowserError, BrowserOptions};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::pki::key::{NodeKey, VerificationCode};
+use lucia_proto::pki::key::{PrivateKey, VerificationCode};
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::daemon::ran;
+use super::daemon::run_command;
+use super::demo_dir::{HOSTNAME, shell_word};
 use super::owner::OWNER;
-use super::place::{HOSTNAME, word};
-use super::screen::{Screen, Who};
-use super::second::{self, SECOND, Second};
+use super::second_machine::{self, SECOND, SecondMachine};
 use super::site::Site;
+use super::timeline::{Actor, Timeline};
 use super::{DemoError, RunningDemo};
-use crate::possible::Missing;
+use crate::preflight::MissingPrerequisite;
 use crate::program::Program;
 
 /// The browser's home and screenshots, in the demo's directory.
@@ -37,14 +37,15 @@ const DONE: &str = "Done.";
 ///
 /// # Errors
 /// Returns what is missing, and how to fix it.
-pub fn possible() -> Result<(), Missing> {
-    let cure = || "make setup".to_owned();
-    lucia_browser::is_there().map_err(|missing| Missing { what: missing.to_string(), cure: cure() })?;
+pub fn check_browser() -> Result<(), MissingPrerequisite> {
+    let hint = || "make setup".to_owned();
+    lucia_browser::check_installed()
+        .map_err(|missing| MissingPrerequisite { what: missing.to_string(), hint: hint() })?;
     let what = "certutil (libnss3-tools), which imports the demo's root into the browser, is not installed";
-    if crate::possible::is_installed(Program::Certutil.path()) {
+    if crate::preflight::is_installed(Program::Certutil.path()) {
         Ok(())
     } else {
-        Err(Missing { what: what.to_owned(), cure: cure() })
+        Err(MissingPrerequisite { what: what.to_owned(), hint: hint() })
     }
 }
 
@@ -57,100 +58,102 @@ pub(super) struct Page {
 
 impl Page {
     /// Creates a passkey, has the owner confirm it on her computer, and signs in with it.
-    pub(super) fn open(site: &Site, screen: &Screen) -> Result<Self, DemoError> {
+    pub(super) fn open(site: &Site, screen: &Timeline) -> Result<Self, DemoError> {
         let dir = site.place.path(DIR);
         let home = dir.join("home");
         let made = fs::create_dir_all(home.join(".pki/nssdb"));
-        made.map_err(|err| DemoError::Place { path: home.clone(), err })?;
-        trust(&home, &site.place.root_file())?;
-        let wanted = Wanted { origin: &site.door.origin(), home: &home, arguments: &[], network: false };
+        made.map_err(|err| DemoError::Io { path: home.clone(), err })?;
+        import_root(&home, &site.place.root_file())?;
+        let wanted = BrowserOptions { origin: &site.forward.origin(), home: &home, arguments: &[], network: false };
         let page = Self { browser: Browser::new(&wanted)?, dir };
         let browser = &page.browser;
-        browser.plug_in()?;
-        browser.go("/passkeys")?;
-        browser.is_at("/passkeys")?;
-        let origin = site.door.origin();
-        screen
-            .say(Who::Browser, &format!("{origin}/passkeys, with its certificate verified against the imported root"));
+        browser.add_authenticator()?;
+        browser.navigate("/passkeys")?;
+        browser.wait_for_path("/passkeys")?;
+        let origin = site.forward.origin();
+        screen.print_entry(
+            Actor::Browser,
+            &format!("{origin}/passkeys, with its certificate verified against the imported root"),
+        );
         browser.type_in("#label", "demo")?;
         browser.click("#passkey-form button")?;
-        let code = page.code("passkey-code")?;
-        page.picture("passkey")?;
-        screen.say(Who::Browser, &format!("created a passkey, code {code}"));
-        site.owner(&["passkey", "approve", &code, "--yes"])?;
-        screen.say(Who::Person, &format!("luciactl account passkey approve {code}"));
-        browser.go("/sign-in")?;
+        let code = page.wait_for_code("passkey-code")?;
+        page.save_screenshots("passkey")?;
+        screen.print_entry(Actor::Browser, &format!("created a passkey, code {code}"));
+        site.ctl_as_owner(&["passkey", "approve", &code, "--yes"])?;
+        screen.print_entry(Actor::Person, &format!("luciactl account passkey approve {code}"));
+        browser.navigate("/sign-in")?;
         browser.click("[data-act='sign-in']")?;
-        browser.is_at("/")?;
-        browser.shows(HOSTNAME)?;
-        browser.shows("live since")?;
-        page.picture("servers")?;
-        screen.say(Who::Browser, &format!("signed in with it: {HOSTNAME} is listed, live"));
+        browser.wait_for_path("/")?;
+        browser.wait_for_text(HOSTNAME)?;
+        browser.wait_for_text("live since")?;
+        page.save_screenshots("servers")?;
+        screen.print_entry(Actor::Browser, &format!("signed in with it: {HOSTNAME} is listed, live"));
         Ok(page)
     }
 
     /// Drafts an order that adds this key to an account on this node. It is signed on the owner's computer.
-    pub(super) fn give_key(&self, site: &Site, node: &NodeId, key: &Path, screen: &Screen) -> Result<(), DemoError> {
-        let public = fs::read_to_string(key).map_err(|err| DemoError::Place { path: key.to_owned(), err })?;
+    pub(super) fn give_key(&self, site: &Site, node: &NodeId, key: &Path, screen: &Timeline) -> Result<(), DemoError> {
+        let public = fs::read_to_string(key).map_err(|err| DemoError::Io { path: key.to_owned(), err })?;
         let browser = &self.browser;
-        browser.go("/keys")?;
-        browser.is_at("/keys")?;
+        browser.navigate("/keys")?;
+        browser.wait_for_path("/keys")?;
         browser.type_in("#account", OWNER)?;
         browser.type_in("#key-label", "demo")?;
         browser.type_in("#key-text", public.trim())?;
         browser.click(&format!("#choose input[value='{node}']"))?;
         browser.click("#keys-form button[type='submit']")?;
-        let code = self.code("draft-code")?;
-        screen.say(Who::Browser, &format!("drafted an SSH key for {OWNER} on {HOSTNAME}, code {code}"));
+        let code = self.wait_for_code("draft-code")?;
+        screen.print_entry(Actor::Browser, &format!("drafted an SSH key for {OWNER} on {HOSTNAME}, code {code}"));
         self.sign(site, &code, screen)
     }
 
     /// Waits until the page shows, without a reload, that the drafted order is done.
-    pub(super) fn carried_out(&self, picture: &str, screen: &Screen) -> Result<(), DemoError> {
-        self.browser.until("the order to be done", |browser| {
+    pub(super) fn wait_until_done(&self, picture: &str, screen: &Timeline) -> Result<(), DemoError> {
+        self.browser.wait_until("the order to be done", |browser| {
             let state = browser.run("return document.getElementById('draft-state').textContent")?;
             Ok(state.as_str().is_some_and(|state| state.starts_with(DONE)))
         })?;
-        self.picture(picture)?;
-        screen.say(Who::Browser, &format!("shows the order's result without a reload: {DONE}"));
+        self.save_screenshots(picture)?;
+        screen.print_entry(Actor::Browser, &format!("shows the order's result without a reload: {DONE}"));
         Ok(())
     }
 
     /// Boots, compares, approves and admits a second machine, then signs out.
-    pub(super) fn admit_second(&self, demo: &mut RunningDemo, screen: &Screen) -> Result<(), DemoError> {
+    pub(super) fn admit_second(&self, demo: &mut RunningDemo, screen: &Timeline) -> Result<(), DemoError> {
         let RunningDemo { site, second, node } = demo;
         let browser = &self.browser;
-        browser.go("/")?;
-        browser.shows("live since")?;
+        browser.navigate("/")?;
+        browser.wait_for_text("live since")?;
         // Mark the document, to detect a reload.
         browser.run("window.here = true")?;
-        let machine = second.insert(Second::boot(site, screen)?);
-        browser.shows(&machine.code.to_string())?;
+        let machine = second.insert(SecondMachine::boot(site, screen)?);
+        browser.wait_for_text(&machine.code.to_string())?;
         if browser.run("return window.here === true")? != true {
             return Err(self.not_shown("the list to update itself"));
         }
-        self.picture("waiting")?;
-        screen.say(Who::Browser, &format!("shows {} without a reload", machine.code));
+        self.save_screenshots("waiting")?;
+        screen.print_entry(Actor::Browser, &format!("shows {} without a reload", machine.code));
         self.approve(machine, screen)?;
-        let code = self.code("draft-code")?;
-        screen.say(Who::Browser, &format!("drafted its admission, code {code}"));
+        let code = self.wait_for_code("draft-code")?;
+        screen.print_entry(Actor::Browser, &format!("drafted its admission, code {code}"));
         self.admit(site, machine, &code, screen)?;
-        self.carried_out("admitted", screen)?;
-        browser.go(&format!("/orders/{code}"))?;
-        browser.shows(SECOND)?;
-        self.picture("order")?;
+        self.wait_until_done("admitted", screen)?;
+        browser.navigate(&format!("/orders/{code}"))?;
+        browser.wait_for_text(SECOND)?;
+        self.save_screenshots("order")?;
         // Last, so that the charts have the most data.
-        browser.go(&format!("/servers/{}", node.node_id))?;
-        browser.shows(HOSTNAME)?;
-        self.picture("server")?;
-        self.leave(screen)
+        browser.navigate(&format!("/servers/{}", node.node_id))?;
+        browser.wait_for_text(HOSTNAME)?;
+        self.save_screenshots("server")?;
+        self.sign_out(screen)
     }
 
-    fn approve(&self, machine: &Second, screen: &Screen) -> Result<(), DemoError> {
+    fn approve(&self, machine: &SecondMachine, screen: &Timeline) -> Result<(), DemoError> {
         let browser = &self.browser;
         let document = format!("/devices/{}", machine.fingerprint.node_id());
-        browser.go(&document)?;
-        browser.is_at(&document)?;
+        browser.navigate(&document)?;
+        browser.wait_for_path(&document)?;
         // The page shows it in groups of four digits.
         let shown: String = browser.text()?.split_whitespace().collect();
         if !shown.contains(&machine.fingerprint.to_string()) {
@@ -161,39 +164,40 @@ impl Page {
         browser.click("[name='same']")?;
         browser.type_in("#erase", "ERASE")?;
         browser.click("#approve-form button[type='submit']")?;
-        screen.say(Who::Browser, &format!("compared the fingerprint, typed ERASE and approved it as {SECOND}"));
+        screen
+            .print_entry(Actor::Browser, &format!("compared the fingerprint, typed ERASE and approved it as {SECOND}"));
         Ok(())
     }
 
-    fn sign(&self, site: &Site, code: &str, screen: &Screen) -> Result<(), DemoError> {
-        let said = site.owner(&["sign", code, "--yes"])?;
-        screen.say(Who::Person, &format!("luciactl sign {code} --yes\n{said}"));
+    fn sign(&self, site: &Site, code: &str, screen: &Timeline) -> Result<(), DemoError> {
+        let output = site.ctl_as_owner(&["sign", code, "--yes"])?;
+        screen.print_entry(Actor::Person, &format!("luciactl sign {code} --yes\n{output}"));
         Ok(())
     }
 
     /// Signs an admission that the page drafted. This needs a terminal, to type the fingerprint from the machine's
     /// screen.
-    fn admit(&self, site: &Site, machine: &Second, code: &str, screen: &Screen) -> Result<(), DemoError> {
-        let said = site.owner_at_terminal(&["sign", code], &[&machine.fingerprint.to_string(), "yes"])?;
-        screen.say(Who::Person, &format!("luciactl sign {code}\n{said}"));
+    fn admit(&self, site: &Site, machine: &SecondMachine, code: &str, screen: &Timeline) -> Result<(), DemoError> {
+        let output = site.owner_at_terminal(&["sign", code], &[&machine.fingerprint.to_string(), "yes"])?;
+        screen.print_entry(Actor::Person, &format!("luciactl sign {code}\n{output}"));
         Ok(())
     }
 
-    fn leave(&self, screen: &Screen) -> Result<(), DemoError> {
+    fn sign_out(&self, screen: &Timeline) -> Result<(), DemoError> {
         self.browser.click("[data-act='sign-out']")?;
-        self.browser.is_at("/sign-in")?;
+        self.browser.wait_for_path("/sign-in")?;
         let errors = self.browser.errors()?;
         if !errors.is_empty() {
-            return Err(DemoError::NotShown { what: "a console without errors", said: errors.join("\n") });
+            return Err(DemoError::NotShown { what: "a console without errors", output: errors.join("\n") });
         }
-        screen.say(Who::Browser, &format!("signed out; screenshots are in {}", self.dir.display()));
+        screen.print_entry(Actor::Browser, &format!("signed out; screenshots are in {}", self.dir.display()));
         Ok(())
     }
 
     /// Waits for the page to show a code in this element, and returns it.
-    fn code(&self, id: &str) -> Result<String, BrowserError> {
+    fn wait_for_code(&self, id: &str) -> Result<String, BrowserError> {
         let mut code = None;
-        self.browser.until(id, |browser| {
+        self.browser.wait_until(id, |browser| {
             let shown = browser.run(&format!("return document.getElementById('{id}')?.textContent"))?;
             code = shown.as_str().and_then(|text| text.parse::<VerificationCode>().ok());
             Ok(code.is_some())
@@ -202,10 +206,10 @@ impl Page {
     }
 
     /// Saves `NAME-dark.png` and `NAME.png`, cut off below the content. `make pictures` copies some into the docs.
-    fn picture(&self, name: &str) -> Result<(), BrowserError> {
+    fn save_screenshots(&self, name: &str) -> Result<(), BrowserError> {
         let browser = &self.browser;
         browser.devtools("Emulation.setScrollbarsHidden", json!({"hidden": true}))?;
-        browser.wide(PICTURE_WIDTH)?;
+        browser.set_width(PICTURE_WIDTH)?;
         let bottom = "scrollTo(0, 0); document.activeElement?.blur(); \
                       const content = document.createRange(); \
                       content.selectNodeContents(document.querySelector('main') ?? document.body); \
@@ -214,34 +218,36 @@ impl Page {
         let size = json!({"width": PICTURE_WIDTH, "height": height, "deviceScaleFactor": 1, "mobile": false});
         browser.devtools("Emulation.setDeviceMetricsOverride", size)?;
         for (scheme, suffix) in [("dark", "-dark"), ("light", "")] {
-            browser.colours(scheme)?;
-            browser.until("the end of color transitions", |browser| {
+            browser.set_color_scheme(scheme)?;
+            browser.wait_until("the end of color transitions", |browser| {
                 Ok(browser.run("return document.getAnimations().some((one) => one instanceof CSSTransition)")? == false)
             })?;
-            browser.picture(&self.dir.join(format!("{name}{suffix}.png")))?;
+            browser.screenshot(&self.dir.join(format!("{name}{suffix}.png")))?;
         }
-        browser.wide(PICTURE_WIDTH)
+        browser.set_width(PICTURE_WIDTH)
     }
 
     fn not_shown(&self, what: &'static str) -> DemoError {
-        DemoError::NotShown { what, said: self.browser.text().unwrap_or_default() }
+        DemoError::NotShown { what, output: self.browser.text().unwrap_or_default() }
     }
 }
 
 /// Imports the root as a CA for websites, as a user would in the browser's settings.
-fn trust(home: &Path, root: &Path) -> Result<(), DemoError> {
+fn import_root(home: &Path, root: &Path) -> Result<(), DemoError> {
     let store = format!("sql:{}", home.join(".pki/nssdb").display());
-    ran(Program::Certutil.command().args(["-N", "--empty-password", "-d", &store]))?;
-    ran(Program::Certutil.command().args(["-A", "-t", "C,,", "-n", "lucia-demo", "-d", &store, "-i"]).arg(root))?;
+    run_command(Program::Certutil.command().args(["-N", "--empty-password", "-d", &store]))?;
+    run_command(
+        Program::Certutil.command().args(["-A", "-t", "C,,", "-n", "lucia-demo", "-d", &store, "-i"]).arg(root),
+    )?;
     Ok(())
 }
 
 /// Returns instructions for opening the page in the user's own browser.
-pub(super) fn try_next(site: &Site, second: Option<&Second>) -> Result<String, DemoError> {
-    let Site { place, door, .. } = site;
+pub(super) fn instructions(site: &Site, second: Option<&SecondMachine>) -> Result<String, DemoError> {
+    let Site { place, forward: door, .. } = site;
     let shown = second.map_or_else(String::new, |second| format!(" as {} (it has no name yet)", second.code));
-    let (dir, origin, root) = (word(&place.dir), door.origin(), word(&place.root_file()));
-    let pin = pin(&place.path("state/controller/tls/endpoint.key"))?;
+    let (dir, origin, root) = (shell_word(&place.dir), door.origin(), shell_word(&place.root_file()));
+    let pin = public_key_pin(&place.path("state/controller/tls/endpoint.key"))?;
     let port = door.port();
     Ok(format!(
         "Open the page in a browser on this machine: {origin}/\nRun the browser as yourself, and the commands in \
@@ -256,14 +262,14 @@ pub(super) fn try_next(site: &Site, second: Option<&Second>) -> Result<String, D
          approved and does not become a node.\n\x20 Where the page says luciactl, type {dir}/{OWNER}, which has her \
          key. {dir}/luciactl has no key.\n\x20 From another machine: run ssh -L {port}:127.0.0.1:{port} \
          this-machine, then open the same address there.\n",
-        screen = second::SCREEN,
+        screen = second_machine::SCREEN,
     ))
 }
 
 /// Returns the controller's public key pin for Chromium: its SHA-256, in base64.
-fn pin(key: &Path) -> Result<String, DemoError> {
-    let failed = |err| DemoError::Place { path: key.to_owned(), err };
+fn public_key_pin(key: &Path) -> Result<String, DemoError> {
+    let failed = |err| DemoError::Io { path: key.to_owned(), err };
     let pem = fs::read_to_string(key).map(Zeroizing::new).map_err(failed)?;
-    let key = NodeKey::from_pem(&pem).map_err(|err| failed(io::Error::other(err)))?;
+    let key = PrivateKey::from_pem(&pem).map_err(|err| failed(io::Error::other(err)))?;
     Ok(STANDARD.encode(Digest::of(key.public().der()).as_bytes()))
 }

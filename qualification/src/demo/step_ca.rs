@@ -10,9 +10,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::json;
 
 use super::DemoError;
-use super::daemon::{Daemon, ran};
-use super::directory::{ADDRESS, lay, new_key};
-use super::place::{Place, STEP_CA, WORKER};
+use super::daemon::{Daemon, run_command};
+use super::demo_dir::{DemoDir, STEP_CA, WORKER};
+use super::directory::{ADDRESS, new_key, write_private_file};
 use crate::program::Program;
 
 /// Where it listens, at the site's own address.
@@ -34,9 +34,9 @@ pub(super) struct StepCa {
 
 impl StepCa {
     /// Creates the root, intermediate and provisioner, and a configuration that issues one-week certificates.
-    pub(super) fn make(place: &Place, program: &Path) -> Result<Self, DemoError> {
+    pub(super) fn create(place: &DemoDir, program: &Path) -> Result<Self, DemoError> {
         let dir = place.path("state/step-ca");
-        let failed = |err| DemoError::Place { path: dir.clone(), err };
+        let failed = |err| DemoError::Io { path: dir.clone(), err };
         fs::create_dir(&dir).map_err(failed)?;
         fs::set_permissions(&dir, Permissions::from_mode(0o755)).map_err(failed)?;
         fs::write(dir.join("openssl.cnf"), EXTENSIONS).map_err(failed)?;
@@ -48,7 +48,7 @@ impl StepCa {
             "x509 -req -in issuing.csr -CA root.pem -CAkey root.key -CAcreateserial -extfile openssl.cnf -extensions issuing \
              -days 700 -out issuing.pem",
         ] {
-            ran(Program::Openssl.command().args(line.split_whitespace()).current_dir(&dir))?;
+            run_command(Program::Openssl.command().args(line.split_whitespace()).current_dir(&dir))?;
         }
         for (name, owner) in [("root.key", WORKER), ("issuing.key", STEP_CA)] {
             chown(dir.join(name), Some(owner), Some(owner)).map_err(failed)?;
@@ -56,7 +56,7 @@ impl StepCa {
         for name in ["root.pem", "issuing.pem"] {
             fs::set_permissions(dir.join(name), Permissions::from_mode(0o644)).map_err(failed)?;
         }
-        let (public, jwk) = provisioner().map_err(failed)?;
+        let (public, jwk) = generate_provisioner_key().map_err(failed)?;
         let at = |name: &str| dir.join(name).to_string_lossy().into_owned();
         let config = json!({
             "root": at("root.pem"), "crt": at("issuing.pem"), "key": at("issuing.key"),
@@ -66,13 +66,13 @@ impl StepCa {
                 "claims": {"maxTLSCertDuration": "168h", "defaultTLSCertDuration": "24h"},
             }]},
         });
-        lay(&dir.join("ca.json"), &config.to_string(), STEP_CA).map_err(failed)?;
+        write_private_file(&dir.join("ca.json"), &config.to_string(), STEP_CA).map_err(failed)?;
         fs::copy(program, place.path("bin/step-ca")).map_err(failed)?;
         Ok(Self { dir, jwk })
     }
 
     /// Returns the arguments for `lucia-enrollment-worker init`.
-    pub(super) fn given(&self) -> Vec<String> {
+    pub(super) fn init_args(&self) -> Vec<String> {
         let given = [("--root", "root.pem"), ("--root-key", "root.key"), ("--issuing", "issuing.pem")];
         let at = |name| self.dir.join(name).to_string_lossy().into_owned();
         given.into_iter().flat_map(|(option, name)| [option.to_owned(), at(name)]).collect()
@@ -80,21 +80,21 @@ impl StepCa {
 
     /// Gives the worker the provisioner's key, removes the root's key, and starts step-ca. The fleet must already
     /// exist.
-    pub(super) fn start(&self, place: &Place, holder: u32) -> Result<Daemon, DemoError> {
-        let failed = |err| DemoError::Place { path: self.dir.clone(), err };
-        lay(&place.path("state/worker/ca/provisioner.jwk"), &self.jwk, WORKER).map_err(failed)?;
+    pub(super) fn start(&self, place: &DemoDir, netns_pid: u32) -> Result<Daemon, DemoError> {
+        let failed = |err| DemoError::Io { path: self.dir.clone(), err };
+        write_private_file(&place.path("state/worker/ca/provisioner.jwk"), &self.jwk, WORKER).map_err(failed)?;
         fs::remove_file(self.dir.join("root.key")).map_err(failed)?;
         let config = self.dir.join("ca.json").to_string_lossy().into_owned();
         // It does not start without a home, though it needs nothing there.
         let home = format!("HOME={}", self.dir.display());
         let program = place.path("bin/step-ca").to_string_lossy().into_owned();
         let arguments = [home.as_str(), &program, &config];
-        Daemon::start(place, &place.step_ca_seat(holder), "step-ca", Path::new("/usr/bin/env"), &arguments)
+        Daemon::start(place, &place.as_step_ca(netns_pid), "step-ca", Path::new("/usr/bin/env"), &arguments)
     }
 }
 
 /// Generates the provisioner's key: the public half for step-ca, the whole key for the worker.
-fn provisioner() -> io::Result<(serde_json::Value, String)> {
+fn generate_provisioner_key() -> io::Result<(serde_json::Value, String)> {
     let (key, secret) = new_key()?;
     let der = key.public().der();
     // The last 64 bytes of a P-256 public key are its point.

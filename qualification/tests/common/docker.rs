@@ -16,7 +16,7 @@ pub(crate) fn install(node: &Node, test: &str) -> bool {
         let places =
             ["bin", "usr/bin", "usr/sbin"].map(|dir| skip::workspace().join(&unpacked).join(dir).join(program));
         let Some(path) = places.iter().find(|path| path.is_file()) else {
-            skip::note(test, "Docker is missing; run make setup").unwrap();
+            skip::record(test, "Docker is missing; run make setup").unwrap();
             return false;
         };
         fs::copy(path, node.root().join("usr/bin").join(program)).unwrap();

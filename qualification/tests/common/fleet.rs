@@ -8,7 +8,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart};
 use lucia_qualification::skip;
 use lucia_qualification::wait::wait_every;
 
-use crate::common::{Scratch, built};
+use crate::common::{Scratch, built_program};
 
 /// Like `unwrap`, but a terminal's screen stays readable.
 #[track_caller]
@@ -20,7 +20,7 @@ pub(crate) fn ok<T>(result: std::io::Result<T>) -> T {
 }
 
 #[track_caller]
-pub(crate) fn exits(code: i32, node: &Node, line: &str) -> String {
+pub(crate) fn assert_exit(code: i32, node: &Node, line: &str) -> String {
     let output = node.exec(&["sh", "-c", line]).unwrap();
     let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {shown}");
@@ -29,7 +29,7 @@ pub(crate) fn exits(code: i32, node: &Node, line: &str) -> String {
 
 #[track_caller]
 pub(crate) fn sh(node: &Node, line: &str) -> String {
-    exits(0, node, line)
+    assert_exit(0, node, line)
 }
 
 #[track_caller]
@@ -41,10 +41,10 @@ pub(crate) fn eventually(node: &Node, line: &str) {
 
 /// Types the README's commands, then runs `story`.
 pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
-    let helper = built("lucia-qualification");
+    let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::possible(programs) {
-        return skip::note(test, &missing.to_string()).unwrap();
+    if let Err(missing) = packages::check_prerequisites(programs) {
+        return skip::record(test, &missing.to_string()).unwrap();
     }
     let scratch = Scratch::new(test);
     let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use lucia_qualification::demo::page_possible;
-use lucia_qualification::node::{Node, NodeSpec, node_root, possible};
-use lucia_qualification::possible::site_possible;
+use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
+use lucia_qualification::preflight::check_site_support;
 use lucia_qualification::skip;
 
 /// A directory under target/ that is removed when the test ends.
@@ -41,30 +41,30 @@ impl Drop for Scratch {
 /// Records a skip and returns true if nodes cannot run here.
 #[allow(dead_code, reason = "not every test file boots one by itself")]
 pub(crate) fn skipped(test: &str) -> bool {
-    let Err(missing) = possible() else { return false };
-    skip::note(test, &missing.to_string()).unwrap();
+    let Err(missing) = check_node_support() else { return false };
+    skip::record(test, &missing.to_string()).unwrap();
     true
 }
 
 /// Like [`skipped`], for tests that also need a directory server and an SSH client.
 #[allow(dead_code, reason = "not every test file starts a site")]
 pub(crate) fn site_skipped(test: &str) -> bool {
-    let Err(missing) = site_possible() else { return false };
-    skip::note(test, &missing.to_string()).unwrap();
+    let Err(missing) = check_site_support() else { return false };
+    skip::record(test, &missing.to_string()).unwrap();
     true
 }
 
 /// Like [`site_skipped`], for tests that also need a browser.
 #[allow(dead_code, reason = "not every test file drives the page")]
 pub(crate) fn page_skipped(test: &str) -> bool {
-    let Err(missing) = site_possible().and_then(|()| page_possible()) else { return false };
-    skip::note(test, &missing.to_string()).unwrap();
+    let Err(missing) = check_site_support().and_then(|()| page_possible()) else { return false };
+    skip::record(test, &missing.to_string()).unwrap();
     true
 }
 
 /// A program of the workspace, which `cargo test --workspace` builds beside the helper.
 #[allow(dead_code, reason = "not every test file drives one")]
-pub(crate) fn built(program: &str) -> PathBuf {
+pub(crate) fn built_program(program: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_lucia-qualification")).with_file_name(program);
     assert!(path.is_file(), "not built: {}", path.display());
     path
@@ -72,18 +72,18 @@ pub(crate) fn built(program: &str) -> PathBuf {
 
 /// Runs a program inside the node and returns its output.
 #[allow(dead_code, reason = "not every test file boots one itself")]
-pub(crate) fn said(node: &Node, arguments: &[&str]) -> String {
+pub(crate) fn stdout_of(node: &Node, arguments: &[&str]) -> String {
     let output = node.exec(arguments).unwrap();
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
 /// Prints every file of a node outside Lucia's own directories, logs and caches, with type, mode, owner and checksum.
 #[allow(dead_code, reason = "not every test file compares trees")]
-pub(crate) const TREE: &str = "find /etc /home /root /opt /usr/local /usr/lib/systemd /var -xdev \
+pub(crate) const LIST_FILES: &str = "find /etc /home /root /opt /usr/local /usr/lib/systemd /var -xdev \
     \\( -path /etc/lucia -o -path /var/lib/lucia -o -path /var/log -o -path /var/tmp -o -path /var/cache \\) -prune \
     -o -printf '%p %y %m %U:%G %l\\n' -type f -exec cksum {} +";
 
-/// The lines that only one of two [`TREE`] listings has.
+/// The lines that only one of two [`LIST_FILES`] listings has.
 #[allow(dead_code, reason = "not every test file compares trees")]
 pub(crate) fn difference<'a>(before: &'a str, after: &'a str) -> Vec<&'a str> {
     let [before, after] = [before, after].map(|tree| tree.lines().collect::<std::collections::BTreeSet<_>>());

@@ -6,11 +6,11 @@ use std::time::Duration;
 use lucia_people::host_api::NodeView;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::{note, workspace};
+use lucia_qualification::skip::{record, workspace};
 use lucia_qualification::wait::wait_every;
 
 use crate::Demo;
-use crate::common::{Scratch, TREE, difference, page_skipped};
+use crate::common::{LIST_FILES, Scratch, difference, page_skipped};
 
 const SSSD_CONF: &str = "/etc/sssd/sssd.conf";
 
@@ -22,19 +22,19 @@ fn report(demo: &Demo) -> Option<DirectoryReport> {
 
 /// Waits for a heartbeat that reports this state.
 #[track_caller]
-fn says(demo: &Demo, state: DirectoryState) -> String {
-    let said = wait_every(Duration::from_millis(500), Duration::from_secs(120), || {
+fn wait_for_state(demo: &Demo, state: DirectoryState) -> String {
+    let found = wait_every(Duration::from_millis(500), Duration::from_secs(120), || {
         report(demo).filter(|report| report.state == state)
     });
-    let why = || (report(demo), demo.on(&["lucia-node-agent", "why"]), demo.on(&["cat", SSSD_CONF]));
-    assert!(said.is_some(), "never {state:?}: {:?}", why());
-    said.unwrap().message.map(|text| text.to_string()).unwrap_or_default()
+    let why = || (report(demo), demo.run_on_node(&["lucia-node-agent", "why"]), demo.run_on_node(&["cat", SSSD_CONF]));
+    assert!(found.is_some(), "never {state:?}: {:?}", why());
+    found.unwrap().message.map(|text| text.to_string()).unwrap_or_default()
 }
 
 // spec: DE-9, DE-10
 #[track_caller]
-pub(crate) fn it_shows_a_login_and_its_end(demo: &Demo) {
-    let said = demo.said.join("\n");
+pub(crate) fn check_login_and_revocation(demo: &Demo) {
+    let printed = demo.timeline.join("\n");
     let steps = [
         "Ready",
         "luciactl keys add alice",
@@ -46,23 +46,23 @@ pub(crate) fn it_shows_a_login_and_its_end(demo: &Demo) {
         "luciactl keys remove alice SHA256:",
         "systemctl is-system-running",
     ];
-    let mut rest = said.as_str();
+    let mut rest = printed.as_str();
     for step in steps {
         let found = rest.split_once(step);
-        assert!(found.is_some(), "{step:?}: {said}");
+        assert!(found.is_some(), "{step:?}: {printed}");
         rest = found.unwrap().1;
     }
     // As the demo claims, no directory user has a key left on the node.
-    assert_eq!(demo.on(&["ls", "/etc/ssh/lucia-authorized-keys"]), "");
+    assert_eq!(demo.run_on_node(&["ls", "/etc/ssh/lucia-authorized-keys"]), "");
     assert_eq!(demo.command("ssh", &["alice", "id"]).status.code(), Some(255));
-    assert!(demo.on(&["id", "alice"]).contains("(lucia-owners)"));
-    the_password_is_nowhere(demo);
-    the_directory_goes_and_comes(demo);
+    assert!(demo.run_on_node(&["id", "alice"]).contains("(lucia-owners)"));
+    check_password_only_on_node(demo);
+    check_directory_outage(demo);
 }
 
 #[track_caller]
-fn the_password_is_nowhere(demo: &Demo) {
-    let line = demo.on(&["grep", "^ldap_default_authtok =", SSSD_CONF]);
+fn check_password_only_on_node(demo: &Demo) {
+    let line = demo.run_on_node(&["grep", "^ldap_default_authtok =", SSSD_CONF]);
     let password = line.split(" = ").nth(1).unwrap();
     assert!(password.len() >= 43, "{}", password.len());
     let search = |dir: &str| {
@@ -77,7 +77,7 @@ fn the_password_is_nowhere(demo: &Demo) {
     let files: Vec<&str> = found.lines().filter(|path| !path.contains("/root/var/lib/sss/")).collect();
     assert!(code == Some(0) && files.iter().any(|path| path.ends_with(SSSD_CONF)), "{found}");
     for path in files {
-        let mode = demo.on(&["stat", "-c", "%U:%G %a", path.split("installed/root").nth(1).unwrap()]);
+        let mode = demo.run_on_node(&["stat", "-c", "%U:%G %a", path.split("installed/root").nth(1).unwrap()]);
         // sssd assigns the file to its own group, root, at each start.
         assert!(["root:root 600", "root:root 640"].contains(&mode.as_str()), "{path}: {mode}");
     }
@@ -86,7 +86,7 @@ fn the_password_is_nowhere(demo: &Demo) {
 /// Using the demo's commands: stop the directory, log in with a local account anyway, and restart the directory.
 // spec: DE-11
 #[track_caller]
-fn the_directory_goes_and_comes(demo: &Demo) {
+fn check_directory_outage(demo: &Demo) {
     let pid = fs::read_to_string(demo.dir.join("state/directory/slapd.pid")).unwrap();
     assert!(Program::Built("kill".into()).command().arg(pid.trim()).status().unwrap().success());
     let gone = wait_every(Duration::from_millis(100), Duration::from_secs(20), || {
@@ -98,8 +98,8 @@ fn the_directory_goes_and_comes(demo: &Demo) {
     // It starts in the background with one message. It must exit with the demo, which is checked afterwards.
     let started = demo.command("slapd", &[]);
     assert!(started.status.success() && started.stderr.is_empty(), "{started:?}");
-    let said = String::from_utf8(started.stdout).unwrap();
-    assert!(said.lines().count() == 1 && said.contains("slapd"), "{said}");
+    let printed = String::from_utf8(started.stdout).unwrap();
+    assert!(printed.lines().count() == 1 && printed.contains("slapd"), "{printed}");
     // A second start leaves the same process running.
     let pid = || fs::read_to_string(demo.dir.join("state/directory/slapd.pid")).unwrap();
     let runs = pid();
@@ -115,43 +115,51 @@ fn the_directory_goes_and_comes(demo: &Demo) {
 /// once the cause is gone.
 // spec: DE-11
 #[track_caller]
-pub(crate) fn a_configuration_that_sssd_refuses_is_taken_back(demo: &Demo) {
+pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo) {
     let root = |line: &str| {
         let output = demo.command("node", &["sh", "-c", line]);
         assert!(output.status.success(), "{line}: {output:?}");
     };
-    let cure = "/run/systemd/system/sssd.service.d";
-    let before = demo.on(&["cat", SSSD_CONF]);
+    let drop_in_dir = "/run/systemd/system/sssd.service.d";
+    let before = demo.run_on_node(&["cat", SSSD_CONF]);
     root(&format!(
-        "mkdir -p {cure} && printf '[Service]\\nExecStartPre=/bin/sh -c \"! grep -q other.pem {SSSD_CONF}\"\\n' >{cure}/test.conf \
+        "mkdir -p {drop_in_dir} && printf '[Service]\\nExecStartPre=/bin/sh -c \"! grep -q other.pem {SSSD_CONF}\"\\n' >{drop_in_dir}/test.conf \
          && systemctl daemon-reload && cp /etc/lucia/root.pem /etc/lucia/other.pem \
          && sed -i /^root-file/d /etc/lucia/agent.toml && echo 'root-file = \"/etc/lucia/other.pem\"' >>/etc/lucia/agent.toml && systemctl restart lucia-node-agent"
     ));
-    let message = says(demo, DirectoryState::Failed);
+    let message = wait_for_state(demo, DirectoryState::Failed);
     assert!(message.contains("sssd"), "{message}");
-    let why = demo.on(&["lucia-node-agent", "why"]);
+    let why = demo.run_on_node(&["lucia-node-agent", "why"]);
     assert!(why.contains("sssd"), "{why}");
     // Check between attempts: each installs the new file until sssd rejects it.
-    let is_back = || demo.on(&["cat", SSSD_CONF]) == before && demo.on(&["systemctl", "is-active", "sssd"]) == "active";
+    let is_back = || {
+        demo.run_on_node(&["cat", SSSD_CONF]) == before
+            && demo.run_on_node(&["systemctl", "is-active", "sssd"]) == "active"
+    };
     let back = wait_every(Duration::from_millis(200), Duration::from_secs(30), || is_back().then_some(()));
     assert!(
         back.is_some(),
         "{}",
-        demo.on(&["journalctl", "-n", "30", "-o", "cat", "-u", "sssd", "-u", "lucia-node-agent"])
+        demo.run_on_node(&["journalctl", "-n", "30", "-o", "cat", "-u", "sssd", "-u", "lucia-node-agent"])
     );
-    assert!(demo.on(&["getent", "-s", "sss", "group", "lucia-owners"]).contains("alice"));
+    assert!(demo.run_on_node(&["getent", "-s", "sss", "group", "lucia-owners"]).contains("alice"));
     let login = demo.command("ssh", &["localadmin", "id"]);
     assert!(login.status.success(), "{login:?}");
 
-    root(&format!("rm {cure}/test.conf && systemctl daemon-reload && systemctl reset-failed"));
-    says(demo, DirectoryState::Ready);
-    assert!(demo.on(&["cat", SSSD_CONF]).contains("/etc/lucia/other.pem"));
-    assert_eq!(demo.on(&["systemctl", "is-system-running"]), "running", "{}", demo.on(&["systemctl", "--failed"]));
+    root(&format!("rm {drop_in_dir}/test.conf && systemctl daemon-reload && systemctl reset-failed"));
+    wait_for_state(demo, DirectoryState::Ready);
+    assert!(demo.run_on_node(&["cat", SSSD_CONF]).contains("/etc/lucia/other.pem"));
+    assert_eq!(
+        demo.run_on_node(&["systemctl", "is-system-running"]),
+        "running",
+        "{}",
+        demo.run_on_node(&["systemctl", "--failed"])
+    );
 }
 
 // spec: JN-610, JN-616
 #[track_caller]
-pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
+pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
     let sh = |line: &str| {
         let output = demo.command("node", &["sh", "-c", line]);
         assert!(output.status.success(), "{line}: {output:?}");
@@ -159,7 +167,7 @@ pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
     };
     sh("lucia-node-agent leave --yes && ! grep -rli lucia /etc/sssd /etc/ssh /var/lib/sss");
     assert_eq!(sh("find /var/lib/sss -type f"), "", "as before sssd first ran");
-    let before = sh(TREE);
+    let before = sh(LIST_FILES);
     for name in ["again-1", "again-2"] {
         let join = format!("lucia-node-agent join --directory --name {name} --timeout");
         let shown = sh(&format!("! {join} 5"));
@@ -175,15 +183,15 @@ pub(crate) fn joining_with_it_and_leaving_leaves_no_trace(demo: &Demo) {
             sh("lucia-node-agent join --directory && id alice");
         }
         sh("lucia-node-agent leave --yes && ! id alice");
-        assert_eq!(difference(&before, &sh(TREE)), [""; 0]);
+        assert_eq!(difference(&before, &sh(LIST_FILES)), [""; 0]);
     }
 }
 
 /// Here the fleet's CA is a real step-ca, if `make setup` could build it, and Chromium trusts its root.
 // spec: DE-12, DE-13, DE-40
 #[test]
-fn a_node_that_enrolls_while_the_directory_is_down_waits_and_goes_on_by_itself() {
-    if page_skipped("a_node_that_enrolls_while_the_directory_is_down_waits_and_goes_on_by_itself") {
+fn enrollment_waits_for_the_directory_and_resumes() {
+    if page_skipped("enrollment_waits_for_the_directory_and_resumes") {
         return;
     }
     let scratch = Scratch::new("demo-late");
@@ -195,28 +203,28 @@ fn a_node_that_enrolls_while_the_directory_is_down_waits_and_goes_on_by_itself()
     if step_ca.exists() {
         command.arg("--step-ca").arg(&step_ca);
     } else {
-        note("demo-with-step-ca", "step-ca is not built. Fix: install Go, then run make setup").unwrap();
+        record("demo-with-step-ca", "step-ca is not built. Fix: install Go, then run make setup").unwrap();
     }
     let ran = command.output().unwrap();
-    let said = String::from_utf8(ran.stdout).unwrap();
-    assert!(ran.status.success(), "{said}{}", String::from_utf8_lossy(&ran.stderr));
-    assert_eq!(step_ca.exists(), said.contains("step-ca"), "{said}");
+    let printed = String::from_utf8(ran.stdout).unwrap();
+    assert!(ran.status.success(), "{printed}{}", String::from_utf8_lossy(&ran.stderr));
+    assert_eq!(step_ca.exists(), printed.contains("step-ca"), "{printed}");
     // Expect the worker's reason for waiting, then the directory, then a directory login.
     let reason = |line: &&str| line.contains(" is waiting: ") && line.contains("ldaps://10.73.0.1:1636");
-    let reason = said.lines().find(reason).unwrap_or_else(|| panic!("{said}"));
-    let (before, after) = said.split_once(reason).unwrap();
+    let reason = printed.lines().find(reason).unwrap_or_else(|| panic!("{printed}"));
+    let (before, after) = printed.split_once(reason).unwrap();
     let started = after.split_once("slapd").unwrap().1;
-    assert!(reason.contains("demo-1") && started.contains("(lucia-owners)"), "{said}");
-    assert!(!before.contains("(lucia-owners)"), "{said}");
+    assert!(reason.contains("demo-1") && started.contains("(lucia-owners)"), "{printed}");
+    assert!(!before.contains("(lucia-owners)"), "{printed}");
     for line in ["/passkeys", "person      luciactl account passkey approve ", "ERASE", "person      luciactl sign "] {
-        assert!(said.contains(line), "{line}: {said}");
+        assert!(printed.contains(line), "{line}: {printed}");
     }
     // The page showed the results of both orders without a reload.
-    assert_eq!(said.matches("without a reload: Done.").count(), 2, "{said}");
+    assert_eq!(printed.matches("without a reload: Done.").count(), 2, "{printed}");
     for picture in ["passkey", "servers", "key-given", "waiting", "admitted", "order", "server", "server-dark"] {
         let bytes = fs::read(dir.join(format!("page/{picture}.png"))).unwrap();
         assert!(bytes.starts_with(b"\x89PNG") && bytes.len() > 10_000, "{picture}: {} bytes", bytes.len());
     }
-    let last = said.lines().last().unwrap();
-    assert!(last.starts_with("demo: node ") && last.contains("Managed, 3 heartbeats"), "{said}");
+    let last = printed.lines().last().unwrap();
+    assert!(last.starts_with("demo: node ") && last.contains("Managed, 3 heartbeats"), "{printed}");
 }

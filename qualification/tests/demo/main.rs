@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use common::{Scratch, built, site_skipped};
+use common::{Scratch, built_program, site_skipped};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::VerificationCode;
@@ -26,7 +26,7 @@ mod directory;
 struct Demo {
     child: Child,
     dir: PathBuf,
-    said: Vec<String>,
+    timeline: Vec<String>,
     /// The suggestions that it prints after its last line.
     offered: String,
 }
@@ -36,10 +36,10 @@ impl Demo {
     fn run(dir: &Path) -> Self {
         let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
         let mut child = helper.command().arg("demo").arg("--dir").arg(dir).stdout(Stdio::piped()).spawn().unwrap();
-        let (mut said, mut offered) = (Vec::<String>::new(), String::new());
+        let (mut timeline, mut offered) = (Vec::<String>::new(), String::new());
         for line in BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok) {
-            if said.last().is_none_or(|last| !last.starts_with("demo: ")) {
-                said.push(line);
+            if timeline.last().is_none_or(|last| !last.starts_with("demo: ")) {
+                timeline.push(line);
                 continue;
             }
             offered.push_str(&format!("{line}\n"));
@@ -47,7 +47,7 @@ impl Demo {
                 break;
             }
         }
-        Self { child, dir: dir.to_owned(), said, offered }
+        Self { child, dir: dir.to_owned(), timeline, offered }
     }
 
     /// Runs one of the demo's commands.
@@ -58,16 +58,16 @@ impl Demo {
 
     /// Runs a program on the node and returns its output.
     #[track_caller]
-    fn on(&self, arguments: &[&str]) -> String {
+    fn run_on_node(&self, arguments: &[&str]) -> String {
         String::from_utf8(self.command("node", arguments).stdout).unwrap().trim().to_owned()
     }
 
-    fn show(&self, property: &str) -> String {
-        self.on(&["systemctl", "show", "--value", "--property", property, "lucia-node-agent"])
+    fn agent_property(&self, property: &str) -> String {
+        self.run_on_node(&["systemctl", "show", "--value", "--property", property, "lucia-node-agent"])
     }
 
     /// Returns the exit status, waiting up to two minutes after Ctrl-C.
-    fn ended(&mut self) -> Option<ExitStatus> {
+    fn wait_for_exit(&mut self) -> Option<ExitStatus> {
         wait_for(Duration::from_secs(120), || self.child.try_wait().ok().flatten())
     }
 
@@ -80,7 +80,7 @@ impl Demo {
 impl Drop for Demo {
     fn drop(&mut self) {
         self.interrupt();
-        if self.ended().is_none() {
+        if self.wait_for_exit().is_none() {
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
@@ -88,24 +88,24 @@ impl Drop for Demo {
 }
 
 #[test]
-fn a_machine_nobody_knows_becomes_a_node_in_one_command() {
-    if site_skipped("a_machine_nobody_knows_becomes_a_node_in_one_command") {
+fn unknown_machine_becomes_a_node_in_one_command() {
+    if site_skipped("unknown_machine_becomes_a_node_in_one_command") {
         return;
     }
     let scratch = Scratch::new("demo");
     let mut demo = Demo::run(&scratch.0.join("demo"));
-    it_says_what_happened(&demo);
-    the_commands_it_offers_work(&demo);
-    the_page_is_there_for_a_browser_of_this_machine(&demo);
-    the_agent_is_the_real_one_in_its_unit(&demo);
-    it_tells_how_it_is(&demo);
-    directory::it_shows_a_login_and_its_end(&demo);
-    directory::a_configuration_that_sssd_refuses_is_taken_back(&demo);
-    managed_run_refuses(&demo);
-    directory::joining_with_it_and_leaving_leaves_no_trace(&demo);
+    check_timeline(&demo);
+    check_suggested_commands(&demo);
+    check_page_instructions(&demo);
+    check_agent_runs_in_its_unit(&demo);
+    check_agent_status(&demo);
+    directory::check_login_and_revocation(&demo);
+    directory::check_bad_sssd_config_is_rolled_back(&demo);
+    check_managed_run_refusals(&demo);
+    directory::check_join_and_leave_without_trace(&demo);
 
     demo.interrupt();
-    assert!(demo.ended().expect("an end").success());
+    assert!(demo.wait_for_exit().expect("an end").success());
     let left = Program::Ip.command().args(["-o", "link"]).output().unwrap();
     assert!(!String::from_utf8_lossy(&left.stdout).contains("lucia0"));
     let dir = demo.dir.display().to_string();
@@ -115,29 +115,29 @@ fn a_machine_nobody_knows_becomes_a_node_in_one_command() {
 
 // spec: DE-1, DE-2, DE-3, DE-14
 #[track_caller]
-fn it_says_what_happened(demo: &Demo) {
-    let said = demo.said.join("\n");
-    let last = demo.said.last().unwrap();
+fn check_timeline(demo: &Demo) {
+    let printed = demo.timeline.join("\n");
+    let last = demo.timeline.last().unwrap();
     let has = |is_it: &dyn Fn(&str) -> bool| last.split(' ').any(is_it);
     assert!(has(&|word| word.parse::<NodeId>().is_ok()) && has(&|word| word.parse::<UnixTime>().is_ok()), "{last}");
     assert!(has(&|word| word == "demo-1") && last.contains("Managed") && has(&|word| word == "3"), "{last}");
-    let boots: Vec<&str> = said.split("boot id ").skip(1).map(|rest| rest.lines().next().unwrap()).collect();
+    let boots: Vec<&str> = printed.split("boot id ").skip(1).map(|rest| rest.lines().next().unwrap()).collect();
     assert!(matches!(boots[..], [installer, managed] if installer != managed), "{boots:?}");
-    let shown = |end: &str| said.lines().find_map(|line| line.trim().strip_prefix(end)).unwrap();
+    let shown = |end: &str| printed.lines().find_map(|line| line.trim().strip_prefix(end)).unwrap();
     // The first of its two rows.
-    assert!(shown("console     ").len() == 39 && shown("console     ") == shown("controller  "), "{said}");
-    assert!(shown("| Fingerprint:").contains(shown("controller  ")), "{said}");
-    assert!(!said.contains('\x1b'), "{said}");
+    assert!(shown("console     ").len() == 39 && shown("console     ") == shown("controller  "), "{printed}");
+    assert!(shown("| Fingerprint:").contains(shown("controller  ")), "{printed}");
+    assert!(!printed.contains('\x1b'), "{printed}");
     for line in
         ["lucia-enrollment-worker owner approve ", "luciactl keys add alice client/id_ed25519.pub --name demo --all"]
     {
-        assert!(said.contains(line), "{line}: {said}");
+        assert!(printed.contains(line), "{line}: {printed}");
     }
 }
 
 // spec: DE-4, SD-91, SD-92
 #[track_caller]
-fn the_commands_it_offers_work(demo: &Demo) {
+fn check_suggested_commands(demo: &Demo) {
     for (name, arguments, want) in [
         ("luciactl", &["nodes"][..], "demo-1"),
         ("luciactl", &["node", "demo-1"], "demo-1"),
@@ -152,8 +152,8 @@ fn the_commands_it_offers_work(demo: &Demo) {
         ("node", &["systemctl", "status", "lucia-node-agent"], "active (running)"),
     ] {
         let output = demo.command(name, arguments);
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && said.contains(want), "{name} {arguments:?}: {output:?}");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && printed.contains(want), "{name} {arguments:?}: {output:?}");
     }
     // The operator's luciactl has no owner key, and points to the one that does.
     let refused = demo.command("luciactl", &["sign", "--list"]);
@@ -173,7 +173,7 @@ fn the_commands_it_offers_work(demo: &Demo) {
 /// The instructions for the page are correct: the port, the root, the certificate's key and the commands.
 // spec: DE-42
 #[track_caller]
-fn the_page_is_there_for_a_browser_of_this_machine(demo: &Demo) {
+fn check_page_instructions(demo: &Demo) {
     let offered = &demo.offered;
     let after = |head: &str| offered.split(head).nth(1).unwrap_or_else(|| panic!("{head}: {offered}"));
     let port: u16 = after("https://localhost:").split('/').next().unwrap().parse().unwrap();
@@ -194,14 +194,14 @@ fn the_page_is_there_for_a_browser_of_this_machine(demo: &Demo) {
     let (at, ca) = (format!("127.0.0.1:{port}"), root.display().to_string());
     let verify = ["-CAfile", &ca, "-verify_return_error", "-verify_hostname", "localhost", "-servername", "localhost"];
     let request = b"GET /sign-in HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let said = openssl(&[&["s_client", "-connect", &at, "-ign_eof"], &verify[..]].concat(), request);
-    let said = String::from_utf8_lossy(&said);
-    assert!(said.contains("code: 0 (ok)") && said.contains("data-rp=\"localhost\""), "{said}");
-    let key = openssl(&["x509", "-noout", "-pubkey"], said.as_bytes());
+    let printed = openssl(&[&["s_client", "-connect", &at, "-ign_eof"], &verify[..]].concat(), request);
+    let printed = String::from_utf8_lossy(&printed);
+    assert!(printed.contains("code: 0 (ok)") && printed.contains("data-rp=\"localhost\""), "{printed}");
+    let key = openssl(&["x509", "-noout", "-pubkey"], printed.as_bytes());
     let key = openssl(&["pkey", "-pubin", "-outform", "der"], &key);
     let digest = openssl(&["dgst", "-sha256", "-binary"], &key);
-    let told = after("--ignore-certificate-errors-spki-list=").split(' ').next().unwrap();
-    assert_eq!(told, String::from_utf8(openssl(&["base64", "-A"], &digest)).unwrap());
+    let advertised_pin = after("--ignore-certificate-errors-spki-list=").split(' ').next().unwrap();
+    assert_eq!(advertised_pin, String::from_utf8(openssl(&["base64", "-A"], &digest)).unwrap());
     // It listens only on loopback.
     let listening = fs::read_to_string("/proc/net/tcp").unwrap();
     let local = |line: &str| line.split_whitespace().nth(1).unwrap_or_default().to_owned();
@@ -211,18 +211,23 @@ fn the_page_is_there_for_a_browser_of_this_machine(demo: &Demo) {
 
 // spec: MR-6
 #[track_caller]
-fn the_agent_is_the_real_one_in_its_unit(demo: &Demo) {
-    assert_eq!(demo.on(&["systemctl", "is-system-running"]), "running", "{}", demo.on(&["systemctl", "--failed"]));
+fn check_agent_runs_in_its_unit(demo: &Demo) {
+    assert_eq!(
+        demo.run_on_node(&["systemctl", "is-system-running"]),
+        "running",
+        "{}",
+        demo.run_on_node(&["systemctl", "--failed"])
+    );
     let unit = fs::read_to_string(workspace().join("systemd/lucia-node-agent.service")).unwrap();
-    assert_eq!(demo.on(&["cat", &demo.show("FragmentPath")]), unit.trim());
-    assert_eq!(demo.show("NRestarts"), "0");
-    let process = format!("/proc/{}", demo.show("MainPID"));
-    assert_eq!(demo.on(&["readlink", &format!("{process}/exe")]), "/usr/lib/lucia/agent/lucia-node-agent");
-    let sum = |said: String| said.split(' ').next().unwrap().to_owned();
-    let here = Program::Built("sha256sum".into()).command().arg(built("lucia-node-agent")).output().unwrap();
-    let there = demo.on(&["sha256sum", "/usr/lib/lucia/agent/lucia-node-agent"]);
-    assert_eq!(sum(there), sum(String::from_utf8(here.stdout).unwrap()));
-    let status = demo.on(&["cat", &format!("{process}/status")]);
+    assert_eq!(demo.run_on_node(&["cat", &demo.agent_property("FragmentPath")]), unit.trim());
+    assert_eq!(demo.agent_property("NRestarts"), "0");
+    let process = format!("/proc/{}", demo.agent_property("MainPID"));
+    assert_eq!(demo.run_on_node(&["readlink", &format!("{process}/exe")]), "/usr/lib/lucia/agent/lucia-node-agent");
+    let sum = |printed: String| printed.split(' ').next().unwrap().to_owned();
+    let here = Program::Built("sha256sum".into()).command().arg(built_program("lucia-node-agent")).output().unwrap();
+    let on_node = demo.run_on_node(&["sha256sum", "/usr/lib/lucia/agent/lucia-node-agent"]);
+    assert_eq!(sum(on_node), sum(String::from_utf8(here.stdout).unwrap()));
+    let status = demo.run_on_node(&["cat", &format!("{process}/status")]);
     for line in ["CapEff:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"] {
         assert!(status.contains(line), "{line}: {status}");
     }
@@ -230,10 +235,10 @@ fn the_agent_is_the_real_one_in_its_unit(demo: &Demo) {
 
 // spec: AG-10
 #[track_caller]
-fn it_tells_how_it_is(demo: &Demo) {
+fn check_agent_status(demo: &Demo) {
     let why = demo.command("node", &["lucia-node-agent", "why"]);
     assert_eq!(why.status.code(), Some(0), "{why:?}");
-    let status = demo.on(&["lucia-node-agent", "status"]);
+    let status = demo.run_on_node(&["lucia-node-agent", "status"]);
     for word in ["demo-1", "10.73.0.1", "8443"] {
         assert!(status.contains(word), "{word}: {status}");
     }
@@ -246,32 +251,36 @@ const CERTIFICATE: &str = "/var/lib/lucia/agent/certificate.pem";
 /// Each of the four conditions for refusing to run gives its exit code, and the node then continues normally.
 // spec: MR-7
 #[track_caller]
-fn managed_run_refuses(demo: &Demo) {
+fn check_managed_run_refusals(demo: &Demo) {
     let run = |arguments: &[&str]| {
         let output = demo.command("node", arguments);
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = run(&["sh", "-c", "cp -L /usr/bin/lucia-node-agent /root/copy && exec /root/copy managed-run"]);
-    assert!(code == Some(10) && said.contains("/usr/lib/lucia/agent/lucia-node-agent"), "{code:?} {said}");
+    let (code, printed) =
+        run(&["sh", "-c", "cp -L /usr/bin/lucia-node-agent /root/copy && exec /root/copy managed-run"]);
+    assert!(code == Some(10) && printed.contains("/usr/lib/lucia/agent/lucia-node-agent"), "{code:?} {printed}");
     // By hand, without what the unit binds; then from another root that has the program at the same path.
-    let (code, said) = run(&["/usr/lib/lucia/agent/lucia-node-agent", "managed-run"]);
-    assert_eq!(code, Some(11), "{said}");
+    let (code, printed) = run(&["/usr/lib/lucia/agent/lucia-node-agent", "managed-run"]);
+    assert_eq!(code, Some(11), "{printed}");
     let other = "mkdir -p /tmp/other && cp -a /usr /etc /tmp/other/ && cd /tmp/other && ln -s usr/lib lib && \
                  ln -s usr/lib64 lib64 && exec systemd-run -q --collect --wait --pipe -p RootDirectory=/tmp/other -p MountAPIVFS=yes \
                  -p BindReadOnlyPaths=/usr/lib/lucia:/run/lucia/boot /usr/lib/lucia/agent/lucia-node-agent managed-run";
-    let (code, said) = run(&["sh", "-c", other]);
-    assert_eq!(code, Some(11), "{said}");
+    let (code, printed) = run(&["sh", "-c", other]);
+    assert_eq!(code, Some(11), "{printed}");
 
     let refused_by_unit = |wrong: &str, code: &str| {
         let started = run(&["sh", "-c", &format!("{wrong} && systemctl restart lucia-node-agent")]);
         assert_eq!(started.0 == Some(0), code == "12", "{wrong}");
-        let log = demo.on(&["journalctl", "-u", "lucia-node-agent", "-n", "5", "-o", "cat", "--no-pager"]);
-        assert_eq!(demo.show("ExecMainStatus"), code, "{log}");
+        let log = demo.run_on_node(&["journalctl", "-u", "lucia-node-agent", "-n", "5", "-o", "cat", "--no-pager"]);
+        assert_eq!(demo.agent_property("ExecMainStatus"), code, "{log}");
         let state = if code == "12" { "inactive" } else { "failed" };
-        assert_eq!((demo.show("NRestarts").as_str(), demo.show("ActiveState").as_str()), ("0", state));
+        assert_eq!(
+            (demo.agent_property("NRestarts").as_str(), demo.agent_property("ActiveState").as_str()),
+            ("0", state)
+        );
         let why = demo.command("node", &["lucia-node-agent", "why"]);
-        let said = String::from_utf8(why.stdout).unwrap();
-        assert!(why.status.code() == Some(1) && said.contains(code), "{said}");
+        let printed = String::from_utf8(why.stdout).unwrap();
+        assert!(why.status.code() == Some(1) && printed.contains(code), "{printed}");
     };
     let swap = format!(
         "cp -a {INSTALLED} /root/kept && sed -i \"s/\\\"installBootId\\\":\\\"[0-9a-f-]*/\\\"installBootId\\\":\\\"$(cat /proc/sys/kernel/random/boot_id)/\" {INSTALLED}"
@@ -284,16 +293,16 @@ fn managed_run_refuses(demo: &Demo) {
         "13",
     );
 
-    let cure = format!("mv /root/certificate.pem {CERTIFICATE} && echo demo-1 >/etc/hostname");
-    let (code, said) = run(&["sh", "-c", &format!("{cure} && systemctl restart lucia-node-agent")]);
-    assert_eq!(code, Some(0), "{said}");
-    assert_eq!(demo.on(&["systemctl", "is-system-running"]), "running");
+    let repair = format!("mv /root/certificate.pem {CERTIFICATE} && echo demo-1 >/etc/hostname");
+    let (code, printed) = run(&["sh", "-c", &format!("{repair} && systemctl restart lucia-node-agent")]);
+    assert_eq!(code, Some(0), "{printed}");
+    assert_eq!(demo.run_on_node(&["systemctl", "is-system-running"]), "running");
 }
 
 // spec: DE-5
 #[test]
-fn what_is_missing_is_reported_with_its_cure_and_nothing_is_touched() {
-    if site_skipped("what_is_missing_is_reported_with_its_cure_and_nothing_is_touched") {
+fn missing_prerequisite_gives_a_hint_and_touches_nothing() {
+    if site_skipped("missing_prerequisite_gives_a_hint_and_touches_nothing") {
         return;
     }
     let scratch = Scratch::new("demo-missing");
@@ -306,11 +315,11 @@ fn what_is_missing_is_reported_with_its_cure_and_nothing_is_touched() {
     let foreign = scratch.0.join("foreign");
     fs::create_dir_all(&foreign).unwrap();
     fs::write(foreign.join("mine"), "kept").unwrap();
-    let said = refused(&foreign.to_string_lossy(), &scratch.0);
-    assert!(said.contains("lucia-controller") && said.contains("cargo build --workspace --bins"), "{said}");
-    let bin = built("lucia-controller");
-    let said = refused(&foreign.to_string_lossy(), bin.parent().unwrap());
-    assert!(said.contains(&foreign.display().to_string()) && said.contains("--dir"), "{said}");
+    let printed = refused(&foreign.to_string_lossy(), &scratch.0);
+    assert!(printed.contains("lucia-controller") && printed.contains("cargo build --workspace --bins"), "{printed}");
+    let bin = built_program("lucia-controller");
+    let printed = refused(&foreign.to_string_lossy(), bin.parent().unwrap());
+    assert!(printed.contains(&foreign.display().to_string()) && printed.contains("--dir"), "{printed}");
     assert_eq!(fs::read_dir(&foreign).unwrap().count(), 1);
     assert_eq!(fs::read_to_string(foreign.join("mine")).unwrap(), "kept");
 }

@@ -7,7 +7,7 @@ use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 
 use crate::fleet::{eventually, sh};
-use crate::owner::{end, luciactl, on_both_suites, order, results};
+use crate::owner::{describe_end, luciactl, on_both_suites, order, results};
 
 const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
 pub(crate) const AGENT: &str = "lucia-node-agent managed-run$";
@@ -21,7 +21,7 @@ pub(crate) fn kill(node: &Node, millis: u64, process: &'static str) -> Option<&'
 }
 
 /// Six scripts for every server, so that some are queued. Returns what was killed.
-fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static str> {
+fn run_kill_round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static str> {
     let exec = "exec --label role=victim";
     // Every agent is ready, and holds still until all orders are signed.
     results(fleet, &order(fleet, exec, &["-c", "true"]));
@@ -41,12 +41,12 @@ fn round(fleet: &Quickstart, ends: &mut BTreeMap<String, usize>) -> Vec<&'static
     for (place, (server, killed)) in fleet.servers.values().zip(&by_server).enumerate() {
         let (ran, mut may_be_lost) = (sh(server, "cat /var/ran"), killed.iter().filter(|killed| **killed == JOB));
         for (code, result) in codes.iter().zip(results.iter().map(|nodes| &nodes[place])) {
-            match (end(result).as_str(), ran.matches(code).count()) {
+            match (describe_end(result).as_str(), ran.matches(code).count()) {
                 ("done 0", 1) => assert_eq!(result["output"], "finished\n"),
                 ("lost", 0 | 1) => assert!(may_be_lost.next().is_some(), "its job was not killed: {result}"),
                 (_, runs) => panic!("{runs} runs after {killed:?}: {result}"),
             }
-            *ends.entry(end(result)).or_default() += 1;
+            *ends.entry(describe_end(result)).or_default() += 1;
         }
     }
     [by_server.concat(), controller].concat()
@@ -72,7 +72,7 @@ fn hundred_kills(fleet: &mut Quickstart) {
     };
     for _ in 0..20 {
         if !is_enough(&killed) {
-            killed.extend(round(fleet, &mut ends));
+            killed.extend(run_kill_round(fleet, &mut ends));
         }
     }
     let counts = [AGENT, JOB, CONTROLLER].map(|process| killed.iter().filter(|killed| **killed == process).count());

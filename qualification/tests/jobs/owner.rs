@@ -55,7 +55,7 @@ pub(crate) fn results(fleet: &Quickstart, code: &str) -> Vec<Value> {
 }
 
 /// The end of a result with its exit code or signal: `done 0`, `killed 9`, `lost`.
-pub(crate) fn end(result: &Value) -> String {
+pub(crate) fn describe_end(result: &Value) -> String {
     let summary = &result["summary"];
     let number = summary["exitCode"].as_u64().or_else(|| summary["signal"].as_u64());
     let end = summary["end"].as_str().unwrap_or_else(|| panic!("no end: {result}"));
@@ -64,11 +64,11 @@ pub(crate) fn end(result: &Value) -> String {
 
 /// Checks how an order for one node ends, and a part of its output or reason.
 #[track_caller]
-pub(crate) fn ends(fleet: &Quickstart, code: &str, expected: &str, part: &str) -> Value {
+pub(crate) fn assert_ends(fleet: &Quickstart, code: &str, expected: &str, part: &str) -> Value {
     let result = results(fleet, code).remove(0);
     let text = [&result["output"], &result["summary"]["reason"]].map(|text| text.as_str().unwrap_or_default()).concat();
     assert!(
-        end(&result) == expected && text.contains(part),
+        describe_end(&result) == expected && text.contains(part),
         "not {expected} with {part:?}: {} {text:.600}",
         result["summary"]
     );

@@ -1,12 +1,12 @@
 //! Restarts of a service and of the machine.
 
-use lucia_qualification::demo::screen::Screen;
+use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::quickstart::Quickstart;
 
 use crate::fleet::{eventually, ok, sh};
-use crate::owner::{ends, exec, on_both_suites, order};
+use crate::owner::{assert_ends, exec, on_both_suites, order};
 
-fn restarts(fleet: &mut Quickstart) {
+fn check_restarts(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(
         server,
@@ -20,26 +20,26 @@ fn restarts(fleet: &mut Quickstart) {
         ("alias", "refused", "alias"),
         ("systemd-poweroff", "refused", "neither running nor enabled"),
     ] {
-        ends(fleet, &order(fleet, "restart --node web-1", &["--service", service]), end, part);
+        assert_ends(fleet, &order(fleet, "restart --node web-1", &["--service", service]), end, part);
     }
     eventually(server, "test $(ls /run/start.* | wc -l) = 2");
 
     exec(fleet, "", "sleep 500");
-    ends(fleet, &order(fleet, "restart --node web-1", &[]), "refused", "the job lucia-exec-");
+    assert_ends(fleet, &order(fleet, "restart --node web-1", &[]), "refused", "the job lucia-exec-");
     let apt = exec(fleet, "", "apt-get -y -o 'DPkg::Pre-Invoke::=touch /run/apt; sleep 600' install luciactl");
     eventually(server, "test -e /run/apt");
-    ends(fleet, &order(fleet, "restart --node web-1", &[]), "refused", "apt or dpkg is running");
+    assert_ends(fleet, &order(fleet, "restart --node web-1", &[]), "refused", "apt or dpkg is running");
 
     let code = order(fleet, "restart --node web-1 --anyway", &[]);
     fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
-    ends(fleet, &code, "done 0", "rebooted");
-    ends(fleet, &apt, "stopped 15", "shutdown");
+    assert_ends(fleet, &code, "done 0", "rebooted");
+    assert_ends(fleet, &apt, "stopped 15", "shutdown");
     // A second reboot would keep these from running.
-    ok(fleet.show_jobs(&Screen::stderr()));
+    ok(fleet.show_jobs(&Timeline::stderr()));
 }
 
 // spec: JB-42, JB-43
 #[test]
 fn a_restart_happens_once_and_only_where_it_may() {
-    on_both_suites("restarts", 1, restarts);
+    on_both_suites("restarts", 1, check_restarts);
 }

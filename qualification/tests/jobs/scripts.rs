@@ -2,8 +2,8 @@
 
 use lucia_qualification::quickstart::Quickstart;
 
-use crate::fleet::{eventually, exits, sh};
-use crate::owner::{ends, exec, luciactl, on_both_suites};
+use crate::fleet::{assert_exit, eventually, sh};
+use crate::owner::{assert_ends, exec, luciactl, on_both_suites};
 
 /// Options, script, end, and a part of its output or reason.
 const SCRIPTS: &[(&str, &str, &str, &str)] = &[
@@ -43,14 +43,14 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
     ("--user toor", "id", "refused", "uid 0"),
 ];
 
-fn scripts(fleet: &mut Quickstart) {
+fn check_scripts(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(server, "useradd -o -u 0 toor");
     // Three at a time: a fork bomb would starve the short time limits of all others.
     for rows in SCRIPTS.chunks(3) {
         let codes: Vec<_> = rows.iter().map(|(options, script, ..)| exec(fleet, options, script)).collect();
         for (code, (_, _, end, part)) in codes.iter().zip(rows) {
-            let summary = &ends(fleet, code, end, part)["summary"];
+            let summary = &assert_ends(fleet, code, end, part)["summary"];
             assert!(summary["cpuMillis"].is_u64() && summary["peakMemoryBytes"].is_u64(), "{summary}");
         }
     }
@@ -59,16 +59,16 @@ fn scripts(fleet: &mut Quickstart) {
 }
 
 /// A script that has printed a line and waits for `/run/go`.
-fn running(fleet: &Quickstart) -> String {
+fn start_waiting_script(fleet: &Quickstart) -> String {
     let code = exec(fleet, "", "echo begun; until rm /run/go 2>/dev/null; do sleep 0.1; done; echo finished");
     let file = format!("/var/lib/lucia/agent/jobs/{}*.json", code.replace('-', ""));
     eventually(&fleet.servers["web-1"], &format!("grep $(echo begun | base64) {file}"));
     code
 }
 
-fn mishaps(fleet: &mut Quickstart) {
+fn check_mishaps(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
-    let code = running(fleet);
+    let code = start_waiting_script(fleet);
     let unit = sh(server, &format!("systemctl show lucia-exec-{code}"));
     for line in [
         "Slice=lucia-exec.slice",
@@ -80,9 +80,9 @@ fn mishaps(fleet: &mut Quickstart) {
         assert!(unit.lines().any(|found| found == line), "{line}");
     }
     assert_eq!(luciactl(fleet, "result", &[&code]).unwrap()["nodes"][0]["output"], "begun\n");
-    exits(1, server, "INVOCATION_ID=1 lucia-node-agent job $(basename /var/lib/lucia/agent/jobs/*.json .json)");
+    assert_exit(1, server, "INVOCATION_ID=1 lucia-node-agent job $(basename /var/lib/lucia/agent/jobs/*.json .json)");
     luciactl(fleet, "stop --yes", &[&code]).unwrap();
-    ends(fleet, &code, "stopped 15", "begun\n");
+    assert_ends(fleet, &code, "stopped 15", "begun\n");
 
     for (mishap, end, part) in [
         ("systemctl kill --kill-who=main -s KILL UNIT", "lost", "begun\n"),
@@ -98,14 +98,14 @@ fn mishaps(fleet: &mut Quickstart) {
             "begun\nfinished\n",
         ),
     ] {
-        let code = running(fleet);
+        let code = start_waiting_script(fleet);
         sh(server, &mishap.replace("UNIT", &format!("lucia-exec-{code}")));
-        ends(fleet, &code, end, part);
+        assert_ends(fleet, &code, end, part);
     }
 
-    let code = running(fleet);
+    let code = start_waiting_script(fleet);
     fleet.servers.get_mut("web-1").unwrap().power_cycle().unwrap();
-    ends(fleet, &code, "lost", "lost power");
+    assert_ends(fleet, &code, "lost", "lost power");
 
     let (server, state) = (&fleet.servers["web-1"], "/var/lib/lucia/agent");
     sh(
@@ -115,10 +115,10 @@ fn mishaps(fleet: &mut Quickstart) {
          && cp -aT /tmp/state {state} && systemctl start lucia-node-agent"
         ),
     );
-    ends(fleet, &exec(fleet, "", &format!("cat /dev/zero >{state}/full")), "done 1", "No space left");
+    assert_ends(fleet, &exec(fleet, "", &format!("cat /dev/zero >{state}/full")), "done 1", "No space left");
     sh(server, &format!("rm {state}/full"));
 
-    let code = running(fleet);
+    let code = start_waiting_script(fleet);
     sh(server, "lucia-node-agent leave --yes");
     eventually(server, &format!("! systemctl is-active lucia-exec-{code} && ! ls {state}/jobs"));
 }
@@ -126,11 +126,11 @@ fn mishaps(fleet: &mut Quickstart) {
 // spec: JB-40
 #[test]
 fn every_script_ends_once_within_its_limits() {
-    on_both_suites("scripts", 1, scripts);
+    on_both_suites("scripts", 1, check_scripts);
 }
 
 // spec: JB-41
 #[test]
 fn a_job_outlives_the_agent_or_is_lost_once() {
-    on_both_suites("mishaps", 1, mishaps);
+    on_both_suites("mishaps", 1, check_mishaps);
 }

@@ -10,7 +10,7 @@ use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::wait::wait_every;
 use serde_json::Value;
 
-use crate::common::{Scratch, said};
+use crate::common::{Scratch, stdout_of};
 
 pub(crate) const AGENT: &str = "lucia-node-agent";
 pub(crate) const SITE_UNITS: &str = "lucia-controller lucia-enrollment-worker";
@@ -25,8 +25,8 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    pub(crate) fn bare(&self, spec: NodeSpec, suite: Suite) -> NodeSpec {
-        let mut spec = packages::bare(spec, suite, &self.present).unwrap();
+    pub(crate) fn bare_spec(&self, spec: NodeSpec, suite: Suite) -> NodeSpec {
+        let mut spec = packages::bare_spec(spec, suite, &self.present).unwrap();
         spec.extra_bind.push((self.newer.clone(), "/srv/newer".into()));
         spec
     }
@@ -43,7 +43,7 @@ pub(crate) fn sh(node: &Node, script: &str) -> String {
 }
 
 fn log(node: &Node) -> String {
-    said(node, &["journalctl", "--no-pager", "-n", "30", "-o", "cat", "-u", "lucia-*"])
+    stdout_of(node, &["journalctl", "--no-pager", "-n", "30", "-o", "cat", "-u", "lucia-*"])
 }
 
 #[track_caller]
@@ -55,7 +55,7 @@ pub(crate) fn eventually<T>(node: &Node, ready: impl FnMut() -> Option<T>) -> T 
 
 /// Waits until the controller has accepted a heartbeat of the agent's present run, and returns when it last did.
 #[track_caller]
-pub(crate) fn heartbeat(server: &Node) -> Value {
+pub(crate) fn wait_for_heartbeat(server: &Node) -> Value {
     eventually(server, || {
         // The status of the previous run stays until the new one writes its own.
         let written = |path| server.root().join(path).symlink_metadata().ok()?.modified().ok();
@@ -92,7 +92,7 @@ impl Fleet {
     pub(crate) fn start(scratch: &Scratch, versions: &Versions, [site, server]: [Suite; 2]) -> Self {
         let network = Network::start(Path::new(env!("CARGO_BIN_EXE_lucia-qualification"))).unwrap();
         let spec = |name, number, suite| {
-            versions.bare(NodeSpec { network: Some(network.plug(number)), ..scratch.spec(name) }, suite)
+            versions.bare_spec(NodeSpec { network: Some(network.plug(number)), ..scratch.spec(name) }, suite)
         };
         let server_spec = spec("web-1", 2, server);
         let (site, server) = (Node::boot(spec("site", 1, site)).unwrap(), Node::boot(server_spec.clone()).unwrap());
@@ -106,12 +106,12 @@ impl Fleet {
         let joining =
             server.command(&["sh", "-c", &join]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let listed = |name: &str| {
-            let machines = said(&site, &["luciactl", "onboarding", "--json"]);
+            let machines = stdout_of(&site, &["luciactl", "onboarding", "--json"]);
             Some(machines.split_once(&format!("\"{name}\""))?.1.split('"').nth(1)?.to_owned())
         };
         let (code, hex) = eventually(&site, || listed("verificationCode").zip(listed("fingerprint")));
         sh(&site, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --yes"));
-        eventually(&site, || said(&site, &["lucia-enrollment-worker", "pending"]).contains(&code).then_some(()));
+        eventually(&site, || stdout_of(&site, &["lucia-enrollment-worker", "pending"]).contains(&code).then_some(()));
         sh(&site, &format!("lucia-enrollment-worker admit {code} --fingerprint {hex}"));
         let joined = joining.wait_with_output().unwrap();
         assert!(joined.status.success(), "{joined:?}\n{}", log(&server));

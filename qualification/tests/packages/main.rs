@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use common::{Scratch, built};
+use common::{Scratch, built_program};
 use fleet::{NEWER, Versions};
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
@@ -17,12 +17,14 @@ mod fleet;
 mod stories;
 
 fn programs() -> PathBuf {
-    built("luciactl").parent().unwrap().to_owned()
+    built_program("luciactl").parent().unwrap().to_owned()
 }
 
 /// Returns `None` and records a skip if packages cannot be tested.
 fn versions(test: &str) -> Option<Versions> {
-    packages::possible(&programs()).map_err(|missing| skip::note(test, &missing.to_string()).unwrap()).ok()?;
+    packages::check_prerequisites(&programs())
+        .map_err(|missing| skip::record(test, &missing.to_string()).unwrap())
+        .ok()?;
     let present = packages::repository(&programs()).unwrap();
     Some(Versions { present, newer: packages::repository_as(&programs(), NEWER).unwrap() })
 }
@@ -40,14 +42,14 @@ fn on_host(scratch: &Scratch, argument: &Path, script: &str) {
 #[test]
 fn a_fleet_survives_upgrade_removal_and_purge() {
     let Some(versions) = versions("a_fleet_survives_upgrade_removal_and_purge") else { return };
-    stories::lifecycle(&versions, [Suite::Bookworm, Suite::Trixie]);
+    stories::check_lifecycle(&versions, [Suite::Bookworm, Suite::Trixie]);
 }
 
 // spec: PK-606
 #[test]
 fn each_package_alone_is_inert_and_leaves_no_trace() {
     let Some(versions) = versions("each_package_alone_is_inert_and_leaves_no_trace") else { return };
-    stories::no_trace(&versions, Suite::Trixie);
+    stories::check_no_trace(&versions, Suite::Trixie);
 }
 
 // spec: PK-607
@@ -70,7 +72,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
 
 // spec: SD-15, SD-94
 #[test]
-fn make_install_stays_below_its_prefix_and_uninstall_takes_it_back() {
+fn install_stays_below_prefix_and_uninstall_reverts_it() {
     let script = r#"
         "$source/debian/install.sh" "$1" "$PWD" /opt/lucia
         test "$(echo */*)" = opt/lucia

@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::common::Scratch;
-use crate::fleet::{Fleet, NEWER, heartbeat, running_version, sh};
+use crate::fleet::{Fleet, NEWER, running_version, sh, wait_for_heartbeat};
 
 const UPGRADE: &str = "dpkg -i /srv/newer/lucia-node-agent_*.deb";
 /// As docs/install.md says.
@@ -64,7 +64,7 @@ fn upgrade(server: &Node, at: Option<usize>, cut: impl FnOnce()) -> Vec<String> 
 
 // spec: PK-609
 #[test]
-fn a_node_heartbeats_after_a_power_cut_at_any_moment_of_an_upgrade() {
+fn node_survives_a_power_cut_anywhere_in_an_upgrade() {
     let scratch = Scratch::new("power");
     let disk = Disk(&scratch.0);
     // Without noauto_da_alloc, ext4 covers up for a program that renames without fsync.
@@ -87,13 +87,13 @@ fn a_node_heartbeats_after_a_power_cut_at_any_moment_of_an_upgrade() {
         // Losing the journal leads back to the last fsync, so that case needs trying only there.
         let keep_journal = !call.contains("fsync(");
         sh(&fleet.server, GO_BACK);
-        heartbeat(&fleet.server);
+        wait_for_heartbeat(&fleet.server);
         let reached = upgrade(&fleet.server, Some(at), || disk.cut(keep_journal));
         println!("cut at {at} of {}, journal kept: {keep_journal}: {}", calls.len(), reached.last().unwrap());
         drop(fleet.server);
         assert!(disk.run(&format!("umount web-1; {mount}")));
         fleet.server = Node::boot(fleet.server_spec.clone()).unwrap();
-        heartbeat(&fleet.server);
+        wait_for_heartbeat(&fleet.server);
         *survivors.entry(running_version(&fleet.server)).or_default() += 1;
         sh(&fleet.server, FINISH);
         assert_eq!(running_version(&fleet.server), NEWER);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::Scratch;
-use fleet::{AGENT, Fleet, NEWER, SITE_UNITS, Versions, heartbeat, running_version, sh};
+use fleet::{AGENT, Fleet, NEWER, SITE_UNITS, Versions, running_version, sh, wait_for_heartbeat};
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::base::time::UnixTime;
 use lucia_qualification::network::Network;
@@ -29,20 +29,20 @@ fn versions() -> Versions {
 #[test]
 fn the_lifecycle_holds_on_both_suites() {
     for suites in [[Bookworm, Trixie], [Trixie, Bookworm]] {
-        stories::no_trace(&versions(), suites[0]);
-        stories::lifecycle(&versions(), suites);
+        stories::check_no_trace(&versions(), suites[0]);
+        stories::check_lifecycle(&versions(), suites);
     }
 }
 
 // spec: PK-608
 #[test]
-fn a_node_misses_at_most_one_heartbeat_while_its_site_is_upgraded() {
+fn site_upgrade_costs_at_most_one_heartbeat() {
     let scratch = Scratch::new("live-site");
     let fleet = Fleet::start(&scratch, &versions(), [Trixie, Bookworm]);
     let mut heard = BTreeSet::new();
     // Repeat, so that every heartbeat meets a restarted controller, or none.
     let done = wait_every(Duration::from_secs(4), HEARTBEAT_INTERVAL * 7, || {
-        heard.insert(serde_json::from_value::<UnixTime>(heartbeat(&fleet.server)).unwrap().secs());
+        heard.insert(serde_json::from_value::<UnixTime>(wait_for_heartbeat(&fleet.server)).unwrap().secs());
         sh(&fleet.site, "dpkg -i /srv/newer/lucia-controller_*.deb /srv/newer/lucia-enrollment-worker_*.deb");
         (heard.len() > 3).then_some(())
     });
@@ -54,24 +54,24 @@ fn a_node_misses_at_most_one_heartbeat_while_its_site_is_upgraded() {
 
 // spec: PK-602
 #[test]
-fn the_package_takes_over_a_running_agent_from_before_packages() {
+fn package_takes_over_an_unpackaged_running_agent() {
     let scratch = Scratch::new("take-over");
     let fleet = Fleet::start(&scratch, &versions(), [Bookworm, Trixie]);
     let unpackage =
         "cd /; tar -chf /tmp/staged.tar etc/lucia usr/lib/lucia/agent/lucia-node-agent usr/lib/*/*/lucia-*.service
         dpkg --purge lucia-node-agent; tar -xf /tmp/staged.tar; systemctl enable --now lucia-node-agent";
     sh(&fleet.server, unpackage);
-    heartbeat(&fleet.server);
+    wait_for_heartbeat(&fleet.server);
     sh(&fleet.server, "dpkg -i /srv/newer/lucia-node-agent_*.deb");
     assert_eq!(running_version(&fleet.server), NEWER);
-    heartbeat(&fleet.server);
+    wait_for_heartbeat(&fleet.server);
 }
 
 #[test]
 fn the_autopkgtests_pass() {
     let scratch = Scratch::new("autopkgtest");
     for (name, suite) in [("bookworm", Bookworm), ("trixie", Trixie)] {
-        let mut spec = versions().bare(scratch.spec(name), suite);
+        let mut spec = versions().bare_spec(scratch.spec(name), suite);
         let network = Network::start(&spec.helper).unwrap();
         spec.network = Some(network.plug(1));
         spec.extra_bind.push((workspace().join("debian/tests"), "/srv/tests".into()));
@@ -87,7 +87,7 @@ fn the_autopkgtests_pass() {
 #[test]
 fn apt_refuses_a_repository_that_was_tampered_with() {
     let scratch = Scratch::new("tampered");
-    let node = Node::boot(versions().bare(scratch.spec("bare"), Trixie)).unwrap();
+    let node = Node::boot(versions().bare_spec(scratch.spec("bare"), Trixie)).unwrap();
     for (change, installs) in [
         ("sed -i s/Lucia/Lucio/ InRelease", false),
         ("sed -i s/Lucia/Lucio/ Packages", false),

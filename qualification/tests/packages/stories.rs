@@ -6,10 +6,12 @@ use lucia_qualification::node::Node;
 use lucia_qualification::packages::{PACKAGES, Suite};
 
 use crate::common::Scratch;
-use crate::fleet::{AGENT, Fleet, NEWER, SETUP, SITE_UNITS, Versions, eventually, heartbeat, running_version, sh};
+use crate::fleet::{
+    AGENT, Fleet, NEWER, SETUP, SITE_UNITS, Versions, eventually, running_version, sh, wait_for_heartbeat,
+};
 
 /// Upgrade, downgrade, remove, purge and install again, on a fleet that runs.
-pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
+pub(crate) fn check_lifecycle(versions: &Versions, suites: [Suite; 2]) {
     let scratch = Scratch::new(&format!("lifecycle-{:?}", suites[0]));
     let fleet = Fleet::start(&scratch, versions, suites);
     let Fleet { site, server, join, .. } = &fleet;
@@ -29,7 +31,7 @@ pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
     assert!(
         upgraded.split_whitespace().zip(first_processes.split_whitespace()).all(|(now, was)| now != was && now != "0")
     );
-    heartbeat(server);
+    wait_for_heartbeat(server);
     assert_eq!(running_version(server), NEWER);
 
     for package in SITE_UNITS.split(' ') {
@@ -44,14 +46,14 @@ pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
     assert_eq!(running_version(server), NEWER);
 
     let access = || sh(server, "find /etc/ssh -path '*lucia*'");
-    heartbeat(server);
+    wait_for_heartbeat(server);
     sh(server, "echo 'ssh-ed25519 AAAA' >/etc/ssh/lucia-authorized-keys/admin");
     eventually(server, || access().contains("10-lucia.conf").then_some(()));
     sh(server, &format!("apt-get remove -y {AGENT}; sshd -t; ! pgrep lucia"));
     assert_eq!(access(), "");
     assert_eq!(settings(), first_settings);
     sh(server, &format!("apt-get install -y {AGENT}"));
-    heartbeat(server);
+    wait_for_heartbeat(server);
     assert_eq!(running_version(server), first_version);
     eventually(server, || access().contains("10-lucia.conf").then_some(()));
 
@@ -65,13 +67,13 @@ pub(crate) fn lifecycle(versions: &Versions, suites: [Suite; 2]) {
     sh(server, join);
     assert_eq!(identities(), first_identities);
     drop(fleet.server);
-    heartbeat(&Node::boot(fleet.server_spec).unwrap());
+    wait_for_heartbeat(&Node::boot(fleet.server_spec).unwrap());
     assert!(sh(&fleet.site, "luciactl nodes").contains("Online"));
 }
 
 /// Every name on the disk with its type, mode and owner, and for a file its size and time. Left out are what apt, dpkg and the
 /// journal keep, and the user database, since users are never deleted.
-pub(crate) fn tree(node: &Node) -> BTreeSet<String> {
+pub(crate) fn list_files(node: &Node) -> BTreeSet<String> {
     let others = "/var/(log|cache|tmp|lib/(apt|dpkg|systemd/timers))|/etc/(passwd|group|g?shadow)-?";
     let find = format!(
         r"find / -xdev -regextype egrep -regex '{others}' -prune -o -type f -printf '%p %M %U:%G %s %T@\n' -o -printf '%p %M %U:%G %l\n'"
@@ -80,11 +82,11 @@ pub(crate) fn tree(node: &Node) -> BTreeSet<String> {
 }
 
 /// What piuparts checks, under a real systemd: each package alone is installed, upgraded and purged without a trace.
-pub(crate) fn no_trace(versions: &Versions, suite: Suite) {
+pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
     let scratch = Scratch::new(&format!("no-trace-{suite:?}"));
-    let node = Node::boot(versions.bare(scratch.spec("bare"), suite)).unwrap();
+    let node = Node::boot(versions.bare_spec(scratch.spec("bare"), suite)).unwrap();
     sh(&node, "rm -r /etc/ssh /etc/sssd");
-    let before = tree(&node);
+    let before = list_files(&node);
     for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", ""]) {
         sh(
             &node,
@@ -101,7 +103,7 @@ pub(crate) fn no_trace(versions: &Versions, suite: Suite) {
         }
         let printed = sh(&node, &format!("dpkg --purge {package}"));
         assert!(!printed.contains("warning"), "{printed}");
-        let after = tree(&node);
+        let after = list_files(&node);
         assert_eq!(before.symmetric_difference(&after).collect::<Vec<_>>(), [""; 0], "{package}");
         assert_eq!(
             sh(&node, "for user in $(grep -o '^lucia[^:]*' /etc/passwd); do echo $user; userdel $user; done"),

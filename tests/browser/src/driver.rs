@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::{BrowserError, PATIENCE, refused};
+use crate::{BrowserError, TIMEOUT, refused};
 
 /// The largest response is a trace log.
 const ANSWER_MAX: usize = 256 << 20;
@@ -18,7 +18,7 @@ pub(crate) struct Driver {
     child: Child,
     port: u16,
     /// Kept open, because the driver exits if it cannot write.
-    _said: Lines<BufReader<ChildStdout>>,
+    _stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl Driver {
@@ -39,12 +39,12 @@ impl Driver {
             .spawn()
             .map_err(not_started)?;
         let silent = || not_started(io::Error::other("it does not say on which port it is"));
-        let mut said = BufReader::new(child.stdout.take().ok_or_else(silent)?).lines();
+        let mut stdout = BufReader::new(child.stdout.take().ok_or_else(silent)?).lines();
         // It also prints the requested port, which is 0.
-        let port = said.by_ref().map_while(Result::ok).find_map(|line| {
+        let port = stdout.by_ref().map_while(Result::ok).find_map(|line| {
             line.rsplit_once("on port ")?.1.trim_end_matches('.').parse().ok().filter(|port| *port != 0)
         });
-        let driver = Self { child, port: port.unwrap_or_default(), _said: said };
+        let driver = Self { child, port: port.unwrap_or_default(), _stdout: stdout };
         if port.is_some() { Ok(driver) } else { Err(silent()) }
     }
 
@@ -52,14 +52,14 @@ impl Driver {
     pub(crate) fn send(&self, method: &str, path: &str, body: &Value) -> Result<Value, BrowserError> {
         let command = format!("{method} {path}");
         let answer = self.exchange(method, path, body);
-        let mut answer = answer.map_err(|err| BrowserError::Silent { command: command.clone(), err })?;
+        let mut answer = answer.map_err(|err| BrowserError::NoResponse { command: command.clone(), err })?;
         let value = answer.get_mut("value").map(Value::take).unwrap_or_default();
         if value.get("error").is_some_and(Value::is_string) { Err(refused(&command, &value)) } else { Ok(value) }
     }
 
     fn exchange(&self, method: &str, path: &str, body: &Value) -> io::Result<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let body = if method == "POST" { body.to_string() } else { String::new() };
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\

@@ -20,9 +20,9 @@ mod driver;
 use driver::Driver;
 
 /// The timeout for any wait in a browser.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The name WebDriver gives to an element's id.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 /// What has to be installed.
@@ -33,7 +33,7 @@ const PROGRAMS: [&str; 2] = ["chromium", "chromedriver"];
 pub enum BrowserError {
     /// No browser is installed.
     #[error("{program} is not installed. Cure: make setup as root")]
-    NotThere {
+    NotInstalled {
         /// What is missing.
         program: &'static str,
     },
@@ -46,7 +46,7 @@ pub enum BrowserError {
     },
     /// The driver did not respond.
     #[error("chromedriver does not answer {command}")]
-    Silent {
+    NoResponse {
         /// The command.
         command: String,
         /// The cause.
@@ -54,16 +54,16 @@ pub enum BrowserError {
         err: io::Error,
     },
     /// The driver refused a command, or returned an unexpected response.
-    #[error("the browser says to {command}: {said}")]
+    #[error("the browser says to {command}: {response}")]
     Refused {
         /// The command.
         command: String,
         /// Its response.
-        said: String,
+        response: String,
     },
     /// A wait timed out.
-    #[error("{what} did not come about within {} s at {at}:\n{shown}", PATIENCE.as_secs())]
-    Waited {
+    #[error("{what} did not come about within {} s at {at}:\n{shown}", TIMEOUT.as_secs())]
+    TimedOut {
         /// What was waited for.
         what: String,
         /// The document.
@@ -73,7 +73,7 @@ pub enum BrowserError {
     },
     /// A screenshot could not be saved.
     #[error("cannot write {}", path.display())]
-    Picture {
+    Screenshot {
         /// The file.
         path: PathBuf,
         /// The cause.
@@ -83,23 +83,23 @@ pub enum BrowserError {
 }
 
 /// Checks that a browser is installed, and otherwise returns what is missing.
-pub fn is_there() -> Result<(), BrowserError> {
+pub fn check_installed() -> Result<(), BrowserError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let missing =
         PROGRAMS.into_iter().find(|program| !std::env::split_paths(&path).any(|dir| dir.join(program).is_file()));
-    missing.map_or(Ok(()), |program| Err(BrowserError::NotThere { program }))
+    missing.map_or(Ok(()), |program| Err(BrowserError::NotInstalled { program }))
 }
 
 /// Options for starting a browser.
 #[derive(Debug)]
-pub struct Wanted<'a> {
+pub struct BrowserOptions<'a> {
     /// The origin that paths are appended to, such as `https://localhost:8443`.
     pub origin: &'a str,
     /// The home directory, with its profile and, if the caller provides them, its trusted CAs (`.pki/nssdb`).
     pub home: &'a Path,
     /// Extra arguments for Chromium.
     pub arguments: &'a [String],
-    /// Whether to record network activity for [`Browser::loaded`].
+    /// Whether to record network activity for [`Browser::take_transfer_sizes`].
     pub network: bool,
 }
 
@@ -113,8 +113,8 @@ pub struct Browser {
 
 impl Browser {
     /// Starts a browser, 1280 pixels wide.
-    pub fn new(wanted: &Wanted<'_>) -> Result<Self, BrowserError> {
-        is_there()?;
+    pub fn new(config: &BrowserOptions<'_>) -> Result<Self, BrowserError> {
+        check_installed()?;
         let mut arguments: Vec<String> = [
             "--headless=new",
             // The sandbox is unavailable to root, and only our own pages are opened.
@@ -129,21 +129,21 @@ impl Browser {
         ]
         .map(str::to_owned)
         .to_vec();
-        arguments.push(format!("--user-data-dir={}", wanted.home.join("profile").display()));
-        arguments.extend_from_slice(wanted.arguments);
+        arguments.push(format!("--user-data-dir={}", config.home.join("profile").display()));
+        arguments.extend_from_slice(config.arguments);
         let mut options = json!({"args": arguments});
         let mut logs = json!({"browser": "ALL"});
-        if wanted.network {
+        if config.network {
             insert(&mut options, "perfLoggingPrefs", json!({"enableNetwork": true, "enablePage": false}));
             insert(&mut logs, "performance", json!("ALL"));
         }
         let capabilities = json!({"capabilities": {"alwaysMatch": {
             "browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": logs,
         }}});
-        let driver = Driver::start(wanted.home)?;
+        let driver = Driver::start(config.home)?;
         let begun = driver.send("POST", "/session", &capabilities)?;
         let session = text(begun.get("sessionId")).ok_or_else(|| refused("a session", &begun))?;
-        Ok(Self { driver, session, origin: wanted.origin.to_owned() })
+        Ok(Self { driver, session, origin: config.origin.to_owned() })
     }
 
     /// Sends a session command and returns its value.
@@ -157,22 +157,22 @@ impl Browser {
     }
 
     /// Adds a virtual authenticator whose user is present, consents and is verified.
-    pub fn plug_in(&self) -> Result<(), BrowserError> {
+    pub fn add_authenticator(&self) -> Result<(), BrowserError> {
         let authenticator = json!({"protocol": "ctap2", "transport": "internal", "hasResidentKey": true,
             "hasUserVerification": true, "isUserConsenting": true, "isUserVerified": true});
         self.call("POST", "/webauthn/authenticator", &authenticator).map(drop)
     }
 
     /// Sets `name=value` as a cookie of the site, with `Secure; HttpOnly; SameSite=Strict`.
-    pub fn keep_cookie(&self, cookie: &str) -> Result<(), BrowserError> {
+    pub fn set_cookie(&self, cookie: &str) -> Result<(), BrowserError> {
         let (name, value) = cookie.split_once('=').unwrap_or((cookie, ""));
-        let kept = json!({"name": name, "value": value, "url": format!("{}/", self.origin), "path": "/", "secure": true,
+        let cookie_params = json!({"name": name, "value": value, "url": format!("{}/", self.origin), "path": "/", "secure": true,
             "httpOnly": true, "sameSite": "Strict"});
-        self.devtools("Network.setCookie", kept).map(drop)
+        self.devtools("Network.setCookie", cookie_params).map(drop)
     }
 
     /// Goes to a document of the site.
-    pub fn go(&self, path: &str) -> Result<(), BrowserError> {
+    pub fn navigate(&self, path: &str) -> Result<(), BrowserError> {
         self.call("POST", "/url", &json!({"url": format!("{}{path}", self.origin)})).map(drop)
     }
 
@@ -201,7 +201,7 @@ impl Browser {
 
     fn element(&self, css: &str) -> Result<String, BrowserError> {
         let mut id = None;
-        self.until(css, |browser| {
+        self.wait_until(css, |browser| {
             let found = browser.call("POST", "/elements", &json!({"using": "css selector", "value": css}))?;
             id = text(found.get(0).and_then(|first| first.get(ELEMENT)));
             Ok(id.is_some())
@@ -222,29 +222,29 @@ impl Browser {
     }
 
     /// Waits for a condition. On timeout, the error includes what the page shows.
-    pub fn until(
+    pub fn wait_until(
         &self,
         what: &str,
         mut condition: impl FnMut(&Self) -> Result<bool, BrowserError>,
     ) -> Result<(), BrowserError> {
         let begun = now();
         while !condition(self)? {
-            if begun.elapsed() > PATIENCE {
-                return Err(BrowserError::Waited { what: what.to_owned(), at: self.path()?, shown: self.text()? });
+            if begun.elapsed() > TIMEOUT {
+                return Err(BrowserError::TimedOut { what: what.to_owned(), at: self.path()?, shown: self.text()? });
             }
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Waits until this text is shown.
-    pub fn shows(&self, text: &str) -> Result<(), BrowserError> {
-        self.until(&format!("{text:?}"), |browser| Ok(browser.text()?.contains(text)))
+    pub fn wait_for_text(&self, text: &str) -> Result<(), BrowserError> {
+        self.wait_until(&format!("{text:?}"), |browser| Ok(browser.text()?.contains(text)))
     }
 
     /// Waits until the document of this path is shown.
-    pub fn is_at(&self, path: &str) -> Result<(), BrowserError> {
-        self.until(path, |browser| {
+    pub fn wait_for_path(&self, path: &str) -> Result<(), BrowserError> {
+        self.wait_until(path, |browser| {
             Ok(browser.path()? == path && browser.run("return document.readyState")? == "complete")
         })
     }
@@ -258,7 +258,7 @@ impl Browser {
 
     /// Returns the bytes transferred, headers included, for each resource that finished loading since the last call.
     /// Empty unless network activity is recorded.
-    pub fn loaded(&self) -> Result<Vec<f64>, BrowserError> {
+    pub fn take_transfer_sizes(&self) -> Result<Vec<f64>, BrowserError> {
         let entries = self.log("performance")?;
         let lengths = entries.iter().filter_map(|entry| {
             let outer: Value = serde_json::from_str(entry.get("message")?.as_str()?).ok()?;
@@ -277,21 +277,21 @@ impl Browser {
     }
 
     /// Saves a screenshot.
-    pub fn picture(&self, path: &Path) -> Result<(), BrowserError> {
+    pub fn screenshot(&self, path: &Path) -> Result<(), BrowserError> {
         let shot = self.call("GET", "/screenshot", &Value::Null)?;
         let bytes = shot.as_str().and_then(|text| STANDARD.decode(text).ok());
         let bytes = bytes.ok_or_else(|| refused("a picture", &Value::Null))?;
-        std::fs::write(path, bytes).map_err(|err| BrowserError::Picture { path: path.to_owned(), err })
+        std::fs::write(path, bytes).map_err(|err| BrowserError::Screenshot { path: path.to_owned(), err })
     }
 
     /// Sets the window's width.
-    pub fn wide(&self, width: u32) -> Result<(), BrowserError> {
+    pub fn set_width(&self, width: u32) -> Result<(), BrowserError> {
         let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", metrics).map(drop)
     }
 
     /// Sets the preferred color scheme: `light` or `dark`.
-    pub fn colours(&self, scheme: &str) -> Result<(), BrowserError> {
+    pub fn set_color_scheme(&self, scheme: &str) -> Result<(), BrowserError> {
         let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
         self.devtools("Emulation.setEmulatedMedia", json!({"features": features})).map(drop)
     }
@@ -314,8 +314,8 @@ fn text(value: Option<&Value>) -> Option<String> {
     value?.as_str().map(str::to_owned)
 }
 
-fn refused(command: &str, said: &Value) -> BrowserError {
-    BrowserError::Refused { command: command.to_owned(), said: said.to_string() }
+fn refused(command: &str, response: &Value) -> BrowserError {
+    BrowserError::Refused { command: command.to_owned(), response: response.to_string() }
 }
 
 #[expect(clippy::disallowed_methods, reason = "a browser has no paused clock; this is the end of a wait for it")]

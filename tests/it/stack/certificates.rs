@@ -7,17 +7,17 @@ use lucia_proto::base::limits::BODY_MAX;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestCa, TestNode, hostile_csrs, hostile_leaves};
 use lucia_tests::sim::SimNode;
 
-use super::{Reply, Stack, approved, open_window};
+use super::{Stack, StackReply, approved, open_window};
 
 /// Loads the fleet's own CA from stolen worker keys, so that each test certificate has only one defect.
 pub(super) fn stolen_ca(worker: &Path) -> TestCa {
     let read = |name: &str| std::fs::read_to_string(worker.join(name)).unwrap();
-    let key = |name: &str| NodeKey::from_pem(&read(name)).unwrap();
-    let der = |name: &str| pem::one(&read(name), "CERTIFICATE", usize::MAX).unwrap();
+    let key = |name: &str| PrivateKey::from_pem(&read(name)).unwrap();
+    let der = |name: &str| pem::decode_one(&read(name), "CERTIFICATE", usize::MAX).unwrap();
     TestCa {
         root_key: key("ca/root.key"),
         issuing_key: key("ca/issuing.key"),
@@ -31,7 +31,7 @@ pub(super) fn stolen_ca(worker: &Path) -> TestCa {
 pub(super) fn test_node(node: &SimNode, task: &lucia_proto::base::ids::TaskId) -> TestNode {
     let fingerprint = node.key.public().fingerprint();
     TestNode {
-        key: NodeKey::from_pem(&node.key.to_pem().unwrap()).unwrap(),
+        key: PrivateKey::from_pem(&node.key.to_pem().unwrap()).unwrap(),
         node_id: fingerprint.node_id(),
         fingerprint,
         hostname: node.hostname.clone(),
@@ -45,11 +45,11 @@ pub(super) fn now() -> UnixTime {
 }
 
 /// Whether the connection was closed because the body was too large to read.
-fn is_cut(reply: &Reply, pem: &str) -> bool {
+fn is_cut(reply: &StackReply, pem: &str) -> bool {
     reply.status == 0 && pem.len() > BODY_MAX
 }
 
-fn asking(node: &TestNode, purpose: &str, csr: &str) -> String {
+fn csr_report(node: &TestNode, purpose: &str, csr: &str) -> String {
     let csr = serde_json::to_string(csr).unwrap();
     format!(r#"{{"nodeId":"{}","purpose":"{purpose}","taskId":"{}","csrPem":{csr}}}"#, node.node_id, node.task_id)
 }
@@ -62,7 +62,7 @@ async fn group_c_no_hostile_leaf_opens_a_call() {
     let ca = stolen_ca(&stack.site.dir.path().join("worker"));
     let before = stack.files();
     let mut stranger = stack.stranger().await;
-    let renew = asking(&node, "renew", &node.csr());
+    let renew = csr_report(&node, "renew", &node.csr());
     let rows = hostile_leaves(&ca, &node, now());
     assert!(rows.len() > 60, "{}", rows.len());
     for row in rows {
@@ -73,7 +73,7 @@ async fn group_c_no_hostile_leaf_opens_a_call() {
             }
             let challenge = stranger.challenge(&node.node_id).await;
             let proof = stack.prove(&node.key, &challenge, report);
-            let reply = stranger.show(call, &node.node_id, &row.pem, proof).await;
+            let reply = stranger.send_proof(call, &node.node_id, &row.pem, proof).await;
             let refused = matches!(
                 (reply.status, reply.code()),
                 (403, Some(Code::NodeIdentityInvalid))
@@ -83,8 +83,8 @@ async fn group_c_no_hostile_leaf_opens_a_call() {
             assert!(refused, "{} at {call:?}: {reply:?}", row.name);
         }
     }
-    stack.is_unchanged(&before);
-    stack.is_well().await;
+    stack.assert_unchanged(&before);
+    stack.assert_node_works().await;
 }
 
 // spec: TS-63
@@ -101,8 +101,8 @@ async fn group_c_no_hostile_csr_becomes_a_request() {
     assert!(rows.len() > 40, "{}", rows.len());
     for row in rows {
         let challenge = stranger.challenge(&node.node_id).await;
-        let proof = stack.prove(&node.key, &challenge, &asking(&node, "enroll", &row.pem));
-        let reply = stranger.show(Endpoint::Enroll, &node.node_id, "", proof).await;
+        let proof = stack.prove(&node.key, &challenge, &csr_report(&node, "enroll", &row.pem));
+        let reply = stranger.send_proof(Endpoint::Enroll, &node.node_id, "", proof).await;
         let refused = matches!(
             (reply.status, reply.code()),
             (409, Some(Code::EnrollmentMismatch)) | (400, Some(Code::InvalidBody)) | (413, Some(Code::BodyTooLarge))
@@ -110,17 +110,17 @@ async fn group_c_no_hostile_csr_becomes_a_request() {
         assert!(refused, "{}: {reply:?}", row.name);
         tokio::time::sleep(std::time::Duration::from_millis(110)).await;
     }
-    stack.is_unchanged(&before);
+    stack.assert_unchanged(&before);
     // Its own is accepted, by both controller and worker.
     for _ in 0..100 {
         let challenge = stranger.challenge(&node.node_id).await;
-        let proof = stack.prove(&node.key, &challenge, &asking(&node, "enroll", &node.csr()));
-        let reply = stranger.show(Endpoint::Enroll, &node.node_id, "", proof).await;
+        let proof = stack.prove(&node.key, &challenge, &csr_report(&node, "enroll", &node.csr()));
+        let reply = stranger.send_proof(Endpoint::Enroll, &node.node_id, "", proof).await;
         match reply.status {
-            200 => return stack.is_well().await,
+            200 => return stack.assert_node_works().await,
             202 => tokio::time::sleep(std::time::Duration::from_millis(150)).await,
             _ => panic!("{reply:?}"),
         }
     }
-    panic!("its own request was not answered: {}", stack.said());
+    panic!("its own request was not answered: {}", stack.logs());
 }

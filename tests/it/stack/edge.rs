@@ -6,7 +6,7 @@ use lucia_tests::programs::CONTROLLER_NAME;
 use lucia_tests::sim::Dialer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{Stack, open_window, raw};
+use super::{Stack, open_window, send_raw};
 
 /// Returns each case's name, bytes and expected status.
 fn rows(id: &str) -> Vec<(String, Vec<u8>, u16)> {
@@ -71,8 +71,8 @@ async fn group_h_is_refused_and_changes_nothing() {
     let rows = rows(stack.id().as_str());
     assert!(rows.len() > 25);
     for (name, bytes, status) in rows {
-        let said = raw(&stack.target, &bytes).await;
-        let line = String::from_utf8_lossy(&said[..said.len().min(12)]).into_owned();
+        let received = send_raw(&stack.target, &bytes).await;
+        let line = String::from_utf8_lossy(&received[..received.len().min(12)]).into_owned();
         assert_eq!(line, format!("HTTP/1.1 {status}"), "{name}");
     }
     // H-9: no proxy is configured, so a forwarded address is just a header.
@@ -88,35 +88,35 @@ async fn group_h_is_refused_and_changes_nothing() {
         .unwrap();
     let reply = stranger.send(request).await;
     assert_eq!(reply.code(), Some(lucia_proto::base::code::Code::NodeIdentityInvalid), "H-9: {reply:?}");
-    stack.is_unchanged(&before);
-    stack.is_well().await;
+    stack.assert_unchanged(&before);
+    stack.assert_node_works().await;
 }
 
 // spec: TS-60
 #[tokio::test]
-async fn group_h_ends_at_the_handshake_what_is_no_tls_of_ours() {
+async fn group_h_foreign_tls_fails_at_the_handshake() {
     let Some(mut stack) = Stack::up("stack-tls").await else { return };
     let before = stack.files();
     let elsewhere = Dialer::new(stack.site.address, "elsewhere.test", &stack.site.root_pem().unwrap()).unwrap();
-    assert!(elsewhere.secure().await.is_err(), "H-10 another name");
+    assert!(elsewhere.connect_tls().await.is_err(), "H-10 another name");
     for version in [1, 2] {
         // A TLS 1.0 or 1.1 ClientHello with one legacy cipher suite.
         let hello = [&[3, version][..], &[7; 32], &[0, 0, 2, 0xc0, 0x09, 1, 0]].concat();
         let length = u8::try_from(hello.len()).unwrap();
         let message = [&[1, 0, 0, length][..], &hello].concat();
-        let said = plain(&stack.target, &[&[22, 3, 1, 0, length + 4][..], &message].concat()).await;
-        assert_eq!(said.first(), Some(&21), "H-10 TLS 1.{}: an alert, not {said:?}", version - 1);
+        let received = send_plain(&stack.target, &[&[22, 3, 1, 0, length + 4][..], &message].concat()).await;
+        assert_eq!(received.first(), Some(&21), "H-10 TLS 1.{}: an alert, not {received:?}", version - 1);
     }
-    let said = plain(&stack.target, b"GET / HTTP/1.1\r\nHost: c\r\n\r\n").await;
-    assert!(!said.starts_with(b"HTTP"), "H-10 plain HTTP: {said:?}");
-    stack.is_unchanged(&before);
-    stack.is_well().await;
+    let received = send_plain(&stack.target, b"GET / HTTP/1.1\r\nHost: c\r\n\r\n").await;
+    assert!(!received.starts_with(b"HTTP"), "H-10 plain HTTP: {received:?}");
+    stack.assert_unchanged(&before);
+    stack.assert_node_works().await;
 }
 
-async fn plain(target: &Dialer, bytes: &[u8]) -> Vec<u8> {
+async fn send_plain(target: &Dialer, bytes: &[u8]) -> Vec<u8> {
     let mut stream = target.dial().await.unwrap();
     stream.write_all(bytes).await.unwrap();
-    let mut said = Vec::new();
-    let _ = tokio::time::timeout(std::time::Duration::from_secs(10), stream.read_to_end(&mut said)).await;
-    said
+    let mut received = Vec::new();
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(10), stream.read_to_end(&mut received)).await;
+    received
 }

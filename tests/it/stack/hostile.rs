@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use lucia_agent::client::clock::ServerClock;
 use lucia_agent::client::config::Config;
-use lucia_agent::client::tls::{TlsTransport, settings};
+use lucia_agent::client::tls::{TlsTransport, client_config};
 use lucia_agent::client::{CallError, Client};
 use lucia_agent::host::root::Root;
-use lucia_agent::host::state::State;
-use lucia_agent::identity::enroll::{self, Turn};
+use lucia_agent::host::state::StateDir;
+use lucia_agent::identity::enroll::{self, EnrollOutcome};
 use lucia_agent::identity::{Identity, key};
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::pki::chain;
-use lucia_tests::hostile_controller::{Deed, Loot, Trick, answers, serve, tricks};
+use lucia_tests::hostile_controller::{ForgeryMaterial, ReplyAction, Trick, enrollment_tricks, serve, tricks};
 use lucia_tests::programs::Scratch;
 
 use super::Stack;
@@ -36,22 +36,22 @@ impl Clock for RealClock {
 }
 
 /// The installed agent's parts without its loops, so that days of activity can run at once.
-struct Agent {
+struct AgentParts {
     _scratch: Scratch,
     root: Root,
-    state: State,
+    state: StateDir,
     identity: Identity,
     client: Client<TlsTransport>,
 }
 
-impl Agent {
-    fn of(stack: &Stack, port: u16) -> Self {
+impl AgentParts {
+    fn new(stack: &Stack, port: u16) -> Self {
         let scratch = Scratch::new("hostile-agent").unwrap();
         let root = Root::at(scratch.path());
         std::fs::create_dir_all(root.state()).unwrap();
         std::os::unix::fs::chown(root.state(), None, None).unwrap();
         mode(&root.state(), 0o700);
-        let mut state = State::hold(&root, "story").unwrap();
+        let mut state = StateDir::lock(&root, "story").unwrap();
         let node = &stack.nodes[0];
         key::store(&mut state, &node.key).unwrap();
         let key = Arc::new(key::load(&state).unwrap());
@@ -59,15 +59,15 @@ impl Agent {
         let identity = Identity::open(&state, &key, &node.hostname, &stack.task, fleet.clone()).unwrap();
         let text = format!("controller-url = \"https://127.0.0.1:{port}\"\ncontroller-name = \"controller.test\"\n");
         let config = Config::parse(&text, Path::new("agent.toml")).unwrap();
-        let transport = TlsTransport::new(&config, &settings(&fleet).unwrap()).unwrap();
+        let transport = TlsTransport::new(&config, &client_config(&fleet).unwrap()).unwrap();
         let clock = Arc::new(RealClock(tokio::time::Instant::now()));
         let client = Client::new(transport, key, clock, Arc::new(ServerClock::new()));
         Self { _scratch: scratch, root, state, identity, client }
     }
 
     /// Makes one attempt to get a certificate.
-    async fn ask(&mut self) -> Result<Turn, enroll::EnrollError> {
-        enroll::turn(&mut self.client, &mut self.identity, &self.state).await
+    async fn request_certificate(&mut self) -> Result<EnrollOutcome, enroll::EnrollError> {
+        enroll::request_certificate(&mut self.client, &mut self.identity, &self.state).await
     }
 
     /// Sends one heartbeat, and parses the reply as the agent does.
@@ -95,13 +95,13 @@ fn mode(path: &Path, mode: u32) {
 
 // spec: HC-4
 #[tokio::test]
-async fn the_agents_own_client_takes_nothing_from_a_controller_that_lies_over_tls() {
+async fn agent_client_accepts_nothing_from_a_lying_controller() {
     let Some(stack) = Stack::up("stack-hostile").await else { return };
     let read = |name: &str| std::fs::read_to_string(stack.site.dir.path().join("controller/tls").join(name)).unwrap();
     let hostile = serve(&read("endpoint.pem"), &read("endpoint.key"), stack.target.clone()).await.unwrap();
-    let mut agent = Agent::of(&stack, hostile.address.port());
+    let mut agent = AgentParts::new(&stack, hostile.address.port());
     for _ in 0..100 {
-        if agent.ask().await.unwrap() == Turn::Accepted {
+        if agent.request_certificate().await.unwrap() == EnrollOutcome::Accepted {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -110,19 +110,19 @@ async fn the_agents_own_client_takes_nothing_from_a_controller_that_lies_over_tl
     let before = agent.files();
     let ca = stolen_ca(&stack.site.dir.path().join("worker"));
     let node = test_node(&stack.nodes[0], &stack.task);
-    let loot = Loot { ca: &ca, node: &node, now: now() };
+    let loot = ForgeryMaterial { ca: &ca, node: &node, now: now() };
     let mut played = 0;
-    for trick in tricks(&loot).into_iter().chain(answers(&loot)) {
+    for trick in tricks(&loot).into_iter().chain(enrollment_tricks(&loot)) {
         let name = trick.name.clone();
         // This takes 15 s each time, so the story without sockets covers it.
         if name == "withheld" {
             continue;
         }
-        hostile.play(Some(trick), now());
-        let (asked, beat) = (agent.ask().await, agent.beat(&stack).await);
+        hostile.set_trick(Some(trick), now());
+        let (enrollment, beat) = (agent.request_certificate().await, agent.beat(&stack).await);
         assert!(hostile.calls() > 0, "{name}");
-        assert_eq!(agent.files(), before, "{name}: {asked:?} {beat:?}");
-        hostile.play(None, now());
+        assert_eq!(agent.files(), before, "{name}: {enrollment:?} {beat:?}");
+        hostile.set_trick(None, now());
         let mut heard = agent.beat(&stack).await;
         // Retry: a made-up challenge is refused once more before a real one arrives, and a fast machine exceeds ten
         // proofs a second.
@@ -137,14 +137,14 @@ async fn the_agents_own_client_takes_nothing_from_a_controller_that_lies_over_tl
     }
     assert!(played > 200, "{played} tricks");
     // After all the tricks, the agent has only what the worker issued.
-    hostile.play(Some(Trick::new("honest", |moment| Deed::Say(moment.honest))), now());
-    let mut asked = agent.ask().await;
+    hostile.set_trick(Some(Trick::new("honest", |moment| ReplyAction::Respond(moment.honest))), now());
+    let mut enrollment = agent.request_certificate().await;
     for _ in 0..40 {
-        if asked.is_err() {
+        if enrollment.is_err() {
             tokio::time::sleep(Duration::from_millis(150)).await;
-            asked = agent.ask().await;
+            enrollment = agent.request_certificate().await;
         }
     }
-    assert_eq!(asked.unwrap(), Turn::Accepted);
+    assert_eq!(enrollment.unwrap(), EnrollOutcome::Accepted);
     assert_eq!(agent.files(), before);
 }

@@ -6,7 +6,7 @@ use lucia_proto::calls::Endpoint;
 use super::Stack;
 
 /// Returns the text with one substitution.
-fn with(text: &str, from: &str, to: &str) -> String {
+fn replace_once(text: &str, from: &str, to: &str) -> String {
     assert!(text.contains(from), "{from} in {text}");
     text.replacen(from, to, 1)
 }
@@ -14,35 +14,35 @@ fn with(text: &str, from: &str, to: &str) -> String {
 /// Returns named corruptions of a good report.
 fn reports(good: &str) -> Vec<(&'static str, String)> {
     let purpose = r#""purpose":"heartbeat""#;
-    let more = |text: &str| with(good, purpose, &format!("{purpose},{text}"));
+    let more = |text: &str| replace_once(good, purpose, &format!("{purpose},{text}"));
     let deep = format!(r#""extensions":{}{}"#, "[".repeat(129), "]".repeat(129));
     vec![
         ("J-1", more(purpose)),
         ("J-1 escaped", more(r#""\u0070urpose":"heartbeat""#)),
         ("J-1 nested", more(r#""extensions":{"a":1,"a":1}"#)),
         ("J-2 list", format!("[{good}]")),
-        ("J-2 null", with(good, r#""heartbeat""#, "null")),
+        ("J-2 null", replace_once(good, r#""heartbeat""#, "null")),
         ("J-2 text", format!("{good:?}")),
         ("J-3", more(r#""isAdmin":true"#)),
         ("J-4 1e400", more(r#""gpuPercent":1e400"#)),
         ("J-4 minus nothing", more(r#""gpuPercent":-0"#)),
         ("J-4 30 digits", more(r#""gpuPercent":0.123456789012345678901234567890"#)),
-        ("J-4 fraction", with(good, r#""uptimeSeconds":"#, r#""uptimeSeconds":1.0,"x":"#)),
+        ("J-4 fraction", replace_once(good, r#""uptimeSeconds":"#, r#""uptimeSeconds":1.0,"x":"#)),
         ("J-4 2^53 + 1", more(r#""storageTotalBytes":9007199254740993"#)),
         ("J-5", more(&deep)),
-        ("J-6 surrogate", with(good, r#""osVersion":""#, r#""osVersion":"\ud800"#)),
-        ("J-6 NUL", with(good, r#""osVersion":""#, r#""osVersion":"\u0000"#)),
-        ("J-6 U+FFFE", with(good, r#""osVersion":""#, "\"osVersion\":\"\u{fffe}")),
+        ("J-6 surrogate", replace_once(good, r#""osVersion":""#, r#""osVersion":"\ud800"#)),
+        ("J-6 NUL", replace_once(good, r#""osVersion":""#, r#""osVersion":"\u0000"#)),
+        ("J-6 U+FFFE", replace_once(good, r#""osVersion":""#, "\"osVersion\":\"\u{fffe}")),
         ("J-6 BOM", format!("\u{feff}{good}")),
         ("J-7 bytes", format!("{good}x")),
         ("J-7 second", format!("{good}{good}")),
-        ("J-7 comment", with(good, "{", "{/**/")),
+        ("J-7 comment", replace_once(good, "{", "{/**/")),
     ]
 }
 
 fn envelopes(good: &str) -> Vec<(&'static str, Vec<u8>)> {
     let proof = r#""proof":"#;
-    let before = |text: &str| with(good, proof, &format!("{text},{proof}")).into_bytes();
+    let before = |text: &str| replace_once(good, proof, &format!("{text},{proof}")).into_bytes();
     let at = good.find("reportJson").unwrap() + 20;
     let mut invalid = good.as_bytes().to_vec();
     invalid[at] = 0xff;
@@ -57,7 +57,7 @@ fn envelopes(good: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("J-2 text", b"\"x\"".to_vec()),
         ("J-2 number", b"1".to_vec()),
         ("J-3", before(r#""extra":1"#)),
-        ("J-3 inside", with(good, r#""challengeId":"#, r#""alg":"none","challengeId":"#).into_bytes()),
+        ("J-3 inside", replace_once(good, r#""challengeId":"#, r#""alg":"none","challengeId":"#).into_bytes()),
         ("J-4", before(r#""x":1e400"#)),
         ("J-5", before(&format!(r#""x":{}{}"#, "[".repeat(30_000), "]".repeat(30_000)))),
         ("J-6 UTF-8", invalid),
@@ -78,7 +78,7 @@ async fn group_j_is_refused_and_changes_nothing() {
     for (name, report) in reports(&good) {
         let challenge = stranger.challenge(stack.id()).await;
         let proof = stack.prove(stack.key(), &challenge, &report);
-        let reply = stranger.show(Endpoint::Heartbeat, stack.id(), &certificate, proof).await;
+        let reply = stranger.send_proof(Endpoint::Heartbeat, stack.id(), &certificate, proof).await;
         assert_eq!((reply.status, reply.code()), (400, Some(Code::InvalidBody)), "signed {name}: {reply:?}");
         // These have valid signatures, so they count against the rate limit.
         tokio::time::sleep(std::time::Duration::from_millis(110)).await;
@@ -93,13 +93,13 @@ async fn group_j_is_refused_and_changes_nothing() {
             assert_eq!((reply.status, reply.code()), (400, Some(Code::InvalidBody)), "{path:?} {name}: {reply:?}");
         }
     }
-    stack.is_unchanged(&before);
+    stack.assert_unchanged(&before);
     // J-8: the signature covers the exact bytes, and this is the same value encoded differently.
-    let spaced = with(&good, "{", "{ \n");
+    let spaced = replace_once(&good, "{", "{ \n");
     let mut proof = stack.prove(stack.key(), &challenge, &good);
     proof.report_json = spaced.clone();
-    let reply = stranger.show(Endpoint::Heartbeat, stack.id(), &certificate, proof).await;
+    let reply = stranger.send_proof(Endpoint::Heartbeat, stack.id(), &certificate, proof).await;
     assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "J-8: {reply:?}");
-    stack.is_unchanged(&before);
-    stack.is_well().await;
+    stack.assert_unchanged(&before);
+    stack.assert_node_works().await;
 }

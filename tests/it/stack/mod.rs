@@ -20,13 +20,13 @@ use lucia_proto::base::code::{Code, ErrorBody};
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::node::challenge::{Challenge, signed_text};
-use lucia_proto::node::report::{DeviceCall, HeaderProof, NodeCall, PROOF_HEADER, Proof};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::node::report::{HeaderProof, MachineCall, NodeCall, PROOF_HEADER, Proof};
+use lucia_proto::pki::key::PrivateKey;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, SimNode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 /// Both programs, and two enrolled nodes.
 struct Stack {
@@ -41,13 +41,13 @@ struct Stack {
 }
 
 #[derive(Debug)]
-struct Reply {
+struct StackReply {
     status: u16,
     headers: hyper::HeaderMap,
     body: Bytes,
 }
 
-impl Reply {
+impl StackReply {
     fn code(&self) -> Option<Code> {
         serde_json::from_slice::<ErrorBody>(&self.body).ok().map(|body| body.error.code)
     }
@@ -56,11 +56,11 @@ impl Reply {
 impl Stack {
     /// Returns `None` and records a skip if the programs are not built.
     async fn up(name: &str) -> Option<Self> {
-        let Some(bin) = programs() else {
+        let Some(bin) = built_programs_dir() else {
             skip(name, "no built programs beside this test; `make test` builds them first");
             return None;
         };
-        let site = Site::lay(&bin, name, 64, "journal").unwrap();
+        let site = Site::create(&bin, name, 64, "journal").unwrap();
         let (worker, controller) = site.up().await.unwrap();
         open_window(&site);
         let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
@@ -79,8 +79,8 @@ impl Stack {
 
     /// Restarts both programs, which flushes their in-memory state to disk.
     async fn restart(&mut self) {
-        self.controller.end();
-        self.worker.end();
+        self.controller.terminate();
+        self.worker.terminate();
         (self.worker, self.controller) = self.site.up().await.unwrap();
         // The worker answers what it finds, for the last time in this story.
         tokio::time::timeout(Duration::from_secs(20), async {
@@ -108,14 +108,14 @@ impl Stack {
 
     /// Panics with the names of any changed files.
     #[track_caller]
-    fn is_unchanged(&self, before: &BTreeMap<PathBuf, Vec<u8>>) {
+    fn assert_unchanged(&self, before: &BTreeMap<PathBuf, Vec<u8>>) {
         let now = self.files();
         let names = before.keys().chain(now.keys()).filter(|name| before.get(*name) != now.get(*name));
         let text = |files: &BTreeMap<PathBuf, Vec<u8>>, name: &Path| {
             files.get(name).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
         };
         let changed: Vec<_> = names.map(|name| (name, text(before, name), text(&now, name))).collect();
-        assert!(changed.is_empty(), "{changed:#?}\n{}", self.said());
+        assert!(changed.is_empty(), "{changed:#?}\n{}", self.logs());
     }
 
     /// Opens an unauthenticated connection.
@@ -123,7 +123,7 @@ impl Stack {
         Stranger { target: self.target.clone(), sender: self.target.connect().await.unwrap() }
     }
 
-    fn key(&self) -> &NodeKey {
+    fn key(&self) -> &PrivateKey {
         &self.nodes[0].key
     }
 
@@ -132,7 +132,7 @@ impl Stack {
     }
 
     /// Signs a report with this key over this challenge.
-    fn prove(&self, key: &NodeKey, challenge: &Challenge, report: &str) -> Proof {
+    fn prove(&self, key: &PrivateKey, challenge: &Challenge, report: &str) -> Proof {
         let text = signed_text(&challenge.challenge_id, &challenge.nonce, report);
         Proof {
             challenge_id: challenge.challenge_id.clone(),
@@ -142,7 +142,7 @@ impl Stack {
     }
 
     /// Checks that the node still works after the refused requests.
-    async fn is_well(&mut self) {
+    async fn assert_node_works(&mut self) {
         let answer = self.nodes[0].heartbeat().await;
         let answer = match answer {
             Ok(answer) => answer,
@@ -155,8 +155,8 @@ impl Stack {
     }
 
     /// Returns both programs' logs, for a failure message.
-    fn said(&self) -> String {
-        format!("worker: {}\ncontroller: {}", self.worker.said(), self.controller.said())
+    fn logs(&self) -> String {
+        format!("worker: {}\ncontroller: {}", self.worker.output(), self.controller.output())
     }
 }
 
@@ -218,7 +218,7 @@ fn decisions(ledger: &[u8]) -> Vec<u8> {
 }
 
 /// The response timeout: longer than any of the controller's deadlines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client that can send anything.
 struct Stranger {
@@ -227,21 +227,21 @@ struct Stranger {
 }
 
 impl Stranger {
-    async fn send(&mut self, request: hyper::Request<Full<Bytes>>) -> Reply {
+    async fn send(&mut self, request: hyper::Request<Full<Bytes>>) -> StackReply {
         if self.sender.ready().await.is_err() {
             self.sender = self.target.connect().await.unwrap();
         }
         // An oversized body is not read to its end, so the response may be lost with the connection.
-        let answer = tokio::time::timeout(PATIENCE, self.sender.send_request(request)).await;
+        let answer = tokio::time::timeout(TIMEOUT, self.sender.send_request(request)).await;
         let Ok(answer) = answer.expect("an answer within a minute") else {
-            return Reply { status: 0, headers: hyper::HeaderMap::new(), body: Bytes::new() };
+            return StackReply { status: 0, headers: hyper::HeaderMap::new(), body: Bytes::new() };
         };
         let (head, body) = answer.into_parts();
-        let body = tokio::time::timeout(PATIENCE, body.collect()).await.expect("a whole answer within a minute");
-        Reply { status: head.status.as_u16(), headers: head.headers, body: body.unwrap().to_bytes() }
+        let body = tokio::time::timeout(TIMEOUT, body.collect()).await.expect("a whole answer within a minute");
+        StackReply { status: head.status.as_u16(), headers: head.headers, body: body.unwrap().to_bytes() }
     }
 
-    async fn get(&mut self, path: &str, proof: Option<String>) -> Reply {
+    async fn get(&mut self, path: &str, proof: Option<String>) -> StackReply {
         let mut request = hyper::Request::get(path).header("host", CONTROLLER_NAME);
         if let Some(proof) = proof {
             request = request.header(PROOF_HEADER, proof);
@@ -249,7 +249,7 @@ impl Stranger {
         self.send(request.body(Full::default()).unwrap()).await
     }
 
-    async fn post(&mut self, path: &str, body: impl Into<Bytes>) -> Reply {
+    async fn post(&mut self, path: &str, body: impl Into<Bytes>) -> StackReply {
         let request = hyper::Request::post(path).header("host", CONTROLLER_NAME);
         self.send(request.header("content-type", "application/json").body(Full::new(body.into())).unwrap()).await
     }
@@ -260,23 +260,23 @@ impl Stranger {
     }
 
     /// Sends a proof in the form that this call expects.
-    async fn show(&mut self, call: Endpoint, id: &NodeId, certificate_pem: &str, proof: Proof) -> Reply {
+    async fn send_proof(&mut self, call: Endpoint, id: &NodeId, certificate_pem: &str, proof: Proof) -> StackReply {
         let path = call.path_for(id);
         let body = match (call.method(), call.caller()) {
             ("GET", _) => return self.get(&path, Some(HeaderProof { certificate_pem: None, proof }.to_header())).await,
             (_, Caller::Node) => serde_json::to_vec(&NodeCall { certificate_pem: certificate_pem.to_owned(), proof }),
-            _ => serde_json::to_vec(&DeviceCall { proof }),
+            _ => serde_json::to_vec(&MachineCall { proof }),
         };
         self.post(&path, body.unwrap()).await
     }
 }
 
 /// Sends bytes over a new TLS connection, and returns the response up to EOF or a pause.
-async fn raw(target: &Dialer, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = target.secure().await.unwrap();
+async fn send_raw(target: &Dialer, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = target.connect_tls().await.unwrap();
     // The request may be refused before it is fully sent.
     let _ = stream.write_all(bytes).await;
-    let mut said = Vec::new();
-    let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut said)).await;
-    said
+    let mut received = Vec::new();
+    let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut received)).await;
+    received
 }

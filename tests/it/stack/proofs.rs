@@ -10,7 +10,7 @@ use lucia_proto::node::challenge::{Challenge, ChallengeId};
 use lucia_proto::node::report::Proof;
 use lucia_proto::test_support::key;
 
-use super::{Reply, Stack, open_window};
+use super::{Stack, StackReply, open_window};
 
 /// The order of P-256.
 const N: [u8; 32] = [
@@ -43,7 +43,7 @@ fn signatures(good: &str) -> Vec<(&'static str, String)> {
 }
 
 /// Whether the reply refuses an unknown identity or a malformed proof.
-fn no_identity(reply: &Reply) -> bool {
+fn is_identity_refusal(reply: &StackReply) -> bool {
     matches!(reply.code(), Some(Code::NodeIdentityInvalid | Code::InvalidBody | Code::ChallengeRefused))
 }
 
@@ -76,7 +76,7 @@ async fn group_s_is_refused_and_changes_nothing() {
     challenges.push(("made younger", later));
     for (name, challenge) in &challenges {
         let proof = stack.prove(stack.key(), challenge, &beat);
-        let reply = stranger.show(Endpoint::Heartbeat, &id, &certificate, proof).await;
+        let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
         assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "S-4 {name}: {reply:?}");
         assert!(reply.headers.contains_key("lucia-challenge"), "S-4 {name}: the next comes with it");
     }
@@ -86,8 +86,8 @@ async fn group_s_is_refused_and_changes_nothing() {
     let good = stack.prove(stack.key(), &challenge, &beat);
     for (name, signature) in signatures(&good.signature) {
         let proof = Proof { signature, ..good.clone() };
-        let reply = stranger.show(Endpoint::Heartbeat, &id, &certificate, proof).await;
-        assert!(no_identity(&reply), "S-2 {name}: {reply:?}");
+        let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
+        assert!(is_identity_refusal(&reply), "S-2 {name}: {reply:?}");
     }
     // S-9: a newline that shifts the field boundaries in the signed text.
     for (challenge_id, nonce) in [("\\n", ""), ("a\\nb", ""), ("00000000-0000-7000-8000-00000000000\\n", "x")] {
@@ -96,7 +96,7 @@ async fn group_s_is_refused_and_changes_nothing() {
             good.signature
         );
         let reply = stranger.post(&Endpoint::Heartbeat.path_for(&id), body).await;
-        assert!(no_identity(&reply), "S-9 {challenge_id:?}: {reply:?}");
+        assert!(is_identity_refusal(&reply), "S-9 {challenge_id:?}: {reply:?}");
     }
 
     // S-8: each report at every endpoint that it was not made for, and for another node.
@@ -107,7 +107,7 @@ async fn group_s_is_refused_and_changes_nothing() {
         (Endpoint::Heartbeat, beat.clone()),
         (Endpoint::Renew, of("renew", &certified)),
         (Endpoint::Enroll, of("enroll", &certified)),
-        (Endpoint::DeviceState, of("device-state", "")),
+        (Endpoint::MachineState, of("device-state", "")),
         (Endpoint::Installation, of("installation", "")),
         (Endpoint::Progress, of("progress", r#","phase":"Failed","message":"""#)),
     ];
@@ -115,7 +115,7 @@ async fn group_s_is_refused_and_changes_nothing() {
         for (shown_to, _) in reports.iter().filter(|(shown_to, _)| shown_to != made_for) {
             let challenge = stranger.challenge(&id).await;
             let proof = stack.prove(stack.key(), &challenge, report);
-            let reply = stranger.show(*shown_to, &id, &certificate, proof).await;
+            let reply = stranger.send_proof(*shown_to, &id, &certificate, proof).await;
             let refused = matches!(reply.code(), Some(Code::NodeIdentityInvalid | Code::InvalidBody));
             assert!(refused, "S-8 {made_for:?} at {shown_to:?}: {reply:?}");
             tokio::time::sleep(std::time::Duration::from_millis(110)).await;
@@ -123,7 +123,7 @@ async fn group_s_is_refused_and_changes_nothing() {
         let of_other = report.replace(id.as_str(), other.as_str());
         let challenge = stranger.challenge(&id).await;
         let proof = stack.prove(stack.key(), &challenge, &of_other);
-        let reply = stranger.show(*made_for, &id, &certificate, proof).await;
+        let reply = stranger.send_proof(*made_for, &id, &certificate, proof).await;
         assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "S-8 {made_for:?} naming another: {reply:?}");
         tokio::time::sleep(std::time::Duration::from_millis(110)).await;
     }
@@ -161,37 +161,39 @@ async fn group_s_is_refused_and_changes_nothing() {
     ] {
         let challenge = stranger.challenge(&who).await;
         let proof = stack.prove(&signer, &challenge, &beat.replace(id.as_str(), who.as_str()));
-        let reply = stranger.show(Endpoint::Heartbeat, &who, &pem, proof).await;
+        let reply = stranger.send_proof(Endpoint::Heartbeat, &who, &pem, proof).await;
         assert_eq!((reply.status, reply.code()), (403, Some(Code::NodeIdentityInvalid)), "S-11 {name}: {reply:?}");
         answers.push(reply.body);
     }
     assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "S-11");
-    stack.is_unchanged(&before);
+    stack.assert_unchanged(&before);
 
     // S-3: a proof is accepted only once, in any form.
     let challenge = stranger.challenge(&id).await;
     let proof = stack.prove(stack.key(), &challenge, &beat);
-    assert_eq!(stranger.show(Endpoint::Heartbeat, &id, &certificate, proof.clone()).await.status, 200);
+    assert_eq!(stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof.clone()).await.status, 200);
     let again = stack.prove(stack.key(), &challenge, &format!("{beat} "));
-    for (name, proof) in [("again", proof.clone()), ("again, signed anew", again), ("(r, n - s)", other_s(&proof))] {
-        let reply = stranger.show(Endpoint::Heartbeat, &id, &certificate, proof).await;
+    for (name, proof) in
+        [("again", proof.clone()), ("again, signed anew", again), ("(r, n - s)", malleated_signature(&proof))]
+    {
+        let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
         assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "S-3 {name}: {reply:?}");
     }
 }
 
-fn key_of(stack: &Stack) -> lucia_proto::pki::key::NodeKey {
-    lucia_proto::pki::key::NodeKey::from_pem(&stack.key().to_pem().unwrap()).unwrap()
+fn key_of(stack: &Stack) -> lucia_proto::pki::key::PrivateKey {
+    lucia_proto::pki::key::PrivateKey::from_pem(&stack.key().to_pem().unwrap()).unwrap()
 }
 
 /// Changes the point of a public key. A P-256 SPKI is 26 bytes followed by the point.
 fn with_point(pem: &str, change: impl Fn(&mut [u8])) -> String {
-    let mut der = lucia_proto::base::pem::one(pem, "PUBLIC KEY", usize::MAX).unwrap();
+    let mut der = lucia_proto::base::pem::decode_one(pem, "PUBLIC KEY", usize::MAX).unwrap();
     change(&mut der[26..]);
     lucia_proto::base::pem::encode(&der, "PUBLIC KEY")
 }
 
 /// Returns the same signature in its other form: (r, n - s).
-fn other_s(proof: &Proof) -> Proof {
+fn malleated_signature(proof: &Proof) -> Proof {
     let mut bytes = STANDARD.decode(&proof.signature).unwrap();
     let mut borrow = 0;
     for (s, n) in bytes[32..].iter_mut().zip(N).rev() {

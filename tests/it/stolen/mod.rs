@@ -1,10 +1,10 @@
 //! An attacker has replaced the controller, and has its disk, TLS key and address (threat actor C). Runs against the
 //! built worker and the built agent, over TLS, in real time.
 //!
-//! [`acts`] lists every attack on every kind of order, with the code that refuses it. By then the roster has two
+//! [`attacks`] lists every attack on every kind of order, with the code that refuses it. By then the roster has two
 //! people: alice, an owner, and victor, a viewer. carol was an owner and was removed.
 
-mod acts;
+mod attacks;
 mod node;
 mod worker;
 
@@ -19,14 +19,14 @@ use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::roster::SignedRoster;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::test_support::{TestNode, TestOwner};
-use lucia_tests::hostile_controller::{Stolen, now};
+use lucia_tests::hostile_controller::{StolenDisk, now};
 use lucia_tests::programs::{Running, Site};
 use lucia_worker::config::Config;
-use lucia_worker::home::Home;
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger, NodeNames};
 use lucia_worker::owners::RosterEdit;
+use lucia_worker::state_dir::StateDir;
 
-use crate::second::{programs, skip};
+use crate::second::{built_programs_dir, skip};
 
 /// An owner.
 fn alice() -> TestOwner {
@@ -65,40 +65,40 @@ fn lapsed_at(now: UnixTime) -> UnixTime {
 }
 
 /// A fleet whose controller was stolen.
-struct Story {
+struct StolenFleet {
     bin: PathBuf,
     site: Site,
     worker: Running,
-    disk: Stolen,
+    disk: StolenDisk,
     fleet: Digest,
     now: UnixTime,
 }
 
-impl Story {
+impl StolenFleet {
     /// Returns `None` and records a skip if the programs are not built.
     fn begin(name: &str) -> Option<Self> {
-        let Some(bin) = programs() else {
+        let Some(bin) = built_programs_dir() else {
             skip(name, "no built programs beside this test; `make test` builds them first");
             return None;
         };
-        let site = Site::lay(&bin, name, 64, "owner").unwrap();
+        let site = Site::create(&bin, name, 64, "owner").unwrap();
         let now = now();
-        known(&site, now);
+        seed_ledger(&site, now);
         for (who, role) in [(alice(), Role::Owner), (victor(), Role::Viewer), (carol(), Role::Owner)] {
-            at_worker(&site, now, |edit| {
-                edit.enter(who.entry(role), who.key.public().fingerprint()).unwrap();
+            edit_roster(&site, now, |edit| {
+                edit.add_member(who.entry(role), who.key.public().fingerprint()).unwrap();
             });
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (worker, mut controller) = runtime.block_on(site.up()).unwrap();
         // The controller stops here, and the attacker takes its files.
-        controller.end();
-        let disk = Stolen::take(&site.dir.path().join("controller")).unwrap();
+        controller.terminate();
+        let disk = StolenDisk::take(&site.dir.path().join("controller")).unwrap();
         let fleet = Root::from_pem(&site.root_pem().unwrap()).unwrap().sha256();
         Some(Self { bin, site, worker, disk, fleet, now })
     }
 
-    fn at(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.site.dir.path().join(name)
     }
 
@@ -109,18 +109,18 @@ impl Story {
     }
 
     /// Forges the journal to say that this machine was approved and installed, and may enroll.
-    fn approved(&self, node: &TestNode) {
+    fn forge_approval(&self, node: &TestNode) {
         let mut queue = self.disk.queue();
         queue.approve(node);
-        queue.happen();
+        queue.add_event();
     }
 
     /// Forges a roster with the worker's own key.
-    fn roster_of(&self, version: u64, who: &[&TestOwner], by: Option<&TestOwner>) -> SignedRoster {
+    fn forge_roster(&self, version: u64, who: &[&TestOwner], by: Option<&TestOwner>) -> SignedRoster {
         let mut made = SignedRoster::sign(&self.roster_with(version, who), &mallory().key).unwrap();
         if by.is_none() {
-            let pem = std::fs::read_to_string(self.at("worker/worker.key")).unwrap();
-            let key = lucia_proto::pki::key::NodeKey::from_pem(&pem).unwrap();
+            let pem = std::fs::read_to_string(self.path("worker/worker.key")).unwrap();
+            let key = lucia_proto::pki::key::PrivateKey::from_pem(&pem).unwrap();
             made = SignedRoster::sign(&self.roster_with(version, who), &key).unwrap();
         }
         made
@@ -141,10 +141,10 @@ impl Story {
     /// Returns the worker's files: ledger, roster, order memory, keys, receipts and issued certificates.
     fn worker_files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let mut files = BTreeMap::new();
-        crate::stack::walk(&self.at("worker"), &mut files);
-        crate::stack::walk(&self.at("controller/nodes/enrollment-responses"), &mut files);
+        crate::stack::walk(&self.path("worker"), &mut files);
+        crate::stack::walk(&self.path("controller/nodes/enrollment-responses"), &mut files);
         for name in ["roster.json", "bundle.json"] {
-            let path = self.at("controller/nodes/owner-responses").join(name);
+            let path = self.path("controller/nodes/owner-responses").join(name);
             files.insert(path.clone(), std::fs::read(&path).unwrap());
         }
         files
@@ -153,7 +153,7 @@ impl Story {
 
 /// Panics with the files that changed.
 #[track_caller]
-fn is_unchanged(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBuf, Vec<u8>>, what: &str) {
+fn assert_unchanged(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBuf, Vec<u8>>, what: &str) {
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let names = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
     let text = |files: &BTreeMap<PathBuf, Vec<u8>>, name| {
@@ -164,10 +164,10 @@ fn is_unchanged(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBuf, V
 }
 
 /// Enrolls three nodes in the worker's own ledger.
-fn known(site: &Site, now: UnixTime) {
+fn seed_ledger(site: &Site, now: UnixTime) {
     let dir = PrivateDir::open(&site.dir.path().join("worker"), DirRules::private()).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
-    let mut transaction = ledger.begin(&dir, Ledger::hold(&dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin(&dir, Ledger::try_lock(&dir).unwrap()).unwrap();
     for (number, end) in [(LAPSED, lapsed_at(now)), (COPIED, now.plus(HOUR)), (LEAVING, now.plus(HOUR))] {
         let node = names(&TestNode::new(number));
         let serial = format!("7f{number}");
@@ -184,11 +184,11 @@ fn names(node: &TestNode) -> NodeNames {
 }
 
 /// Acts as an operator with a shell on the worker's host.
-fn at_worker(site: &Site, now: UnixTime, act: impl FnOnce(RosterEdit<'_>)) {
+fn edit_roster(site: &Site, now: UnixTime, act: impl FnOnce(RosterEdit<'_>)) {
     let config = Config::load(Path::new(&site.file("worker.toml"))).unwrap();
-    let home = Home::open(&config).unwrap();
+    let home = StateDir::open(&config).unwrap();
     let identity = home.identity(&config).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let transaction = ledger.begin(&home.dir, Ledger::hold(&home.dir).unwrap()).unwrap();
+    let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     act(RosterEdit::begin(&home, &identity, transaction, now).unwrap());
 }

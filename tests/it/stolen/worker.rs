@@ -11,63 +11,70 @@ use lucia_proto::test_support::{TestCa, TestNode};
 use lucia_tests::hostile_controller::until;
 use lucia_worker::ledger::{Ledger, NodeRecord};
 
-use super::acts::{Aim, Deceit, SSH_KEY, Seen, Want, body, control, intent, is_barred, kinds, signed};
-use super::{COPIED, LAPSED, LEAVING, STRANGER, Story, WITHOUT_CAROL, alice, is_unchanged, mallory};
+use super::attacks::{
+    Attack, AttackTarget, Evidence, Expected, SSH_KEY, body, executed_kinds, is_revoked, order_head, signed,
+    target_and_evidence,
+};
+use super::{COPIED, LAPSED, LEAVING, STRANGER, StolenFleet, WITHOUT_CAROL, alice, assert_unchanged, mallory};
 
 /// How many orders a worker handles in one turn, and so how many are queued at once.
-const A_TURN: usize = 16;
+const ORDERS_PER_CYCLE: usize = 16;
 
 /// Returns the node that orders of this kind target.
 fn target(kind: OrderKind) -> TestNode {
-    TestNode::new(control(kind).0)
+    TestNode::new(target_and_evidence(kind).0)
 }
 
-impl Story {
+impl StolenFleet {
     /// Returns a genuine order from alice.
     fn order(&self, node: &TestNode, kind: OrderKind, number: u8) -> SignedOrder {
-        let head = intent(self.fleet, &alice(), &node.node_id, kind, self.now, number);
+        let head = order_head(self.fleet, &alice(), &node.node_id, kind, self.now, number);
         signed(&Draft::new(head, &body(kind, node, self.now, SSH_KEY)).unwrap(), &alice())
     }
 
     /// Runs one more turn, so that the worker finishes what it started.
-    fn settles(&self, number: u8) {
+    fn run_one_more_cycle(&self, number: u8) {
         let node = TestNode::new(STRANGER);
-        let head = intent(self.fleet, &mallory(), &node.node_id, OrderKind::Admit, self.now, number);
+        let head = order_head(self.fleet, &mallory(), &node.node_id, OrderKind::Admit, self.now, number);
         let forged = Draft::new(head, &body(OrderKind::Admit, &node, self.now, SSH_KEY)).unwrap();
         let forged = signed(&forged, &mallory());
-        self.refuses(&[(Deceit::Stranger, Want::Refused(OrderCode::OwnerUnknown), forged)], OrderKind::Admit);
+        self.assert_outcomes(
+            &[(Attack::Stranger, Expected::Refused(OrderCode::OwnerUnknown), forged)],
+            OrderKind::Admit,
+        );
     }
 
-    fn takes_away(&self, order: &SignedOrder) {
-        let name = OwnerFile::OrderHead(order.id()).name();
+    fn dequeue(&self, order: &SignedOrder) {
+        let name = OwnerFile::Order(order.id()).name();
         std::fs::remove_file(self.disk.path("nodes/owner-requests").join(name)).unwrap();
     }
 
     /// Queues these orders, one turn's worth at a time, and checks each outcome.
-    fn refuses(&self, rows: &[(Deceit, Want, SignedOrder)], kind: OrderKind) {
-        for batch in rows.chunks(A_TURN) {
+    fn assert_outcomes(&self, rows: &[(Attack, Expected, SignedOrder)], kind: OrderKind) {
+        for batch in rows.chunks(ORDERS_PER_CYCLE) {
             for (_, _, order) in batch {
                 let _ = self.disk.queue().order(order);
             }
             for (act, want, order) in batch {
-                let said = self.disk.outcome(order.id());
-                let said = said.unwrap_or_else(|| panic!("{} {act:?}: no word: {}", kind.as_str(), self.worker.said()));
+                let answer = self.disk.outcome(order.id());
+                let answer =
+                    answer.unwrap_or_else(|| panic!("{} {act:?}: no word: {}", kind.as_str(), self.worker.output()));
                 let code = match want {
-                    Want::Refused(code) => Some(*code),
-                    Want::Nothing => None,
+                    Expected::Refused(code) => Some(*code),
+                    Expected::Nothing => None,
                 };
-                assert_eq!(said.outcome.refused, code, "{} {act:?}", kind.as_str());
-                assert_eq!(said.message.as_str().is_empty(), code.is_none(), "{} {act:?}: why", kind.as_str());
+                assert_eq!(answer.outcome.refused, code, "{} {act:?}", kind.as_str());
+                assert_eq!(answer.message.as_str().is_empty(), code.is_none(), "{} {act:?}: why", kind.as_str());
             }
-            batch.iter().for_each(|(_, _, order)| self.takes_away(order));
+            batch.iter().for_each(|(_, _, order)| self.dequeue(order));
         }
     }
 
-    /// Whether the node's ledger record satisfies `so`.
-    fn has(&self, node: &TestNode, so: fn(&NodeRecord) -> bool) -> bool {
-        let dir = PrivateDir::open(&self.at("worker"), DirRules::private()).unwrap();
+    /// Whether the node's ledger record satisfies `predicate`.
+    fn ledger_record_matches(&self, node: &TestNode, predicate: fn(&NodeRecord) -> bool) -> bool {
+        let dir = PrivateDir::open(&self.path("worker"), DirRules::private()).unwrap();
         let ledger = Ledger::load(&dir).unwrap();
-        ledger.records().node(&node.node_id).is_some_and(so)
+        ledger.records().node(&node.node_id).is_some_and(predicate)
     }
 
     fn has_certificate(&self, node: &TestNode) -> bool {
@@ -75,52 +82,52 @@ impl Story {
     }
 
     /// Whether an order of this kind has taken effect, as it must once alice really gives it.
-    fn acts(&self, node: &TestNode, kind: OrderKind) -> bool {
-        match control(kind).1 {
-            Seen::Certificate => until(|| self.has_certificate(node).then_some(())).is_some(),
-            Seen::Ledger(so) => self.has(node, so),
-            Seen::Elsewhere => false,
+    fn took_effect(&self, node: &TestNode, kind: OrderKind) -> bool {
+        match target_and_evidence(kind).1 {
+            Evidence::Certificate => until(|| self.has_certificate(node).then_some(())).is_some(),
+            Evidence::Ledger(predicate) => self.ledger_record_matches(node, predicate),
+            Evidence::Elsewhere => false,
         }
     }
 }
 
 // spec: OS-11, OS-12
 #[test]
-fn the_built_worker_carries_out_what_an_owner_signed_and_nothing_else() {
-    let Some(story) = Story::begin("stolen-worker") else { return };
+fn worker_executes_only_orders_signed_by_an_owner() {
+    let Some(story) = StolenFleet::begin("stolen-worker") else { return };
     story.remove_carol();
     story.disk.roster(WITHOUT_CAROL).unwrap();
     for number in [STRANGER, LAPSED, COPIED, LEAVING] {
-        story.approved(&TestNode::new(number));
+        story.forge_approval(&TestNode::new(number));
     }
     for number in [STRANGER, LAPSED] {
         let queue = story.disk.queue();
-        queue.ask(&queue.request(&TestNode::new(number)));
+        queue.put_request(&queue.request(&TestNode::new(number)));
     }
     // Admit another machine, to get a completed order to replay.
     let done = story.order(&TestNode::new(41), OrderKind::Admit, 1);
-    assert_eq!(story.disk.ordered(&done).unwrap().outcome.refused, None);
+    assert_eq!(story.disk.submit_order(&done).unwrap().outcome.refused, None);
     let lapsed = TestNode::new(LAPSED).node_id;
     until(|| story.disk.queue().answer(&lapsed)).unwrap();
-    story.takes_away(&done);
-    story.settles(2);
+    story.dequeue(&done);
+    story.run_one_more_cycle(2);
     let before = story.worker_files();
     let mut refused = 0;
-    for (serial, kind) in (50..).zip(kinds(Actor::Worker)) {
+    for (serial, kind) in (50..).zip(executed_kinds(Actor::Worker)) {
         let (node, fleet, now) = (target(kind), story.fleet, story.now);
-        let aim = Aim { fleet, node, kind, now, done: done.clone(), serial };
-        let wanted = |act: &Deceit| act.want(Actor::Worker, kind).map(|want| (*act, want, aim.order(*act)));
-        let mut rows: Vec<_> = Deceit::ALL.iter().filter_map(wanted).collect();
+        let aim = AttackTarget { fleet, node, kind, now, done: done.clone(), serial };
+        let wanted = |act: &Attack| act.expected_outcome(Actor::Worker, kind).map(|want| (*act, want, aim.order(*act)));
+        let mut rows: Vec<_> = Attack::ALL.iter().filter_map(wanted).collect();
         // Replay last, when the first outcome has been removed along with its request.
-        rows.sort_by_key(|(act, _, _)| *act == Deceit::Again);
-        story.refuses(&rows, kind);
-        is_unchanged(&before, &story.worker_files(), kind.as_str());
-        assert!(!story.has_certificate(&aim.node) && !story.has(&aim.node, is_barred));
-        refused += rows.iter().filter(|(_, want, _)| *want != Want::Nothing).count();
+        rows.sort_by_key(|(act, _, _)| *act == Attack::Again);
+        story.assert_outcomes(&rows, kind);
+        assert_unchanged(&before, &story.worker_files(), kind.as_str());
+        assert!(!story.has_certificate(&aim.node) && !story.ledger_record_matches(&aim.node, is_revoked));
+        refused += rows.iter().filter(|(_, want, _)| *want != Expected::Nothing).count();
         if kind == OrderKind::Admit {
             // Later refusals exceed the log's per-minute limit, but each is in its answer.
-            let log = story.worker.said();
-            for (act, _, order) in rows.iter().filter(|(_, want, _)| *want != Want::Nothing) {
+            let log = story.worker.output();
+            for (act, _, order) in rows.iter().filter(|(_, want, _)| *want != Expected::Nothing) {
                 let id = order.id().to_string();
                 assert!(log.lines().any(|line| line.contains(&id) && line.contains("code")), "{act:?}: {log}");
             }
@@ -129,31 +136,31 @@ fn the_built_worker_carries_out_what_an_owner_signed_and_nothing_else() {
     assert!(refused >= 4 * 17, "{refused} orders refused");
 
     // Each order takes effect, once, when alice really gives it.
-    for (number, kind) in (60..).zip(kinds(Actor::Worker)) {
+    for (number, kind) in (60..).zip(executed_kinds(Actor::Worker)) {
         let node = target(kind);
         let order = story.order(&node, kind, number);
-        assert_eq!(story.disk.ordered(&order).unwrap().outcome.refused, None, "{}", kind.as_str());
-        assert!(story.acts(&node, kind), "{}: {}", kind.as_str(), story.worker.said());
-        story.takes_away(&order);
+        assert_eq!(story.disk.submit_order(&order).unwrap().outcome.refused, None, "{}", kind.as_str());
+        assert!(story.took_effect(&node, kind), "{}: {}", kind.as_str(), story.worker.output());
+        story.dequeue(&order);
     }
     // The same orders again change nothing.
-    story.settles(3);
+    story.run_one_more_cycle(3);
     let before = story.worker_files();
     let again: Vec<_> = (60..)
-        .zip(kinds(Actor::Worker))
-        .map(|(number, kind)| (Deceit::Again, Want::Nothing, story.order(&target(kind), kind, number)))
+        .zip(executed_kinds(Actor::Worker))
+        .map(|(number, kind)| (Attack::Again, Expected::Nothing, story.order(&target(kind), kind, number)))
         .collect();
-    story.refuses(&again, OrderKind::Admit);
-    is_unchanged(&before, &story.worker_files(), "again");
+    story.assert_outcomes(&again, OrderKind::Admit);
+    assert_unchanged(&before, &story.worker_files(), "again");
 }
 
 // spec: OS-13
 #[test]
-fn what_a_thief_writes_into_journal_and_queue_makes_no_owner_and_lets_nobody_in() {
-    let Some(story) = Story::begin("stolen-queue") else { return };
+fn forged_journal_and_queue_admit_nobody() {
+    let Some(story) = StolenFleet::begin("stolen-queue") else { return };
     let (stranger, copied) = (TestNode::new(STRANGER), TestNode::new(COPIED));
-    story.approved(&stranger);
-    story.approved(&copied);
+    story.forge_approval(&stranger);
+    story.forge_approval(&copied);
     let before = story.worker_files();
     let put = |dir: &str, name: &str, bytes: &[u8]| {
         let path = story.disk.path(dir).join(name);
@@ -166,36 +173,36 @@ fn what_a_thief_writes_into_journal_and_queue_makes_no_owner_and_lets_nobody_in(
     {
         let mut queue = story.disk.queue();
         queue.change(|journal| {
-            for task in journal.tasks.iter_mut().filter(|task| task.device_id == stranger.node_id) {
+            for task in journal.tasks.iter_mut().filter(|task| task.machine_id == stranger.node_id) {
                 task.replaces = Some(copied.node_id.clone());
             }
         });
-        queue.ask(&queue.request(&stranger));
+        queue.put_request(&queue.request(&stranger));
         // A request for the other node's name and id, with the attacker's key.
         let theirs = EnrollmentRequest { csr_pem: stranger.csr().try_into().unwrap(), ..queue.request(&copied) };
-        queue.ask(&theirs);
+        queue.put_request(&theirs);
         // An applicant does not become an owner without approval.
         queue.apply(&mallory());
         // A machine that was never admitted asks for the worker time.
         let nonce = lucia_proto::node::challenge::Nonce::from_bytes(&[8; 32]);
-        let asked = FreshnessRequest {
+        let request = FreshnessRequest {
             schema_version: lucia_proto::base::bounded::Version,
             node_id: stranger.node_id.clone(),
             nonce,
         };
-        queue.put_owner(&OwnerFile::Freshness(stranger.node_id.clone()), &asked.to_bytes().unwrap());
+        queue.put_owner(&OwnerFile::Freshness(stranger.node_id.clone()), &request.to_bytes().unwrap());
     }
     // Forged answers in the worker's place: a roster, a bundle and an order's outcome.
     let own = TestCa::with_keys(story.now, 221);
     let roster = put(
         "nodes/owner-responses",
         "roster.json",
-        &serde_json::to_vec(&story.roster_of(9, &[&mallory()], Some(&mallory()))).unwrap(),
+        &serde_json::to_vec(&story.forge_roster(9, &[&mallory()], Some(&mallory()))).unwrap(),
     );
     let bundle =
         put("nodes/owner-responses", "bundle.json", &serde_json::to_vec(&own.signed_bundle(9, story.now)).unwrap());
     let forged = {
-        let head = intent(story.fleet, &mallory(), &stranger.node_id, OrderKind::Admit, story.now, 70);
+        let head = order_head(story.fleet, &mallory(), &stranger.node_id, OrderKind::Admit, story.now, 70);
         signed(&Draft::new(head, &body(OrderKind::Admit, &stranger, story.now, SSH_KEY)).unwrap(), &mallory())
     };
     let outcome = format!(
@@ -204,29 +211,29 @@ fn what_a_thief_writes_into_journal_and_queue_makes_no_owner_and_lets_nobody_in(
         stranger.node_id,
         story.now,
     );
-    put("nodes/owner-responses", &OwnerFile::OrderHead(forged.id()).name(), outcome.as_bytes());
+    put("nodes/owner-responses", &OwnerFile::Order(forged.id()).name(), outcome.as_bytes());
     let _ = story.disk.queue().order(&forged);
 
     // The worker answers each, and its own files are unchanged.
     let refused = until(|| story.disk.queue().outcome(forged.id())?.outcome.refused);
     assert_eq!(refused, Some(OrderCode::OwnerUnknown));
     let own_again = |path: &std::path::PathBuf| until(|| (std::fs::read(path).ok()? == before[path]).then_some(()));
-    assert!(own_again(&roster).is_some() && own_again(&bundle).is_some(), "{}", story.worker.said());
+    assert!(own_again(&roster).is_some() && own_again(&bundle).is_some(), "{}", story.worker.output());
     let denied = until(|| story.disk.queue().answer(&copied.node_id)).unwrap();
     assert!(!denied.success && denied.message.to_string().contains("csr"), "{}", denied.message);
     assert!(story.disk.queue().answer(&stranger.node_id).is_none_or(|answer| !answer.success));
     assert!(story.disk.queue().freshness(&stranger.node_id).is_none());
-    let log = story.worker.said();
+    let log = story.worker.output();
     assert!(log.contains(&format!("freshness-{}.json", stranger.node_id)), "{log}");
     assert!(log.lines().any(|line| line.contains(stranger.node_id.as_str()) && line.contains("n40")), "{log}");
     let mut after = story.worker_files();
     // The answers to these two are the only new files.
     for node in [&stranger, &copied] {
-        after.remove(&story.at(&format!("controller/nodes/enrollment-responses/{}.json", node.node_id)));
+        after.remove(&story.path(&format!("controller/nodes/enrollment-responses/{}.json", node.node_id)));
     }
     // The stranger's answer is the worker's note that a person must admit it.
-    after.remove(&story.at(&format!("controller/nodes/enrollment-responses/{}.waiting", stranger.node_id)));
-    is_unchanged(&before, &after, "the thief's own");
+    after.remove(&story.path(&format!("controller/nodes/enrollment-responses/{}.waiting", stranger.node_id)));
+    assert_unchanged(&before, &after, "the thief's own");
     let config = story.site.file("worker.toml");
     let listed = story.site.run("lucia-enrollment-worker", &["owner", "list", "--config", &config]).unwrap();
     let listed = String::from_utf8(listed.stdout).unwrap();

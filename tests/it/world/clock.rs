@@ -14,23 +14,23 @@ pub(crate) const START: UnixTime = UnixTime::from_secs(1_800_000_000);
 pub(crate) struct StoryClock {
     begun: Instant,
     /// Wall time minus true time, in seconds.
-    wrong_by: Mutex<i64>,
+    skew: Mutex<i64>,
 }
 
 impl StoryClock {
     pub(crate) fn new(begun: Instant) -> Self {
-        Self { begun, wrong_by: Mutex::new(0) }
+        Self { begun, skew: Mutex::new(0) }
     }
 
     /// Sets the wall clock this many seconds ahead of the true time. Timers are unaffected.
-    pub(crate) fn set_wrong_by(&self, seconds: i64) {
-        *self.wrong_by.lock().unwrap() = seconds;
+    pub(crate) fn set_skew(&self, seconds: i64) {
+        *self.skew.lock().unwrap() = seconds;
     }
 }
 
 impl Clock for StoryClock {
     fn now(&self) -> UnixTime {
-        let wrong = *self.wrong_by.lock().unwrap();
+        let wrong = *self.skew.lock().unwrap();
         let right = START.plus(self.begun.elapsed());
         let span = Duration::from_secs(wrong.unsigned_abs());
         if wrong < 0 { right.minus(span) } else { right.plus(span) }

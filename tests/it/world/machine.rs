@@ -13,30 +13,30 @@ use std::time::Duration;
 
 use lucia_agent::client::Client;
 use lucia_agent::client::clock::ServerClock;
-use lucia_agent::client::config::Trust;
-use lucia_agent::client::retry::{Backoff, Pace};
+use lucia_agent::client::config::TrustConfig;
+use lucia_agent::client::retry::{Backoff, RetryPolicy};
 use lucia_agent::host::boot::{BootId, boot_id};
-use lucia_agent::host::chain;
+use lucia_agent::host::error_chain;
 use lucia_agent::host::root::{AGENT_BINARY, Root};
-use lucia_agent::host::state::State;
-use lucia_agent::host::status::{Refusal, Status, StatusFile};
-use lucia_agent::identity::running::is_running;
+use lucia_agent::host::state::StateDir;
+use lucia_agent::host::status::{AgentStatus, CallRefusal, StatusFile};
+use lucia_agent::identity::system_marker::is_installed_system;
 use lucia_agent::identity::{Identity, key};
 use lucia_agent::install::discover::discover;
-use lucia_agent::install::stage::{Staged, granted, lay_policy, stage_and_report};
+use lucia_agent::install::stage::{StageInputs, current_grant, install_policy, stage_and_report};
 use lucia_agent::install::target::InstallTarget;
 use lucia_agent::install::wait::wait_install;
-use lucia_agent::install::{Installation, device_state, guard};
+use lucia_agent::install::{Installation, fetch_machine_state, guard};
 use lucia_agent::inventory;
-use lucia_agent::managed::shared::Shared;
-use lucia_agent::managed::start::{self, Facts};
+use lucia_agent::managed::shared::DaemonState;
+use lucia_agent::managed::start::{self, StartFacts};
 use lucia_agent::managed::usage::Sampler;
 use lucia_agent::managed::{self, Daemon};
 use lucia_daemon::notify::Notifier;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::pki::key::{Fingerprint, NodeKey};
+use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 use lucia_proto::test_support::TestNode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -44,9 +44,9 @@ use super::programs::StoryInit;
 use super::{Program, StoryClock, Wire, World};
 
 /// The agent's `RestartSec=`, and the retry interval of the installer's script.
-const AGAIN: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// The timeout for one installer command.
-const INSTALL: Duration = Duration::from_secs(7200);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(7200);
 
 pub(crate) struct Machine {
     world: World,
@@ -65,11 +65,11 @@ pub(crate) struct Machine {
     daemon: Option<Running>,
     pub(crate) init: StoryInit,
     /// The reason for each exit of the agent.
-    pub(crate) ends: Vec<String>,
+    pub(crate) exits: Vec<String>,
 }
 
 struct Running {
-    shared: Arc<Shared>,
+    shared: Arc<DaemonState>,
     run: Pin<Box<dyn Future<Output = String>>>,
 }
 
@@ -77,9 +77,9 @@ struct Running {
 struct Session {
     boot: BootId,
     inventory: HardwareInventory,
-    trust: Trust,
-    state: State,
-    key: Arc<NodeKey>,
+    trust: TrustConfig,
+    state: StateDir,
+    key: Arc<PrivateKey>,
     client: Client<Wire>,
 }
 
@@ -114,22 +114,22 @@ impl Machine {
             place: 0,
             daemon: None,
             init: StoryInit::new(&Root::at(&installed)),
-            ends: Vec::new(),
+            exits: Vec::new(),
         };
         machine.boot(&installer);
         machine
     }
 
     /// Creates a machine with the key of `TestNode::new(number)`.
-    pub(crate) fn known(world: &World, number: u8) -> Self {
+    pub(crate) fn with_test_key(world: &World, number: u8) -> Self {
         let machine = Self::new(world, number);
-        let mut state = State::hold(&machine.installer, "story").unwrap();
+        let mut state = StateDir::lock(&machine.installer, "story").unwrap();
         key::store(&mut state, &TestNode::new(number).key).unwrap();
         machine
     }
 
     /// Approves it under a name other than its own.
-    pub(crate) fn called(mut self, hostname: &str) -> Self {
+    pub(crate) fn with_hostname(mut self, hostname: &str) -> Self {
         hostname.clone_into(&mut self.hostname);
         self
     }
@@ -153,20 +153,20 @@ impl Machine {
     }
 
     /// Returns the installer's key, generating it if needed. After `rekey`, returns the installed system's.
-    pub(crate) fn key(&self) -> NodeKey {
+    pub(crate) fn key(&self) -> PrivateKey {
         if let Some(running) = &self.daemon
             && self.rekeyed
         {
             return key::load(&running.shared.state).unwrap();
         }
-        self.world.deaths().aside(|| {
-            let mut state = State::hold(self.own(), "story").unwrap();
-            key::load_or_make(&mut state).unwrap()
+        self.world.deaths().run_untracked(|| {
+            let mut state = StateDir::lock(self.identity_root(), "story").unwrap();
+            key::load_or_generate(&mut state).unwrap()
         })
     }
 
     /// The root that holds its identity.
-    const fn own(&self) -> &Root {
+    const fn identity_root(&self) -> &Root {
         if self.rekeyed { &self.installed } else { &self.installer }
     }
 
@@ -197,7 +197,7 @@ impl Machine {
         let fingerprint = self.fingerprint();
         let world = self.world.clone();
         tokio::select! {
-            () = world.approving(fingerprint, &self.hostname, self.replaces.as_ref()) => unreachable!("an operator never ends"),
+            () = world.keep_approving(fingerprint, &self.hostname, self.replaces.as_ref()) => unreachable!("an operator never ends"),
             () = self.installer_script() => {}
         }
         let disk = self.installed.path().to_owned();
@@ -231,21 +231,21 @@ impl Machine {
                 biased;
                 () = died => "killed".to_owned(),
                 // Some commands retry by themselves, and would do so forever.
-                done = timeout(INSTALL, verb()) => match done.unwrap_or_else(|_| Err("it goes on".to_owned())) {
+                done = timeout(INSTALL_TIMEOUT, verb()) => match done.unwrap_or_else(|_| Err("it goes on".to_owned())) {
                     Ok(()) => return,
                     Err(why) => why,
                 },
             };
-            assert!(begun.elapsed() < INSTALL, "not done in two hours: {why}");
-            sleep(AGAIN).await;
+            assert!(begun.elapsed() < INSTALL_TIMEOUT, "not done in two hours: {why}");
+            sleep(RESTART_DELAY).await;
         }
     }
 
     fn session(&self) -> Result<Session, Failed> {
-        let root = self.own();
-        let trust = Trust::load(root).map_err(|error| chain(&*error))?;
-        let mut state = State::hold(root, "installer").map_err(|error| chain(&error))?;
-        let key = Arc::new(key::load_or_make(&mut state).map_err(|error| chain(&error))?);
+        let root = self.identity_root();
+        let trust = TrustConfig::load(root).map_err(|error| error_chain(&*error))?;
+        let mut state = StateDir::lock(root, "installer").map_err(|error| error_chain(&error))?;
+        let key = Arc::new(key::load_or_generate(&mut state).map_err(|error| error_chain(&error))?);
         let client = self.client(&key);
         Ok(Session {
             boot: boot_id(root).unwrap(),
@@ -261,13 +261,13 @@ impl Machine {
         let mut session = self.session()?;
         let mut backoff = Backoff::new(self.seed());
         loop {
-            let running = is_running(&session.state).map_err(|error| chain(&error))?;
+            let running = is_installed_system(&session.state).map_err(|error| error_chain(&error))?;
             match discover(&mut session.client, &session.inventory, running).await {
                 Ok(found) => {
-                    assert_eq!(found.device_id, session.key.public().fingerprint().node_id());
+                    assert_eq!(found.machine_id, session.key.public().fingerprint().node_id());
                     return Ok(());
                 }
-                Err(error) => sleep(backoff.next(Pace::after(&error), error.retry_after())).await,
+                Err(error) => sleep(backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after())).await,
             }
         }
     }
@@ -275,28 +275,33 @@ impl Machine {
     async fn wait_install(&self) -> Result<(), Failed> {
         let Session { boot, state, mut client, .. } = self.session()?;
         let mut backoff = Backoff::new(self.seed() + 1);
-        wait_install(&mut client, &state, &boot, &mut backoff, |_| {}).await.map(drop).map_err(|error| chain(&error))
+        wait_install(&mut client, &state, &boot, &mut backoff, |_| {})
+            .await
+            .map(drop)
+            .map_err(|error| error_chain(&error))
     }
 
     pub(crate) async fn guard(&self) -> Result<(), Failed> {
         let Session { boot, state, inventory, mut client, .. } = self.session()?;
-        let kept = Installation::read(&state).map_err(|error| chain(&error))?;
-        let device = device_state(&mut client).await.map_err(|error| chain(&error))?;
+        let installation = Installation::read(&state).map_err(|error| error_chain(&error))?;
+        let machine_state = fetch_machine_state(&mut client).await.map_err(|error| error_chain(&error))?;
         let now = client.server_now().expect("the controller's time");
-        let running = is_running(&state).map_err(|error| chain(&error))?;
-        guard::check(running, kept.as_ref(), &boot, &inventory, &device, now).map(drop).map_err(|error| chain(&error))
+        let running = is_installed_system(&state).map_err(|error| error_chain(&error))?;
+        guard::check_may_erase(running, installation.as_ref(), &boot, &inventory, &machine_state, now)
+            .map(drop)
+            .map_err(|error| error_chain(&error))
     }
 
     pub(crate) async fn stage(&self) -> Result<(), Failed> {
         let Session { boot, state, trust, key, mut client, .. } = self.session()?;
-        let target = InstallTarget::open(self.installed.path()).map_err(|error| chain(&error))?;
-        let grant = granted(&state, &boot).map_err(|error| chain(&error))?;
-        lay_policy(&target, None).map_err(|error| chain(&error))?;
-        let staged = Staged { trust: &trust, key: &key, boot: &boot, program: b"the agent" };
-        stage_and_report(&mut client, &target, &grant, staged).await.map(drop).map_err(|error| chain(&error))
+        let target = InstallTarget::open(self.installed.path()).map_err(|error| error_chain(&error))?;
+        let grant = current_grant(&state, &boot).map_err(|error| error_chain(&error))?;
+        install_policy(&target, None).map_err(|error| error_chain(&error))?;
+        let staged = StageInputs { trust: &trust, key: &key, boot: &boot, program: b"the agent" };
+        stage_and_report(&mut client, &target, &grant, staged).await.map(drop).map_err(|error| error_chain(&error))
     }
 
-    fn client(&self, key: &Arc<NodeKey>) -> Client<Wire> {
+    fn client(&self, key: &Arc<PrivateKey>) -> Client<Wire> {
         let clock: Arc<dyn Clock> = Arc::<StoryClock>::clone(&self.clock);
         let wire = Wire::new(&self.world, &key.public().fingerprint().node_id(), self.address());
         Client::new(wire, Arc::clone(key), clock, Arc::new(ServerClock::new()))
@@ -305,18 +310,24 @@ impl Machine {
     /// `managed-run`, as `cli::managed` starts it.
     fn start(&self) -> Result<Running, Failed> {
         let root = &self.installed;
-        let text = |error: &dyn std::error::Error| chain(error);
-        let facts = Facts::read(root).map_err(|error| text(&*error))?;
-        let left = start::installed_facts(root).map_err(|error| text(&*error))?;
+        let text = |error: &dyn std::error::Error| error_chain(error);
+        let facts = StartFacts::read(root).map_err(|error| text(&*error))?;
+        let left = start::read_installed_facts(root).map_err(|error| text(&*error))?;
         let installed = start::check(&facts, left).map_err(|error| text(&error))?;
-        let state = State::hold(root, "managed-run").map_err(|error| text(&error))?;
-        let trust = Trust::load(root).map_err(|error| text(&*error))?;
+        let state = StateDir::lock(root, "managed-run").map_err(|error| text(&error))?;
+        let trust = TrustConfig::load(root).map_err(|error| text(&*error))?;
         let key = Arc::new(key::load(&state).map_err(|error| text(&error))?);
         let orders = installed.facts().clone();
         let identity = Identity::open(&state, &key, &orders.hostname, &orders.task_id, trust.root);
         let identity = identity.map_err(|error| text(&*error))?;
         let clock: Arc<dyn Clock> = Arc::<StoryClock>::clone(&self.clock);
-        let shared = Arc::new(Shared::new(state, StatusFile::new(root), Status::default(), clock, Notifier::silent()));
+        let shared = Arc::new(DaemonState::new(
+            state,
+            StatusFile::new(root),
+            AgentStatus::default(),
+            clock,
+            Notifier::disabled(),
+        ));
         let (world, id, from) = (self.world.clone(), orders.node_id, self.address());
         let daemon = Daemon {
             shared: Arc::clone(&shared),
@@ -349,15 +360,15 @@ impl Machine {
                         () = world.0.agent_dies.notified() => "killed".to_owned(),
                         why = running.run.as_mut() => why,
                     };
-                    self.ends.push(ended);
+                    self.exits.push(ended);
                     self.daemon = None;
-                    sleep(AGAIN).await;
+                    sleep(RESTART_DELAY).await;
                 }
                 None => match self.start() {
                     Ok(running) => self.daemon = Some(running),
                     Err(why) => {
-                        self.ends.push(why);
-                        sleep(AGAIN).await;
+                        self.exits.push(why);
+                        sleep(RESTART_DELAY).await;
                     }
                 },
             }
@@ -368,12 +379,12 @@ impl Machine {
     pub(crate) async fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) {
         let end = Instant::now() + limit;
         while !done(self) {
-            let worker = self.world.worker_trouble();
+            let worker = self.world.worker_error();
             assert!(
                 Instant::now() < end,
                 "not within {limit:?}: {:?}\nends: {:?}\nworker: {worker:?}",
                 self.status(),
-                self.ends
+                self.exits
             );
             self.run(Duration::from_secs(1)).await;
         }
@@ -384,7 +395,7 @@ impl Machine {
         self.install().await;
         let id = self.id();
         let world = self.world.clone();
-        let managed = |_: &Self| world.phase(&id) == Some(lucia_proto::node::phase::DevicePhase::Managed);
+        let managed = |_: &Self| world.phase(&id) == Some(lucia_proto::node::phase::MachinePhase::Managed);
         self.run_until(Duration::from_secs(3600), managed).await;
     }
 
@@ -424,7 +435,7 @@ impl Machine {
             place: 0,
             daemon: None,
             init: StoryInit::new(&Root::at(&installed)),
-            ends: Vec::new(),
+            exits: Vec::new(),
         };
         machine.link_program();
         machine.boot(&installed);
@@ -440,12 +451,12 @@ impl Machine {
         }
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> AgentStatus {
         self.daemon.as_ref().map(|running| running.shared.status()).unwrap_or_default()
     }
 
     /// What `why` says of this call, if it was refused.
-    pub(crate) fn refusal(&self, call: &str) -> Option<Refusal> {
+    pub(crate) fn refusal(&self, call: &str) -> Option<CallRefusal> {
         self.status().refusals.into_iter().find(|refusal| refusal.call == call)
     }
 

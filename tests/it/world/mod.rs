@@ -5,14 +5,14 @@
 //! and the people. Time is paused, and advances when every task is waiting.
 
 mod clock;
-mod deaths;
-mod hand;
+mod crashes;
 mod machine;
+mod mitm;
 mod owners;
 mod people;
 mod programs;
+mod raw_client;
 mod site;
-mod twisted;
 mod wire;
 
 use std::cell::{Cell, RefCell};
@@ -28,30 +28,30 @@ use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::challenge::Scope;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::test_support::TestCa;
 use tokio::io::DuplexStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(crate) use clock::{START, StoryClock};
-pub(crate) use deaths::{Deaths, Program};
-pub(crate) use hand::{Hand, Reply};
+pub(crate) use crashes::{CrashTracker, Program};
 pub(crate) use machine::Machine;
-pub(crate) use wire::{Raw, Seen, Tamper, Wire};
+pub(crate) use raw_client::{RawClient, Reply};
+pub(crate) use wire::{Raw, RecordedRequest, Tamper, Wire};
 
-use site::{Enrolling, Serving};
-use twisted::Twist;
+use mitm::Mitm;
+use site::{RunningController, WorkerService};
 use wire::Chaos;
 
 /// Every story runs with each of these network seeds.
 pub(crate) const SEEDS: [u64; 3] = [1, 26, 4711];
 
 /// A story's decision about a call. `None` leaves it to the network.
-type Decide = Box<dyn FnMut(&Coming) -> Option<Tamper>>;
+type Decide = Box<dyn FnMut(&OutgoingCall) -> Option<Tamper>>;
 
 /// A call that is about to be sent.
-pub(crate) struct Coming {
+pub(crate) struct OutgoingCall {
     pub(crate) call: Endpoint,
     /// How many requests were sent before it.
     pub(crate) number: usize,
@@ -68,17 +68,17 @@ struct Inner {
     begun: Instant,
     controller_clock: Arc<StoryClock>,
     worker_clock: Arc<StoryClock>,
-    controller: RefCell<Option<Serving>>,
+    controller: RefCell<Option<RunningController>>,
     starts: Cell<u8>,
-    worker: RefCell<Enrolling>,
+    worker: RefCell<WorkerService>,
     chaos: RefCell<Chaos>,
     decide: RefCell<Option<Decide>>,
-    twist: RefCell<Twist>,
-    seen: RefCell<Vec<Seen>>,
+    twist: RefCell<Mitm>,
+    seen: RefCell<Vec<RecordedRequest>>,
     /// Requests that are no longer in `seen`.
     forgotten: Cell<usize>,
     agent_dies: Arc<Notify>,
-    deaths: Arc<Deaths>,
+    deaths: Arc<CrashTracker>,
     ticked: Cell<Duration>,
     /// Whether there are owners, in which case the worker also handles their questions and orders.
     owned: Cell<bool>,
@@ -109,7 +109,7 @@ impl World {
         let begun = Instant::now();
         let dir = Scratch::new();
         let ca = TestCa::new(START);
-        site::lay(&dir.0, &ca);
+        site::create_directories(&dir.0, &ca);
         let agent_dies = Arc::new(Notify::new());
         let world = Self(Rc::new(Inner {
             seed,
@@ -118,13 +118,13 @@ impl World {
             worker_clock: Arc::new(StoryClock::new(begun)),
             controller: RefCell::new(None),
             starts: Cell::new(0),
-            worker: RefCell::new(Enrolling::default()),
+            worker: RefCell::new(WorkerService::default()),
             chaos: RefCell::new(Chaos::new(seed)),
             decide: RefCell::new(None),
             twist: RefCell::default(),
             seen: RefCell::new(Vec::new()),
             forgotten: Cell::new(0),
-            deaths: Arc::new(Deaths::new(Arc::clone(&agent_dies))),
+            deaths: Arc::new(CrashTracker::new(Arc::clone(&agent_dies))),
             agent_dies,
             ticked: Cell::new(Duration::ZERO),
             owned: Cell::new(false),
@@ -178,22 +178,22 @@ impl World {
         self
     }
 
-    fn holds_requests(&self) -> bool {
+    fn long_polls_enabled(&self) -> bool {
         self.0.requests.get() || self.0.owned.get()
     }
 
     /// Turns off random network faults, leaving only the story's own.
-    pub(crate) fn calm(&self) {
+    pub(crate) fn disable_network_faults(&self) {
         self.0.chaos.borrow_mut().on = false;
     }
 
     /// Lets the story decide the fate of each call from now on.
-    pub(crate) fn script(&self, decide: impl FnMut(&Coming) -> Option<Tamper> + 'static) {
+    pub(crate) fn set_fault_script(&self, decide: impl FnMut(&OutgoingCall) -> Option<Tamper> + 'static) {
         *self.0.decide.borrow_mut() = Some(Box::new(decide));
     }
 
     /// Removes the story's script.
-    pub(crate) fn unscript(&self) {
+    pub(crate) fn clear_fault_script(&self) {
         *self.0.decide.borrow_mut() = None;
     }
 
@@ -202,18 +202,18 @@ impl World {
         let (chance, delay) = self.0.chaos.borrow_mut().decide(call);
         // Nothing answers on behalf of a controller that is down.
         let chance = if self.controller_is_up() { chance } else { Tamper::Pass };
-        let wanted = self.0.decide.borrow_mut().as_mut().and_then(|decide| decide(&Coming { call, number }));
+        let wanted = self.0.decide.borrow_mut().as_mut().and_then(|decide| decide(&OutgoingCall { call, number }));
         (wanted.unwrap_or(chance), delay)
     }
 
-    fn see(&self, call: Endpoint, node: &NodeId, from: IpAddr, act: Tamper, request: &Request) -> usize {
+    fn record_request(&self, call: Endpoint, node: &NodeId, from: IpAddr, act: Tamper, request: &Request) -> usize {
         let mut seen = self.0.seen.borrow_mut();
         let (node, request) = (node.clone(), request.clone());
-        seen.push(Seen { call, node, from, at: self.now(), act, request, status: None });
+        seen.push(RecordedRequest { call, node, from, at: self.now(), act, request, status: None });
         self.0.forgotten.get() + seen.len() - 1
     }
 
-    fn answered(&self, at: usize, status: u16) {
+    fn record_status(&self, at: usize, status: u16) {
         // The request may have been forgotten meanwhile.
         let mut seen = self.0.seen.borrow_mut();
         if let Some(seen) = at.checked_sub(self.0.forgotten.get()).and_then(|at| seen.get_mut(at)) {
@@ -222,12 +222,12 @@ impl World {
     }
 
     /// Every request since the story began.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<RecordedRequest> {
         self.0.seen.borrow().clone()
     }
 
     /// Requests of this call since `from`.
-    pub(crate) fn times(&self, call: Endpoint, from: UnixTime) -> Vec<UnixTime> {
+    pub(crate) fn request_times(&self, call: Endpoint, from: UnixTime) -> Vec<UnixTime> {
         let seen = self.0.seen.borrow();
         seen.iter().filter(|seen| seen.call == call && seen.at >= from).map(|seen| seen.at).collect()
     }
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Returns the programs that a crash plan killed.
-    pub(crate) fn deaths(&self) -> Arc<Deaths> {
+    pub(crate) fn deaths(&self) -> Arc<CrashTracker> {
         Arc::clone(&self.0.deaths)
     }
 
@@ -253,8 +253,8 @@ impl World {
         Journal::from_bytes(&std::fs::read(self.path("controller/onboarding/state.json")).unwrap()).unwrap()
     }
 
-    pub(crate) fn phase(&self, id: &NodeId) -> Option<DevicePhase> {
-        self.journal().device(id).map(|device| device.phase)
+    pub(crate) fn phase(&self, id: &NodeId) -> Option<MachinePhase> {
+        self.journal().machine(id).map(|machine| machine.phase)
     }
 
     /// Suspends every program for `span`. Nothing is sent meanwhile.
@@ -265,7 +265,7 @@ impl World {
     }
 
     /// What must not change when a call is refused: the journal, the records, the worker's ledger.
-    pub(crate) fn durable(&self) -> Vec<(PathBuf, Vec<u8>)> {
+    pub(crate) fn durable_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let mut files = vec![self.path("controller/onboarding/state.json"), self.path("worker/ledger.jsonl")];
         for dir in [
             "controller/nodes/identities",
@@ -281,7 +281,7 @@ impl World {
     }
 
     /// Flushes the controller's pending writes.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn flush_controller(&self) {
         let controller = self.controller();
         controller.tick();
         controller.flush();
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// Runs the background work that the programs would have done before a call.
-    fn before(&self, call: Endpoint) {
+    fn before_call(&self, call: Endpoint) {
         if let Some(serving) = self.0.controller.borrow().as_ref()
             && self.elapsed() >= self.0.ticked.get() + Duration::from_secs(1)
         {
@@ -311,14 +311,14 @@ impl World {
         }
         if matches!(call, Endpoint::Enroll | Endpoint::Renew) || (self.0.owned.get() && call == Endpoint::Heartbeat) {
             // The worker polls every 5 s, which is observable only at these calls.
-            self.worker_turn(self.worker_clock().now());
+            self.run_worker_cycle(self.worker_clock().now());
         }
     }
 
     /// inotify wakes the worker when a request was written.
-    fn after(&self, call: Endpoint) {
+    fn after_call(&self, call: Endpoint) {
         if matches!(call, Endpoint::Enroll | Endpoint::Renew) {
-            self.worker_turn(self.worker_clock().now());
+            self.run_worker_cycle(self.worker_clock().now());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lucia_controller::parts::By;
+use lucia_controller::parts::Requester;
 use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -13,12 +13,12 @@ use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::results::JobResult;
 use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, LabelledKey, OrderHead, Script, SshKeys, Terms};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
-use lucia_worker::home::Home;
 use lucia_worker::ledger::Ledger;
 use lucia_worker::owners::RosterEdit;
+use lucia_worker::state_dir::StateDir;
 
 use super::{Machine, World};
 
@@ -28,23 +28,23 @@ pub(crate) const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQ
 impl World {
     /// `lucia-enrollment-worker owner approve`, after the operator on the worker's host has compared the code.
     pub(crate) fn approve_owner(&self, who: &TestOwner, role: Role) {
-        self.at_worker(|edit| {
-            edit.enter(who.entry(role), who.key.public().fingerprint()).unwrap();
+        self.edit_roster(|edit| {
+            edit.add_member(who.entry(role), who.key.public().fingerprint()).unwrap();
         });
     }
 
     /// `lucia-enrollment-worker owner remove`.
     pub(crate) fn remove_owner(&self, who: &TestOwner) {
-        self.at_worker(|edit| {
+        self.edit_roster(|edit| {
             let goes = edit.former().unwrap().owner(&who.id).unwrap().clone();
-            edit.leave(goes).unwrap();
+            edit.remove_member(goes).unwrap();
         });
     }
 
     /// Returns the worker's signing key, as stolen from its file.
-    pub(crate) fn worker_key(&self) -> NodeKey {
+    pub(crate) fn worker_key(&self) -> PrivateKey {
         let (home, _) = self.worker_home();
-        NodeKey::from_pem(&std::fs::read_to_string(home.dir.path().join("worker.key")).unwrap()).unwrap()
+        PrivateKey::from_pem(&std::fs::read_to_string(home.dir.path().join("worker.key")).unwrap()).unwrap()
     }
 
     /// `lucia-enrollment-worker retire-key`, with the root's key brought to the worker's host.
@@ -55,31 +55,31 @@ impl World {
         lucia_worker::retire::retire(&home, &identity, &root_key, self.worker_clock().now()).unwrap();
         drop((home, identity));
         self.start_worker();
-        self.worker_turn(self.worker_clock().now());
+        self.run_worker_cycle(self.worker_clock().now());
         self.controller().tick();
     }
 
-    fn worker_home(&self) -> (Home, lucia_worker::home::Identity) {
+    fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
         let config = Settings::parse(&text).unwrap().resolve().unwrap();
-        let home = Home::open(&config).unwrap();
+        let home = StateDir::open(&config).unwrap();
         let identity = home.identity(&config).unwrap();
         (home, identity)
     }
 
-    fn at_worker(&self, act: impl FnOnce(RosterEdit<'_>)) {
+    fn edit_roster(&self, act: impl FnOnce(RosterEdit<'_>)) {
         let (home, identity) = self.worker_home();
-        let held = Ledger::hold(&home.dir).unwrap();
+        let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
-        let transaction = ledger.begin(&home.dir, held).unwrap();
+        let transaction = ledger.begin(&home.dir, lock).unwrap();
         act(RosterEdit::begin(&home, &identity, transaction, self.worker_clock().now()).unwrap());
         self.0.owned.set(true);
-        self.worker_turn(self.worker_clock().now());
+        self.run_worker_cycle(self.worker_clock().now());
         self.controller().tick();
     }
 
     /// Drafts a one-off order for this node at the current time.
-    pub(crate) fn once(&self, owner: &TestOwner, node: &NodeId, body: &Body, number: u8) -> Draft {
+    pub(crate) fn draft_one_off(&self, owner: &TestOwner, node: &NodeId, body: &Body, number: u8) -> Draft {
         let now = self.worker_clock().now();
         let terms = Terms::Once { not_after: now.plus(ORDER_LIFETIME_MAX), nonce: Nonce::from_bytes(&[number; 32]) };
         self.draft(owner, node, body, terms)
@@ -90,34 +90,44 @@ impl World {
         let script = Script::new(b"true").unwrap();
         let body =
             Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: seconds + 1, account: None });
-        let draft = self.once(owner, &machine.id(), &body, number);
-        self.order(owner, &draft);
+        let draft = self.draft_one_off(owner, &machine.id(), &body, number);
+        self.submit_order(owner, &draft);
         draft
     }
 
     /// Runs the machine until the controller has the result of this order.
-    pub(crate) async fn result(&self, machine: &mut Machine, draft: &Draft) -> JobResult {
-        let (code, id) = (draft.read().unwrap().code(), machine.id());
+    pub(crate) async fn wait_for_result(&self, machine: &mut Machine, draft: &Draft) -> JobResult {
+        let (code, id) = (draft.parse().unwrap().code(), machine.id());
         let result = || self.controller().jobs.result(&code, &id);
         machine.run_until(Duration::from_secs(900), |_| self.controller_is_up() && result().is_ok()).await;
         result().unwrap().result
     }
 
     /// A node that holds a roster of these owners and knows the worker's time.
-    pub(crate) async fn node_of(&self, owners: &[TestOwner]) -> Machine {
+    pub(crate) async fn node_with_owners(&self, owners: &[TestOwner]) -> Machine {
         self.admit_by_journal();
-        let mut machine = Machine::known(self, 1);
+        let mut machine = Machine::with_test_key(self, 1);
         machine.join().await;
         owners.iter().for_each(|owner| self.approve_owner(owner, Role::Owner));
         let is_ready = |machine: &Machine| {
-            machine.status().owners.is_some_and(|held| held.owners.len() == owners.len() && held.answered_at.is_some())
+            machine
+                .status()
+                .owners
+                .is_some_and(|status| status.owners.len() == owners.len() && status.answered_at.is_some())
         };
         machine.run_until(Duration::from_secs(600), is_ready).await;
         machine
     }
 
     /// Drafts an order that sets an account's keys on this node, as this revision.
-    pub(crate) fn keys(&self, owner: &TestOwner, node: &NodeId, account: &str, keys: usize, revision: u64) -> Draft {
+    pub(crate) fn draft_ssh_keys(
+        &self,
+        owner: &TestOwner,
+        node: &NodeId,
+        account: &str,
+        keys: usize,
+        revision: u64,
+    ) -> Draft {
         let key = LabelledKey { label: "laptop".parse().unwrap(), key: SSH_KEY.to_owned().try_into().unwrap() };
         let account: AccountName = account.parse().unwrap();
         let subject = account.as_str().parse().unwrap();
@@ -126,7 +136,7 @@ impl World {
     }
 
     fn draft(&self, owner: &TestOwner, node: &NodeId, body: &Body, terms: Terms) -> Draft {
-        let intent = OrderHead {
+        let head = OrderHead {
             kind: body.kind(),
             fleet: self.ca().root().sha256(),
             owner: owner.id.clone(),
@@ -135,33 +145,33 @@ impl World {
             issued_at: self.worker_clock().now(),
             terms,
         };
-        Draft::new(intent, body).unwrap()
+        Draft::new(head, body).unwrap()
     }
 
     /// Submits a draft and the owner's signature.
-    pub(crate) fn order(&self, owner: &TestOwner, draft: &Draft) {
-        let by = By::Owner {
+    pub(crate) fn submit_order(&self, owner: &TestOwner, draft: &Draft) {
+        let by = Requester::Owner {
             id: owner.id.clone(),
             name: owner.name.parse().unwrap(),
             from: [10, 9, 9, 9].into(),
             via: lucia_people::audit::AuditVia::Key,
         };
-        let code = draft.read().unwrap().code();
+        let code = draft.parse().unwrap().code();
         self.controller().orders.add_draft(draft.clone(), &by).unwrap();
         self.controller().orders.sign(&code, owner.sign(draft), &by).unwrap();
     }
 
     /// Returns the controller's view of an order.
-    pub(crate) fn line(&self, draft: &Draft) -> DraftLine {
-        let code = draft.read().unwrap().code();
+    pub(crate) fn order_line(&self, draft: &Draft) -> DraftLine {
+        let code = draft.parse().unwrap().code();
         let lines = self.controller().orders.drafts(None).unwrap().drafts;
         lines.into_iter().find(|line| line.code == code).expect("a draft that was handed in")
     }
 
     /// Runs the machine until the order reaches this state, for a few minutes at most.
-    pub(crate) async fn comes_to(&self, machine: &mut Machine, draft: &Draft, state: DraftState) {
+    pub(crate) async fn run_until_state(&self, machine: &mut Machine, draft: &Draft, state: DraftState) {
         let world = self.clone();
         let draft = draft.clone();
-        machine.run_until(Duration::from_secs(600), move |_| world.line(&draft).state == state).await;
+        machine.run_until(Duration::from_secs(600), move |_| world.order_line(&draft).state == state).await;
     }
 }

@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::host_api::{ApproveForm, ERASE, KeepForm, Minutes};
+use lucia_people::host_api::{ApproveForm, ERASE, KeepInstanceForm, Minutes};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::files::journal::EventActor;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::key::Fingerprint;
 use lucia_worker::config::Settings;
-use lucia_worker::home::Home;
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger};
+use lucia_worker::state_dir::StateDir;
 use lucia_worker::survey::{Outlook, SurveyRow, survey};
 use tokio::time::sleep;
 
@@ -33,30 +33,30 @@ pub(crate) struct Lapse {
 impl World {
     /// Every 5 seconds, keeps the window open and approves the machine with this fingerprint under this name, on the
     /// first erasable disk, replacing the given node if any. Never returns.
-    pub(crate) async fn approving(&self, fingerprint: Fingerprint, hostname: &str, replaces: Option<&NodeId>) {
+    pub(crate) async fn keep_approving(&self, fingerprint: Fingerprint, hostname: &str, replaces: Option<&NodeId>) {
         loop {
             if self.controller_is_up() {
-                self.mend_controller().await;
+                self.restart_controller_if_dead().await;
                 let controller = self.controller();
                 let view = controller.enrollment.onboarding();
                 if view.window_expires_at.is_none() {
                     // On a full disk or a controller crash, retry at the next poll.
                     let _ = controller.enrollment.open_window(Minutes::new(30).unwrap(), ACTOR);
                 }
-                let waiting = |phase| phase == DevicePhase::Discovered;
-                for device in view.devices.iter().filter(|device| waiting(device.phase)) {
-                    assert_eq!(device.fingerprint, fingerprint, "the codes at both ends are one");
-                    let mut disks = device.inventory.disks.iter();
+                let waiting = |phase| phase == MachinePhase::Discovered;
+                for machine in view.machines.iter().filter(|machine| waiting(machine.phase)) {
+                    assert_eq!(machine.fingerprint, fingerprint, "the codes at both ends are one");
+                    let mut disks = machine.inventory.disks.iter();
                     let disk = disks.rfind(|disk| !disk.is_removable && !disk.is_read_only && disk.size_bytes > 0);
                     // A running server joins without erasing a disk.
-                    let disk = disk.filter(|_| !device.running).map(|disk| disk.id.clone());
+                    let disk = disk.filter(|_| !machine.running).map(|disk| disk.id.clone());
                     let form = ApproveForm {
                         hostname: hostname.parse().unwrap(),
                         confirmation: disk.as_ref().map(|_| ERASE.to_owned()),
                         disk_id: disk,
                         replaces: replaces.cloned(),
                     };
-                    let _ = controller.enrollment.approve(&device.device_id, &form, ACTOR);
+                    let _ = controller.enrollment.approve(&machine.machine_id, &form, ACTOR);
                 }
             }
             sleep(Duration::from_secs(5)).await;
@@ -69,7 +69,7 @@ impl World {
 
     /// Keeps the instance with this start id.
     pub(crate) fn keep(&self, id: &NodeId, start_id: StartId) {
-        self.controller().fleet.keep_clone(id, &KeepForm { start_id }, ACTOR).unwrap();
+        self.controller().fleet.keep_clone(id, &KeepInstanceForm { start_id }, ACTOR).unwrap();
     }
 
     /// Keeps neither instance.
@@ -88,8 +88,8 @@ impl World {
     pub(crate) fn admit(&self, fingerprint: &Fingerprint) -> bool {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
         let config = Settings::parse(&text).unwrap().resolve().unwrap();
-        let home = Home::open(&config).unwrap();
-        let held = Ledger::hold(&home.dir).unwrap();
+        let home = StateDir::open(&config).unwrap();
+        let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
         let now = self.worker_clock().now();
         let found = survey(&config, &home, ledger.records(), now);
@@ -98,7 +98,7 @@ impl World {
             row.fingerprint == *fingerprint && waits
         };
         let Some(row) = found.requests.iter().find(waits) else { return false };
-        let mut transaction = ledger.begin(&home.dir, held).unwrap();
+        let mut transaction = ledger.begin(&home.dir, lock).unwrap();
         if row.outlook == Outlook::AwaitsReplacement {
             let owner = transaction.records().owner_of(&row.hostname).unwrap().names.clone();
             transaction.add(now, Entry::Replaced { node: owner, successor: row.node_id.clone() }).unwrap();
@@ -112,24 +112,24 @@ impl World {
     pub(crate) fn release_lapse(&self, id: &NodeId) -> Lapse {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
         let config = Settings::parse(&text).unwrap().resolve().unwrap();
-        let home = Home::open(&config).unwrap();
-        let held = Ledger::hold(&home.dir).unwrap();
+        let home = StateDir::open(&config).unwrap();
+        let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
         let now = self.worker_clock().now();
         let record = ledger.records().node(id).unwrap().clone();
         let (serial, ended) = record.leaf.clone().unwrap();
         let seen =
-            Lapse { gone: now.since(ended), then: record.address, now: self.journal().device(id).unwrap().address };
-        let mut transaction = ledger.begin(&home.dir, held).unwrap();
+            Lapse { gone: now.since(ended), then: record.address, now: self.journal().machine(id).unwrap().address };
+        let mut transaction = ledger.begin(&home.dir, lock).unwrap();
         transaction.add(now, Entry::LapseReleased { node: record.names, serial }).unwrap();
         transaction.commit().unwrap();
         seen
     }
 
     /// A crash may have truncated the ledger's last line, which the worker drops by itself.
-    pub(crate) fn mend_ledger(&self) {
-        self.worker_turn(self.worker_clock().now());
-        assert_eq!(self.worker_trouble(), None);
+    pub(crate) fn repair_ledger(&self) {
+        self.run_worker_cycle(self.worker_clock().now());
+        assert_eq!(self.worker_error(), None);
         assert_eq!(std::fs::read(self.path("worker/ledger.jsonl")).unwrap().last(), Some(&b'\n'));
     }
 }

@@ -5,13 +5,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use lucia_agent::directory::ldap::{Directory, LdapError, Reader};
+use lucia_agent::directory::ldap::{Directory, LdapError, ReaderAccount};
 use lucia_agent::host::boot::boot_id;
 use lucia_agent::host::failed::Failed;
 use lucia_agent::host::root::Root;
 use lucia_agent::orders::job::files::{JobFile, JobFiles, JobStart};
-use lucia_agent::units::job::Job;
-use lucia_agent::units::{Ended, JobRunner, JobUnits, Program, Runner, ServiceAct, UnitError};
+use lucia_agent::systemd::job::Job;
+use lucia_agent::systemd::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::OrderId;
@@ -53,13 +53,13 @@ impl StoryInit {
 impl JobRunner for StoryInit {
     async fn job_units(&self) -> Result<JobUnits, Failed> {
         self.end(JobEnd::Done, |_, until| until <= Instant::now());
-        let live = self.units.borrow().iter().map(|(job, ..)| (job.unit(), job.order.to_string())).collect();
+        let live = self.units.borrow().iter().map(|(job, ..)| (job.unit_name(), job.order.to_string())).collect();
         Ok(JobUnits { live, shutting_down: false })
     }
 
     async fn start_job(&self, job: &Job) -> Result<(), Failed> {
         let (invocation_id, boot_id) = (job.order.to_string(), boot_id(&self.root)?);
-        let start = JobStart { unit: job.unit(), invocation_id, boot_id, at: START, reboots: false };
+        let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: START, reboots: false };
         if let Ok(file) = JobFiles::open(&self.root)?.claim(job.order, start) {
             self.ran.borrow_mut().push(job.order);
             self.units.borrow_mut().push((*job, file, Instant::now() + job.limits.time - Duration::from_secs(1)));
@@ -68,23 +68,23 @@ impl JobRunner for StoryInit {
     }
 
     async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
-        self.end(JobEnd::Stopped, |job, _| job.unit() == unit);
+        self.end(JobEnd::Stopped, |job, _| job.unit_name() == unit);
         Ok(())
     }
 }
 
 impl Runner for StoryInit {
-    async fn run(&self, program: &Program) -> Result<Ended, UnitError> {
+    async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         panic!("{program:?} was not to be run")
     }
 
-    async fn act(&self, act: ServiceAct) -> Result<(), UnitError> {
+    async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
         panic!("{act:?} was not to be done")
     }
 }
 
 impl Directory for StoryInit {
-    async fn read(&self, reader: &Reader) -> Result<(), LdapError> {
+    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
         panic!("{} was not to be asked", reader.access.uri)
     }
 }

@@ -7,15 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lucia_controller::config::Config;
-use lucia_controller::http::{Edge, Timeouts, serve_stream};
+use lucia_controller::http::{AppState, Timeouts, serve_stream};
 use lucia_controller::parts::Parts;
 use lucia_controller::tls::EndpointCertificate;
 use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::test_support::TestCa;
 use lucia_worker::config::Settings;
+use lucia_worker::cycle::Worker;
 use lucia_worker::ledger::Ledger;
-use lucia_worker::turn::Worker;
 use nix::unistd::{Gid, Uid};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
@@ -27,17 +27,17 @@ use super::{Program, START, World};
 const STARTS: usize = 1000;
 
 /// A running controller and its connections.
-pub(super) struct Serving {
+pub(super) struct RunningController {
     pub(super) controller: Arc<Parts>,
     certificate: Arc<EndpointCertificate>,
-    edge: Edge,
+    state: AppState,
     stop: watch::Sender<bool>,
     connections: JoinSet<()>,
 }
 
 /// The worker, if it runs.
 #[derive(Default)]
-pub(super) struct Enrolling {
+pub(super) struct WorkerService {
     worker: Option<Worker>,
     /// Whether its service is started: a worker that died starts again.
     wanted: bool,
@@ -46,7 +46,7 @@ pub(super) struct Enrolling {
 }
 
 /// Writes directories and settings, and creates a fleet with a CA that the story knows.
-pub(super) fn lay(dir: &Path, ca: &TestCa) {
+pub(super) fn create_directories(dir: &Path, ca: &TestCa) {
     let (uid, gid) = (Uid::effective(), Gid::effective());
     for (sub, mode) in [
         ("", 0o755),
@@ -92,10 +92,10 @@ pub(super) fn lay(dir: &Path, ca: &TestCa) {
     Ledger::create(&home, ca.root().sha256(), START).unwrap();
 }
 
-impl Serving {
+impl RunningController {
     pub(super) fn accept(&mut self, stream: DuplexStream, from: IpAddr) {
         while self.connections.try_join_next().is_some() {}
-        self.connections.spawn(serve_stream(stream, from, self.edge.clone()));
+        self.connections.spawn(serve_stream(stream, from, self.state.clone()));
     }
 }
 
@@ -118,24 +118,24 @@ impl World {
         panic!("the controller died at each of {STARTS} starts");
     }
 
-    fn open_controller(&self, config: &Config) -> Result<Serving, String> {
+    fn open_controller(&self, config: &Config) -> Result<RunningController, String> {
         let starts = self.0.starts.get().wrapping_add(1);
         self.0.starts.set(starts);
         let clock: Arc<dyn Clock> = Arc::<super::StoryClock>::clone(&self.0.controller_clock);
         let now = clock.now();
         // A new secret for each start, as in the real program.
-        let controller = Parts::open(config, clock, [starts; 32]).map_err(|error| lucia_worker::chain(&error))?;
+        let controller = Parts::open(config, clock, [starts; 32]).map_err(|error| lucia_worker::error_chain(&error))?;
         let controller = Arc::new(controller);
         let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone());
-        let certificate = Arc::new(certificate.map_err(|error| lucia_worker::chain(&error))?);
+        let certificate = Arc::new(certificate.map_err(|error| lucia_worker::error_chain(&error))?);
         let (stop, stopped) = watch::channel(false);
-        let (kept, shown) = (Arc::clone(&controller), Arc::clone(&certificate));
-        let edge = Edge::new(kept, shown, config, now, Timeouts::default(), stopped);
-        Ok(Serving { controller, certificate, edge, stop, connections: JoinSet::new() })
+        let (parts, shown) = (Arc::clone(&controller), Arc::clone(&certificate));
+        let state = AppState::new(parts, shown, config, now, Timeouts::default(), stopped);
+        Ok(RunningController { controller, certificate, state, stop, connections: JoinSet::new() })
     }
 
     /// Restarts the controller if a plan killed it.
-    pub(crate) async fn mend_controller(&self) -> bool {
+    pub(crate) async fn restart_controller_if_dead(&self) -> bool {
         // Several loops of an agent may find it dead; the first one restarts it.
         let dead = self.0.deaths.is_dead(Program::Controller) && self.controller_is_up();
         if dead {
@@ -145,13 +145,13 @@ impl World {
     }
 
     /// Runs the controller's once-a-second check of its endpoint certificate. Returns whether it has one.
-    pub(crate) fn endpoint_turn(&self) -> bool {
+    pub(crate) fn endpoint_tick(&self) -> bool {
         let serving = self.0.controller.borrow();
-        let Serving { controller, certificate, .. } = serving.as_ref().unwrap();
+        let RunningController { controller, certificate, .. } = serving.as_ref().unwrap();
         // A failure is retried the next second.
-        let _ = controller.enrollment.endpoint_request(certificate.csr());
+        let _ = controller.enrollment.request_endpoint_certificate(certificate.csr());
         if let Ok(Some(answer)) = controller.enrollment.endpoint_answer() {
-            let _ = certificate.take(&answer);
+            let _ = certificate.install_if_better(&answer);
         }
         certificate.not_after().is_some()
     }
@@ -159,9 +159,9 @@ impl World {
     /// Kills the controller: it stops answering calls, and writes nothing on exit.
     pub(crate) async fn kill_controller(&self) {
         let Some(serving) = self.0.controller.borrow_mut().take() else { return };
-        let Serving { controller, certificate, edge, stop, mut connections } = serving;
+        let RunningController { controller, certificate, state, stop, mut connections } = serving;
         connections.shutdown().await;
-        drop((edge, stop, certificate));
+        drop((state, stop, certificate));
         // A call that waits for the disk holds on to it for a moment longer.
         for _ in 0..60_000 {
             if Arc::strong_count(&controller) == 1 {
@@ -203,7 +203,7 @@ impl World {
     }
 
     /// Runs one turn of the worker, if its service is started. A crashed worker restarts at its next turn.
-    pub(crate) fn worker_turn(&self, now: UnixTime) {
+    pub(crate) fn run_worker_cycle(&self, now: UnixTime) {
         let mut enrolling = self.0.worker.borrow_mut();
         if !enrolling.wanted {
             return;
@@ -216,22 +216,22 @@ impl World {
             let config = Settings::parse(&format!("{text}{more}")).unwrap().resolve().unwrap();
             match Worker::open(config) {
                 Ok(worker) => enrolling.worker = Some(worker),
-                Err(error) => enrolling.trouble = Some(lucia_worker::chain(&error)),
+                Err(error) => enrolling.trouble = Some(lucia_worker::error_chain(&error)),
             }
         }
         let Some(worker) = &mut enrolling.worker else { return };
-        match worker.turn(now) {
+        match worker.run_cycle(now) {
             Ok(_) if self.0.deaths.is_dead(Program::Worker) => enrolling.worker = None,
             Ok(_) => enrolling.trouble = None,
             Err(error) => {
-                enrolling.trouble = Some(lucia_worker::chain(&error));
+                enrolling.trouble = Some(lucia_worker::error_chain(&error));
                 enrolling.worker = None;
             }
         }
     }
 
     /// Returns the worker's last fatal error, unless it has started since.
-    pub(crate) fn worker_trouble(&self) -> Option<String> {
+    pub(crate) fn worker_error(&self) -> Option<String> {
         self.0.worker.borrow().trouble.clone()
     }
 

@@ -18,14 +18,14 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::node::report::PROOF_HEADER;
-use lucia_tests::hostile_controller::Deed;
+use lucia_tests::hostile_controller::ReplyAction;
 use tokio::time::{sleep, timeout};
 
-use super::twisted::response;
+use super::mitm::response;
 use super::{Program, World};
 
 /// How long a transport waits for an answer that never comes.
-const NEVER: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What happens to one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(crate) enum Tamper {
 
 /// One request as it went over the wire.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedRequest {
     pub(crate) call: Endpoint,
     pub(crate) node: NodeId,
     pub(crate) from: IpAddr,
@@ -105,7 +105,7 @@ impl Chaos {
 
 /// Whether a call is signed over a challenge.
 fn is_signed(call: Endpoint) -> bool {
-    matches!(call.caller(), Caller::Device | Caller::Node) || call == Endpoint::Discover
+    matches!(call.caller(), Caller::Machine | Caller::Node) || call == Endpoint::Discover
 }
 
 /// One connection from one machine. Everything sent over it must be a protocol call.
@@ -113,7 +113,7 @@ pub(crate) struct Wire {
     world: World,
     node: NodeId,
     from: IpAddr,
-    kept: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 /// An answer with all its headers.
@@ -121,7 +121,7 @@ pub(crate) type Raw = hyper::Response<Bytes>;
 
 impl Wire {
     pub(crate) fn new(world: &World, node: &NodeId, from: IpAddr) -> Self {
-        Self { world: world.clone(), node: node.clone(), from, kept: None }
+        Self { world: world.clone(), node: node.clone(), from, connection: None }
     }
 
     pub(crate) const fn from(&self) -> IpAddr {
@@ -137,14 +137,14 @@ impl Wire {
     }
 
     /// Sends a request without tampering or random faults.
-    pub(crate) async fn raw(&mut self, request: &Request) -> Result<Raw, TransportError> {
-        let mut kept = self.kept.take();
-        if let Some(sender) = &mut kept
+    pub(crate) async fn send_raw(&mut self, request: &Request) -> Result<Raw, TransportError> {
+        let mut reused = self.connection.take();
+        if let Some(sender) = &mut reused
             && sender.ready().await.is_err()
         {
-            kept = None;
+            reused = None;
         }
-        let mut sender = match kept {
+        let mut sender = match reused {
             Some(sender) => sender,
             None => self.connect().await?,
         };
@@ -157,11 +157,11 @@ impl Wire {
             message = message.header(CONTENT_TYPE, "application/json");
         }
         let body = Full::new(Bytes::from(request.body.clone().unwrap_or_default()));
-        let cut = |error: hyper::Error| TransportError::Cut(error.into());
+        let cut = |error: hyper::Error| TransportError::ConnectionLost(error.into());
         let answer = sender.send_request(message.body(body).unwrap()).await.map_err(cut)?;
         let (head, body) = answer.into_parts();
         let body = body.collect().await.map_err(cut)?.to_bytes();
-        self.kept = Some(sender);
+        self.connection = Some(sender);
         Ok(hyper::Response::from_parts(head, body))
     }
 
@@ -171,7 +171,7 @@ impl Wire {
             return Err(down());
         }
         let (sender, connection) =
-            handshake(TokioIo::new(ours)).await.map_err(|error| TransportError::Cut(error.into()))?;
+            handshake(TokioIo::new(ours)).await.map_err(|error| TransportError::ConnectionLost(error.into()))?;
         // The next send notices if it has closed.
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
@@ -181,65 +181,70 @@ impl Wire {
         if self.world.deaths().is_dead(Program::Agent) {
             return std::future::pending().await;
         }
-        self.world.before(call);
-        self.world.mend_controller().await;
-        let answer = self.raw(request).await;
-        self.world.after(call);
-        if self.world.mend_controller().await {
-            return Err(TransportError::Cut("the controller died".into()));
+        self.world.before_call(call);
+        self.world.restart_controller_if_dead().await;
+        let answer = self.send_raw(request).await;
+        self.world.after_call(call);
+        if self.world.restart_controller_if_dead().await {
+            return Err(TransportError::ConnectionLost("the controller died".into()));
         }
         let mut answer = answer?;
-        if call == Endpoint::Heartbeat && !self.world.holds_requests() {
+        if call == Endpoint::Heartbeat && !self.world.long_polls_enabled() {
             answer = answer.map(|body| String::from_utf8_lossy(&body).replace("\"requests\":", "\"unknown\":").into());
         }
-        match self.world.twist(call, &self.node, answer) {
-            Deed::Say(reply) => response(reply),
-            Deed::Cut(..) => {
-                self.kept = None;
-                Err(TransportError::Cut("the controller cut it".into()))
+        match self.world.apply_trick(call, &self.node, answer) {
+            ReplyAction::Respond(reply) => response(reply),
+            ReplyAction::Cut(..) => {
+                self.connection = None;
+                Err(TransportError::ConnectionLost("the controller cut it".into()))
             }
-            Deed::Withhold => {
-                self.kept = None;
-                sleep(NEVER).await;
-                Err(TransportError::Timeout(NEVER))
+            ReplyAction::Withhold => {
+                self.connection = None;
+                sleep(RESPONSE_TIMEOUT).await;
+                Err(TransportError::Timeout(RESPONSE_TIMEOUT))
             }
         }
     }
 
-    async fn act(&mut self, act: Tamper, call: Endpoint, request: &Request) -> Result<Response, TransportError> {
+    async fn apply_fault(
+        &mut self,
+        act: Tamper,
+        call: Endpoint,
+        request: &Request,
+    ) -> Result<Response, TransportError> {
         match act {
             Tamper::Pass => self.deliver(call, request).await,
             Tamper::Slow(seconds) => {
                 let way = Duration::from_secs(seconds);
-                let there_and_back = async {
+                let round_trip = async {
                     sleep(way).await;
                     let answer = self.deliver(call, request).await;
                     sleep(way).await;
                     answer
                 };
-                match timeout(NEVER, there_and_back).await {
+                match timeout(RESPONSE_TIMEOUT, round_trip).await {
                     Ok(answer) => answer,
                     Err(_) => {
-                        self.kept = None;
-                        Err(TransportError::Timeout(NEVER))
+                        self.connection = None;
+                        Err(TransportError::Timeout(RESPONSE_TIMEOUT))
                     }
                 }
             }
             Tamper::LoseRequest => {
-                self.kept = None;
-                sleep(NEVER).await;
-                Err(TransportError::Timeout(NEVER))
+                self.connection = None;
+                sleep(RESPONSE_TIMEOUT).await;
+                Err(TransportError::Timeout(RESPONSE_TIMEOUT))
             }
             Tamper::LoseAnswer => {
                 let _ = self.deliver(call, request).await;
-                self.kept = None;
-                sleep(NEVER).await;
-                Err(TransportError::Timeout(NEVER))
+                self.connection = None;
+                sleep(RESPONSE_TIMEOUT).await;
+                Err(TransportError::Timeout(RESPONSE_TIMEOUT))
             }
             Tamper::Cut => {
                 let _ = self.deliver(call, request).await;
-                self.kept = None;
-                Err(TransportError::Cut("the story cut it".into()))
+                self.connection = None;
+                Err(TransportError::ConnectionLost("the story cut it".into()))
             }
             Tamper::RefuseChallenge => {
                 Ok(refusal(call, Code::ChallengeRefused, self.world.challenge(&self.scope(call), self.from)))
@@ -271,7 +276,7 @@ impl Wire {
             Tamper::ControllerDies => {
                 let _ = self.deliver(call, request).await;
                 self.world.restart_controller().await;
-                Err(TransportError::Cut("the controller died".into()))
+                Err(TransportError::ConnectionLost("the controller died".into()))
             }
             Tamper::WorkerDies => {
                 self.world.restart_worker();
@@ -289,11 +294,11 @@ impl Transport for Wire {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         let call = self.call_of(request);
         let (act, delay) = self.world.decide(call);
-        let at = self.world.see(call, &self.node, self.from, act, request);
+        let at = self.world.record_request(call, &self.node, self.from, act, request);
         sleep(delay).await;
-        let answer = self.act(act, call, request).await;
+        let answer = self.apply_fault(act, call, request).await;
         if let Ok(answer) = &answer {
-            self.world.answered(at, answer.status);
+            self.world.record_status(at, answer.status);
         }
         answer
     }

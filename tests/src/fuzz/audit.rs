@@ -6,25 +6,25 @@ use lucia_proto::base::limits::{ANSWER_MAX, AUDIT_LINE_MAX};
 use lucia_proto::files::audit_chain::AuditChain;
 use serde_json::Value;
 
-use super::twice;
+use super::parse_and_cross_check;
 
 pub(super) fn run(input: &[u8]) {
-    twice::<AuditView>(input, ANSWER_MAX);
-    judge(input);
+    parse_and_cross_check::<AuditView>(input, ANSWER_MAX);
+    check_chain(input);
     // An attacker who can write the file can also compute sequence numbers and hashes.
     let mut chain = AuditChain::default();
     let mut lines = String::new();
     for line in input.split(|byte| *byte == b'\n') {
-        let Some(entry) = twice::<AuditEntry>(line, AUDIT_LINE_MAX) else { continue };
-        let Ok(line) = lucia_people::audit::add(&mut chain, entry) else { continue };
+        let Some(entry) = parse_and_cross_check::<AuditEntry>(line, AUDIT_LINE_MAX) else { continue };
+        let Ok(line) = lucia_people::audit::append_entry(&mut chain, entry) else { continue };
         lines += &line;
     }
     assert_eq!(verify(lines.as_bytes(), Some(&chain)).unwrap(), chain, "{lines}");
-    judge(lines.as_bytes());
+    check_chain(lines.as_bytes());
 }
 
 /// Checks that accepted input is a chain by an independent reader's hashes, and that no line can be dropped.
-fn judge(lines: &[u8]) {
+fn check_chain(lines: &[u8]) {
     let Ok(chain) = verify(lines, None) else { return };
     let mut head = Digest::ZERO;
     let mut count = 0;

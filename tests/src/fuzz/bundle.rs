@@ -9,7 +9,7 @@ use lucia_proto::pki::bundle::{SignedBundle, VerifiedBundle, accept};
 use lucia_proto::pki::key::NodePublicKey;
 use serde_json::Value;
 
-use super::{CA, NODE, NOW, ROOT, twice};
+use super::{CA, NODE, NOW, ROOT, parse_and_cross_check};
 
 /// The bundle that is already known.
 static KNOWN: LazyLock<VerifiedBundle> = LazyLock::new(|| CA.signed_bundle(5, NOW).verify(&ROOT).unwrap());
@@ -18,16 +18,16 @@ static CSR: LazyLock<Digest> = LazyLock::new(|| NODE.csr_sha256());
 
 /// The input is the payload, or the whole signed message.
 pub(super) fn run(input: &[u8]) {
-    if let Some(signed) = twice::<SignedBundle>(input, ANSWER_MAX) {
-        bundle(&signed);
-        answer(&SignedAnswer::from_parts(signed.parts().payload().to_vec(), signed.parts().signature().to_vec()));
+    if let Some(signed) = parse_and_cross_check::<SignedBundle>(input, ANSWER_MAX) {
+        check_bundle(&signed);
+        check_answer(&SignedAnswer::from_parts(signed.parts().payload().to_vec(), signed.parts().signature().to_vec()));
     }
-    bundle(&SignedBundle::from_parts(input.to_vec(), CA.root_key.sign_der(input)));
+    check_bundle(&SignedBundle::from_parts(input.to_vec(), CA.root_key.sign_der(input)));
     let text = [b"lucia-answer-v1\n", input].concat();
-    answer(&SignedAnswer::from_parts(input.to_vec(), CA.worker_key.sign_der(&text)));
+    check_answer(&SignedAnswer::from_parts(input.to_vec(), CA.worker_key.sign_der(&text)));
 }
 
-fn bundle(signed: &SignedBundle) {
+fn check_bundle(signed: &SignedBundle) {
     let Ok(verified) = signed.verify(&ROOT) else { return };
     let value: Value = serde_json::from_slice(signed.parts().payload()).unwrap();
     assert!(verified.bundle().version > 0);
@@ -44,25 +44,25 @@ fn bundle(signed: &SignedBundle) {
     is("release_keys", verified.release_keys());
     assert_eq!(list("issuing_cas").len(), verified.issuing_cas().count());
     for (text, der) in list("issuing_cas").iter().zip(verified.issuing_cas()) {
-        assert_eq!(lucia_proto::base::pem::one(text.as_str().unwrap(), "CERTIFICATE", usize::MAX).unwrap(), der);
+        assert_eq!(lucia_proto::base::pem::decode_one(text.as_str().unwrap(), "CERTIFICATE", usize::MAX).unwrap(), der);
         assert_ne!(der, CA.root_der, "the root itself");
     }
-    versions(&verified);
+    check_version_increases(&verified);
     // It must survive a round trip.
     let text = serde_json::to_vec(signed).unwrap();
     if text.len() <= ANSWER_MAX {
-        assert_eq!(twice::<SignedBundle>(&text, ANSWER_MAX).as_ref(), Some(signed));
+        assert_eq!(parse_and_cross_check::<SignedBundle>(&text, ANSWER_MAX).as_ref(), Some(signed));
     }
 }
 
 /// Checks that the version only increases.
-fn versions(verified: &VerifiedBundle) {
+fn check_version_increases(verified: &VerifiedBundle) {
     let taken = accept(Some(&KNOWN), verified.clone()).is_ok();
     let version = verified.bundle().version;
     assert_eq!(taken, version > 5 || (version == 5 && *verified == *KNOWN), "version {version}");
 }
 
-fn answer(signed: &SignedAnswer) {
+fn check_answer(signed: &SignedAnswer) {
     let csr_sha256 = *CSR;
     let Ok(accepted) = signed.accept(&AnswerExpectation {
         root: &ROOT,
@@ -88,8 +88,8 @@ fn answer(signed: &SignedAnswer) {
     }
     assert_eq!(value["schemaVersion"].as_u64(), Some(1));
     let directory = ["ldapUri", "ldapBaseDn", "ldapBindDn", "ldapBindPasswordSealed", "ownerGroupDn"];
-    let there = directory.iter().filter(|name| !value[**name].is_null()).count();
-    assert!(there == 0 || there == directory.len(), "half a directory");
+    let present = directory.iter().filter(|name| !value[**name].is_null()).count();
+    assert!(present == 0 || present == directory.len(), "half a directory");
     assert_eq!(accepted.chain().leaf_sha256(), accepted.leaf().sha256());
     assert_eq!(accepted.bundle().signed(), &accepted.answer().bundle);
 }

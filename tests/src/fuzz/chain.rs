@@ -18,14 +18,14 @@ pub(super) fn run(input: &[u8]) {
     if let Ok(text) = std::str::from_utf8(input)
         && text.contains("-----")
     {
-        judge(text);
+        check_chain(text);
         if let Ok(root) = Root::from_pem(text) {
             assert_eq!(Root::from_pem(&root.pem()).unwrap(), root);
         }
         return;
     }
     let chain: Vec<Vec<u8>> = elements(input).into_iter().map(<[u8]>::to_vec).collect();
-    judge(&text(&chain));
+    check_chain(&to_pem_chain(&chain));
     // The same, re-signed by the proper issuers.
     let mut signed = chain;
     for (at, key) in [&CA.issuing_key, &CA.root_key].into_iter().enumerate() {
@@ -33,22 +33,22 @@ pub(super) fn run(input: &[u8]) {
             && let Some(again) = sign_again(certificate, key)
         {
             *certificate = again;
-            judge(&text(&signed));
+            check_chain(&to_pem_chain(&signed));
         }
     }
     // Only the leaf, under the real issuing CA.
     if let Some(leaf) = signed.first()
         && let Some(leaf) = sign_again(leaf, &CA.issuing_key)
     {
-        judge(&text(&[leaf, CA.issuing_der.clone()]));
+        check_chain(&to_pem_chain(&[leaf, CA.issuing_der.clone()]));
     }
 }
 
-fn text(chain: &[Vec<u8>]) -> String {
+fn to_pem_chain(chain: &[Vec<u8>]) -> String {
     chain.iter().map(|der| pem(der, LABEL)).collect()
 }
 
-fn judge(text: &str) {
+fn check_chain(text: &str) {
     let Ok(parsed) = Leaf::parse(text) else { return };
     let Ok(leaf) = parsed.check(&NODE.rules()) else { return };
     assert_eq!(Leaf::parse(&leaf.pem()).unwrap().check(&NODE.rules()).unwrap(), leaf);
@@ -57,7 +57,7 @@ fn judge(text: &str) {
     let other = X509Certificate::from_der(&der);
     if let Ok((rest, other)) = &other {
         assert!(rest.is_empty());
-        is_leaf_of_node(&leaf, other);
+        assert_leaf_of_node(&leaf, other);
     }
     let roots = std::slice::from_ref(&*ROOT);
     if let Ok(chain) = chain::verify(&leaf, roots, NOW, Usage::Client) {
@@ -78,10 +78,10 @@ fn judge(text: &str) {
 fn first_der(leaf: &CheckedLeaf) -> Vec<u8> {
     let text = leaf.pem();
     let end = text.match_indices("-----END CERTIFICATE-----\n").next().unwrap();
-    lucia_proto::base::pem::one(&text[..end.0 + end.1.len()], LABEL, usize::MAX).unwrap()
+    lucia_proto::base::pem::decode_one(&text[..end.0 + end.1.len()], LABEL, usize::MAX).unwrap()
 }
 
-fn is_leaf_of_node(leaf: &CheckedLeaf, other: &X509Certificate<'_>) {
+fn assert_leaf_of_node(leaf: &CheckedLeaf, other: &X509Certificate<'_>) {
     let subject: Vec<_> = other.subject().iter_attributes().collect();
     assert_eq!(subject.len(), 1);
     assert_eq!(subject[0].as_str().unwrap(), NODE.node_id.as_str());

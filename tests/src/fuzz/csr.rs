@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use lucia_proto::base::pem;
 use lucia_proto::pki::csr::{self, CheckedCsr};
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::key;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -16,7 +16,7 @@ use super::der::{element, pem as to_pem, sign_again};
 
 const LABEL: &str = "CERTIFICATE REQUEST";
 /// The endpoint's key.
-static NINE: LazyLock<NodeKey> = LazyLock::new(|| key(9));
+static ENDPOINT_KEY: LazyLock<PrivateKey> = LazyLock::new(|| key(9));
 static NAMES: LazyLock<EndpointNames> = LazyLock::new(|| {
     let names = ["controller.test", "127.0.0.1"].map(|name| EndpointName::parse(name).unwrap());
     EndpointNames::new(names.to_vec()).unwrap()
@@ -26,43 +26,43 @@ pub(super) fn run(input: &[u8]) {
     if let Ok(text) = std::str::from_utf8(input)
         && text.contains("-----")
     {
-        judge(text);
+        check_csr(text);
         // The text's content, re-signed.
-        if let Ok(der) = pem::one(text, LABEL, usize::MAX) {
-            requests(&der);
+        if let Ok(der) = pem::decode_one(text, LABEL, usize::MAX) {
+            check_resigned(&der);
         }
     }
-    requests(input);
+    check_resigned(input);
 }
 
-fn requests(der: &[u8]) {
-    judge(&to_pem(der, LABEL));
-    for signer in [&NODE.key, &*NINE] {
+fn check_resigned(der: &[u8]) {
+    check_csr(&to_pem(der, LABEL));
+    for signer in [&NODE.key, &*ENDPOINT_KEY] {
         if let Some(signed) = sign_again(der, signer) {
-            judge(&to_pem(&signed, LABEL));
+            check_csr(&to_pem(&signed, LABEL));
         }
     }
 }
 
-fn judge(text: &str) {
+fn check_csr(text: &str) {
     if let Ok(checked) = csr::check(text, &NODE.node_id, &NODE.hostname, &NODE.fingerprint) {
         assert_eq!(checked.public_key(), NODE.key.public());
         let names = [GeneralName::DNSName(NODE.hostname.as_str())];
-        is_template(&checked, NODE.node_id.as_str(), &names, &NODE.csr());
+        assert_matches_template(&checked, NODE.node_id.as_str(), &names, &NODE.csr());
     }
-    if let Ok(checked) = csr::endpoint_check(text, &NAMES) {
-        let asked = checked.csr();
+    if let Ok(checked) = csr::check_endpoint(text, &NAMES) {
+        let request = checked.csr();
         // Only our own keys can sign here.
-        let signer = [&NODE.key, &*NINE].into_iter().find(|key| key.public() == asked.public_key());
+        let signer = [&NODE.key, &*ENDPOINT_KEY].into_iter().find(|key| key.public() == request.public_key());
         let general = [GeneralName::DNSName("controller.test"), GeneralName::IPAddress(&[127, 0, 0, 1])];
-        let built = signer.map(|key| csr::endpoint_build(&NAMES, key)).unwrap();
-        is_template(asked, "controller.test", &general, &built);
+        let built = signer.map(|key| csr::build_endpoint(&NAMES, key)).unwrap();
+        assert_matches_template(request, "controller.test", &general, &built);
     }
 }
 
-fn is_template(checked: &CheckedCsr, common_name: &str, names: &[GeneralName<'_>], built: &str) {
+fn assert_matches_template(checked: &CheckedCsr, common_name: &str, names: &[GeneralName<'_>], built: &str) {
     // The signature may differ, but every byte before it must match.
-    let built = pem::one(built, LABEL, usize::MAX).unwrap();
+    let built = pem::decode_one(built, LABEL, usize::MAX).unwrap();
     let info = |der| element(element(der).unwrap().content).unwrap().whole.to_vec();
     assert_eq!(info(checked.der()), info(&built));
 

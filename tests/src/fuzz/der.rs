@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 
 /// One element: with its header, without it, and what follows.
 pub(super) struct Element<'a> {
@@ -57,7 +57,7 @@ fn tlv(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 const ALGORITHM: &[u8] = &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
 
 /// Re-signs a certificate or request with this key, whatever its content.
-pub(super) fn sign_again(signed: &[u8], key: &NodeKey) -> Option<Vec<u8>> {
+pub(super) fn sign_again(signed: &[u8], key: &PrivateKey) -> Option<Vec<u8>> {
     let info = element(element(signed)?.content)?.whole;
     let signature = tlv(3, &[&[0], &key.sign_der(info)]);
     Some(tlv(0x30, &[info, ALGORITHM, &signature]))

@@ -7,24 +7,24 @@ use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::freshness::{Freshness, FreshnessError, FreshnessRequest, SignedFreshness};
 use serde_json::Value;
 
-use super::intent::WORLD;
-use super::twice;
+use super::order::WORLD;
+use super::parse_and_cross_check;
 
 /// When the node asked, measured from its boot.
-const ASKED: Duration = Duration::from_secs(10);
+const REQUESTED_AT: Duration = Duration::from_secs(10);
 /// The node's random bytes.
 const RANDOM: [u8; 32] = [5; 32];
 
 /// The input is the payload, the whole signed message, or the question.
 pub(super) fn run(input: &[u8]) {
-    if let Ok(asked) = FreshnessRequest::from_bytes(input) {
-        assert_eq!(twice::<FreshnessRequest>(input, usize::MAX), Some(asked));
+    if let Ok(request) = FreshnessRequest::from_bytes(input) {
+        assert_eq!(parse_and_cross_check::<FreshnessRequest>(input, usize::MAX), Some(request));
     }
-    if let Some(signed) = twice::<SignedFreshness>(input, ANSWER_MAX) {
-        judge(&signed);
-        judge(&by_worker(signed.parts().payload()));
+    if let Some(signed) = parse_and_cross_check::<SignedFreshness>(input, ANSWER_MAX) {
+        check_freshness(&signed);
+        check_freshness(&by_worker(signed.parts().payload()));
     }
-    judge(&by_worker(input));
+    check_freshness(&by_worker(input));
 }
 
 fn by_worker(payload: &[u8]) -> SignedFreshness {
@@ -32,14 +32,14 @@ fn by_worker(payload: &[u8]) -> SignedFreshness {
     SignedFreshness::from_parts(payload.to_vec(), signature)
 }
 
-fn judge(signed: &SignedFreshness) {
+fn check_freshness(signed: &SignedFreshness) {
     let node = &WORLD.node.node_id;
-    let take = |fresh: &mut Freshness| fresh.take(signed, &WORLD.bundle, &WORLD.fleet, node);
+    let take = |fresh: &mut Freshness| fresh.accept_answer(signed, &WORLD.bundle, &WORLD.fleet, node);
     let mut fresh = Freshness::default();
     assert!(take(&mut fresh).is_err(), "nobody asked");
-    let _ = fresh.ask(node, &RANDOM, ASKED);
+    let _ = fresh.next_request(node, &RANDOM, REQUESTED_AT);
     if take(&mut fresh).is_err() {
-        assert_eq!(fresh.time(ASKED), None, "refused, and believed");
+        assert_eq!(fresh.time(REQUESTED_AT), None, "refused, and believed");
         return;
     }
     let value: Value = serde_json::from_slice(signed.parts().payload()).unwrap();
@@ -50,14 +50,14 @@ fn judge(signed: &SignedFreshness) {
     ] {
         assert_eq!(value[field].as_str(), Some(want.as_str()), "{field}");
     }
-    let time = fresh.time(ASKED).unwrap();
+    let time = fresh.time(REQUESTED_AT).unwrap();
     assert_eq!(value["time"].as_str(), Some(time.now().to_string().as_str()));
     assert_eq!(value["bundleVersion"].as_u64(), Some(time.bundle_version()));
     assert_eq!(value["rosterVersion"].as_u64(), Some(time.roster_version()));
     // It ages from the time of the question, expires after a day, and is invalid before it was requested.
-    let later = fresh.time(ASKED + Duration::from_secs(3600)).unwrap();
+    let later = fresh.time(REQUESTED_AT + Duration::from_secs(3600)).unwrap();
     assert_eq!(later.now(), time.now().plus(Duration::from_secs(3600)));
-    assert_eq!(fresh.time(ASKED + FRESHNESS_MAX), None);
+    assert_eq!(fresh.time(REQUESTED_AT + FRESHNESS_MAX), None);
     assert_eq!(fresh.time(Duration::ZERO), None);
-    assert!(matches!(take(&mut fresh), Err(FreshnessError::NotAsked)), "taken twice");
+    assert!(matches!(take(&mut fresh), Err(FreshnessError::NotRequested)), "taken twice");
 }

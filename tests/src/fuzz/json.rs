@@ -14,15 +14,15 @@ const MAX: usize = 64 * 1024;
 pub(super) fn run(input: &[u8]) {
     let ours = from_slice::<Value>(input, MAX, JSON_DEPTH_MAX);
     match &ours {
-        Ok(value) => accepted(input, value),
-        Err(error) => refused(input, error),
+        Ok(value) => check_accepted(input, value),
+        Err(error) => check_refused(input, error),
     }
 }
 
-fn accepted(input: &[u8], value: &Value) {
+fn check_accepted(input: &[u8], value: &Value) {
     assert!(value.is_object(), "something else than an object was accepted");
     let theirs = serde_json::from_slice::<Value>(input).unwrap_or_else(|error| panic!("serde_json refuses: {error}"));
-    assert!(super::alike(value, &theirs), "serde_json reads {theirs}, and we read {value}");
+    assert!(super::json_approx_eq(value, &theirs), "serde_json reads {theirs}, and we read {value}");
     let tree = serde_json::from_slice::<Tree>(input).unwrap();
     assert!(!tree.has_repeats(), "a key stands twice: {value}");
     let text = to_string(value).unwrap();
@@ -30,14 +30,14 @@ fn accepted(input: &[u8], value: &Value) {
     assert_eq!(again.as_ref(), Ok(value), "written and read again: {text}");
 }
 
-fn refused(input: &[u8], error: &JsonError) {
+fn check_refused(input: &[u8], error: &JsonError) {
     let words = error.to_string();
     assert!(words.len() <= 600, "{} characters of error", words.len());
     assert!(words.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()), "{words:?}");
     if input.len() <= MAX
         && let Ok(tree) = serde_json::from_slice::<Tree>(input)
     {
-        let strange = !matches!(tree, Tree::Object(_)) || tree.is_strange(1);
+        let strange = !matches!(tree, Tree::Object(_)) || tree.may_be_refused(1);
         assert!(strange, "refused without a reason, {words}: {tree:?}");
     }
 }
@@ -67,7 +67,7 @@ impl Tree {
     }
 
     /// Whether there is, or may be, a reason to refuse it.
-    fn is_strange(&self, depth: usize) -> bool {
+    fn may_be_refused(&self, depth: usize) -> bool {
         let odd = |text: &str| {
             text.chars().any(|c| {
                 (c.is_control() && c != '\n' && c != '\t') || matches!(u32::from(c), 0xfdd0..=0xfdef | 0xfffe..)
@@ -78,11 +78,11 @@ impl Tree {
             Self::Integer(number) => number.unsigned_abs() > 1 << 53,
             Self::Fraction => true,
             Self::Text(text) => odd(text),
-            Self::Array(items) => depth > JSON_DEPTH_MAX || items.iter().any(|item| item.is_strange(depth + 1)),
+            Self::Array(items) => depth > JSON_DEPTH_MAX || items.iter().any(|item| item.may_be_refused(depth + 1)),
             Self::Object(members) => {
                 depth > JSON_DEPTH_MAX
                     || self.has_repeats()
-                    || members.iter().any(|(key, value)| odd(key) || value.is_strange(depth + 1))
+                    || members.iter().any(|(key, value)| odd(key) || value.may_be_refused(depth + 1))
             }
         }
     }

@@ -6,22 +6,22 @@ use std::path::{Path, PathBuf};
 use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_worker::ledger::{Entry, Ledger, Mark, NodeNames};
+use lucia_worker::ledger::{Entry, JournalMark, Ledger, NodeNames};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(super) fn run(input: &[u8]) {
-    let places = [Place::new(), Place::new()];
-    judge(input, &places);
-    if let Some(mended) = chained(input) {
-        judge(&mended, &places);
+    let places = [LedgerDir::new(), LedgerDir::new()];
+    check_ledger(input, &places);
+    if let Some(mended) = repair_chain(input) {
+        check_ledger(&mended, &places);
     }
 }
 
 /// A temporary directory, in memory if possible. Removed on drop.
-struct Place(PathBuf, PrivateDir);
+struct LedgerDir(PathBuf, PrivateDir);
 
-impl Place {
+impl LedgerDir {
     fn new() -> Self {
         let shared = Path::new("/dev/shm");
         let parent = if shared.is_dir() { shared.to_owned() } else { std::env::temp_dir() };
@@ -45,7 +45,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for LedgerDir {
     fn drop(&mut self) {
         // At worst it stays behind in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
@@ -53,7 +53,7 @@ impl Drop for Place {
 }
 
 /// Gives every line the correct number and hash, as a capable forger would.
-fn chained(input: &[u8]) -> Option<Vec<u8>> {
+fn repair_chain(input: &[u8]) -> Option<Vec<u8>> {
     let mut head = Digest::ZERO;
     let mut out = Vec::new();
     for (at, line) in std::str::from_utf8(input).ok()?.lines().take(64).enumerate() {
@@ -67,7 +67,7 @@ fn chained(input: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn judge(bytes: &[u8], [place, other]: &[Place; 2]) {
+fn check_ledger(bytes: &[u8], [place, other]: &[LedgerDir; 2]) {
     place.put(bytes);
     let Ok(ledger) = Ledger::load(&place.1) else { return };
     // An unterminated last line does not count.
@@ -91,7 +91,7 @@ fn judge(bytes: &[u8], [place, other]: &[Place; 2]) {
         let Some((_, Entry::Initialised { root })) = read.first() else { panic!("{:?}", read.first()) };
         Ledger::create(&other.1, *root, read[0].0).unwrap();
         let mut again = Ledger::load(&other.1).unwrap();
-        let mut transaction = again.begin(&other.1, Ledger::hold(&other.1).unwrap()).unwrap();
+        let mut transaction = again.begin(&other.1, Ledger::try_lock(&other.1).unwrap()).unwrap();
         for (at, entry) in &read[1..] {
             transaction.add(*at, entry.clone()).unwrap();
         }
@@ -102,7 +102,7 @@ fn judge(bytes: &[u8], [place, other]: &[Place; 2]) {
 
     // On append, a torn tail is dropped and reported, and everything else stays.
     let mut ledger = ledger;
-    ledger.begin(&place.1, Ledger::hold(&place.1).unwrap()).unwrap().commit().unwrap();
+    ledger.begin(&place.1, Ledger::try_lock(&place.1).unwrap()).unwrap().commit().unwrap();
     let torn = u64::from(whole < bytes.len());
     assert_eq!(ledger.records().lines(), u64::try_from(lines.len()).unwrap() + torn);
     let now = std::fs::read(place.0.join("ledger.jsonl")).unwrap();
@@ -121,7 +121,7 @@ fn entry(line: &Value) -> Option<(UnixTime, Entry)> {
         })
     };
     let mark = || {
-        Some(Mark {
+        Some(JournalMark {
             generation: member(line, "generation")?,
             last_event_id: member(line, "lastEventId")?,
             chain_head: member(line, "chainHead")?,
@@ -142,7 +142,7 @@ fn entry(line: &Value) -> Option<(UnixTime, Entry)> {
         "endpointIssued" => {
             Entry::EndpointIssued { serial: member(line, "serial")?, not_after: member(line, "notAfter")? }
         }
-        "suspended" => Entry::Suspended { node: node()?, held: member(line, "held")? },
+        "suspended" => Entry::Suspended { node: node()?, needs_confirmation: member(line, "held")? },
         "resumed" => Entry::Resumed { node: node()? },
         "barred" => Entry::Barred { node: node()?, by: member(line, "by")? },
         "removed" => Entry::Removed { node: node()? },

@@ -18,10 +18,10 @@ mod chain;
 mod csr;
 mod der;
 mod freshness;
-mod intent;
 mod json;
 mod ledger;
 pub mod mutate;
+mod order;
 mod owner_queue;
 mod proof;
 mod queue;
@@ -90,8 +90,8 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "bundle", run: bundle::run, vectors: &["bundle", "signed-", "answer"] },
     FuzzTarget { name: "release", run: release::run, vectors: &[] },
     FuzzTarget {
-        name: "intent",
-        run: intent::run,
+        name: "order",
+        run: order::run,
         vectors: &["owners-v1/admit", "owners-v1/clone", "owners-v1/release", "owners-v1/remove", "owners-v1/ssh-key"],
     },
     FuzzTarget { name: "roster", run: roster::run, vectors: &["owners-v1/roster"] },
@@ -143,7 +143,7 @@ static ROOT: LazyLock<Root> = LazyLock::new(|| CA.root());
 static NODE: LazyLock<TestNode> = LazyLock::new(|| TestNode::new(7));
 
 /// Parses a value. If accepted, it must survive a round trip and match what serde_json reads.
-fn twice<T>(input: &[u8], max: usize) -> Option<T>
+fn parse_and_cross_check<T>(input: &[u8], max: usize) -> Option<T>
 where
     T: DeserializeOwned + Serialize + PartialEq + Debug,
 {
@@ -154,17 +154,17 @@ where
     assert_eq!(again, value, "written and read again: {text}");
     let theirs: T = serde_json::from_slice(input).unwrap_or_else(|error| panic!("serde_json: {error}"));
     let (ours, theirs) = (serde_json::to_value(&value).unwrap(), serde_json::to_value(&theirs).unwrap());
-    assert!(alike(&ours, &theirs), "serde_json reads {theirs}, and we read {ours}");
+    assert!(json_approx_eq(&ours, &theirs), "serde_json reads {theirs}, and we read {ours}");
     Some(value)
 }
 
 /// Compares values, ignoring the last digit of doubles, where serde_json is less exact than the standard library.
-fn alike(a: &Value, b: &Value) -> bool {
+fn json_approx_eq(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.0 == b.0 && alike(a.1, b.1))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.0 == b.0 && json_approx_eq(a.1, b.1))
         }
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| alike(a, b)),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| json_approx_eq(a, b)),
         (Value::Number(a), Value::Number(b)) if a.is_f64() && b.is_f64() => {
             let (a, b) = (a.as_f64().unwrap(), b.as_f64().unwrap());
             (a - b).abs() <= a.abs() * 1e-15 + f64::MIN_POSITIVE

@@ -2,9 +2,9 @@
 
 /// SplitMix64.
 #[derive(Debug)]
-struct Draw(u64);
+struct SplitMix64(u64);
 
-impl Draw {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -26,7 +26,7 @@ impl Draw {
 
 /// Parses a libFuzzer dictionary of tokens too rare to find by chance: one `"word"` per line, `\xAB` for a byte.
 #[must_use]
-pub fn words(dictionary: &str) -> Vec<Vec<u8>> {
+pub fn parse_dictionary(dictionary: &str) -> Vec<Vec<u8>> {
     let quoted = |line: &str| {
         let text = line.trim().strip_prefix('"')?.strip_suffix('"')?.as_bytes().to_vec();
         let (mut out, mut at) = (Vec::new(), 0);
@@ -56,15 +56,15 @@ pub fn words(dictionary: &str) -> Vec<Vec<u8>> {
 /// Returns mutation `number` of this seed. It may splice in parts of `others`.
 #[must_use]
 pub fn mutate(seed: &[u8], number: u64, others: &[&[u8]], words: &[Vec<u8>]) -> Vec<u8> {
-    let mut draw = Draw(number ^ u64::try_from(seed.len()).unwrap().rotate_left(32));
+    let mut draw = SplitMix64(number ^ u64::try_from(seed.len()).unwrap().rotate_left(32));
     let mut bytes = seed.to_vec();
     for _ in 0..=draw.below(3) {
-        once(&mut bytes, &mut draw, others, words);
+        mutate_once(&mut bytes, &mut draw, others, words);
     }
     bytes
 }
 
-fn once(bytes: &mut Vec<u8>, draw: &mut Draw, others: &[&[u8]], words: &[Vec<u8>]) {
+fn mutate_once(bytes: &mut Vec<u8>, draw: &mut SplitMix64, others: &[&[u8]], words: &[Vec<u8>]) {
     let at = draw.below(bytes.len());
     match draw.below(9) {
         0 if !bytes.is_empty() => bytes[at] ^= 1 << draw.below(8),

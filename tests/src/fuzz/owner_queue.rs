@@ -5,7 +5,7 @@ use lucia_proto::orders::SignedOrder;
 use lucia_proto::orders::application::Application;
 use lucia_proto::orders::freshness::FreshnessRequest;
 
-use super::twice;
+use super::parse_and_cross_check;
 
 /// Reads and writes a file through its own type.
 macro_rules! file {
@@ -14,7 +14,7 @@ macro_rules! file {
         if let Some(value) = &read {
             let bytes = value.to_bytes().unwrap();
             assert_eq!(&$name::from_bytes(&bytes).unwrap(), value, "{}", String::from_utf8_lossy(&bytes));
-            assert_eq!(twice::<$name>($input, usize::MAX).as_ref(), Some(value));
+            assert_eq!(parse_and_cross_check::<$name>($input, usize::MAX).as_ref(), Some(value));
         }
         read
     }};
@@ -22,7 +22,7 @@ macro_rules! file {
 
 pub(super) fn run(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
-        && let Some(of) = OwnerFile::of_name(name)
+        && let Some(of) = OwnerFile::from_name(name)
     {
         assert_eq!(of.name(), name, "two names of one file");
         assert!(name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.')), "{name:?}");
@@ -31,19 +31,16 @@ pub(super) fn run(input: &[u8]) {
     file!(FreshnessFile, input);
     file!(OrderAnswerFile, input);
     if let Some(order) = file!(SignedOrder, input) {
-        assert_eq!(
-            OwnerFile::of_name(&OwnerFile::OrderHead(order.id()).name()),
-            Some(OwnerFile::OrderHead(order.id()))
-        );
+        assert_eq!(OwnerFile::from_name(&OwnerFile::Order(order.id()).name()), Some(OwnerFile::Order(order.id())));
     }
     if let Some(ApplicationFile { application, .. }) = file!(ApplicationFile, input) {
-        applied(&application);
+        check_application(&application);
     }
-    twice::<Application>(input, usize::MAX).as_ref().into_iter().for_each(applied);
+    parse_and_cross_check::<Application>(input, usize::MAX).as_ref().into_iter().for_each(check_application);
 }
 
 /// Checks that the applicant holds the key, and applies under only this name.
-fn applied(application: &Application) {
+fn check_application(application: &Application) {
     let Ok(key) = application.verify() else { return };
     assert_eq!(key.to_pem().trim_end(), application.public_key_pem.trim_end());
     let renamed = Application { name: "somebody".parse().unwrap(), ..application.clone() };

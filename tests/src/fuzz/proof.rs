@@ -3,12 +3,12 @@
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::OWNER_REQUEST_MAX;
 use lucia_proto::node::challenge::{ChallengeId, Nonce};
-use lucia_proto::orders::owner_proof::{Arrived, Method, OwnerProof, OwnerRequest};
+use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
 use lucia_proto::test_support::key;
 use serde_json::Value;
 
-use super::intent::WORLD;
-use super::twice;
+use super::order::WORLD;
+use super::parse_and_cross_check;
 
 /// The request that it arrived with.
 const TARGET: &str = "/api/host/onboarding/window";
@@ -26,12 +26,12 @@ fn nonce() -> Nonce {
 pub(super) fn run(input: &[u8]) {
     if let Ok(proof) = OwnerProof::from_header(input) {
         assert_eq!(OwnerProof::from_header(proof.to_header().as_bytes()).unwrap(), proof);
-        judge(&proof);
-        judge(&by_alice(&proof.request_json));
+        check_proof(&proof);
+        check_proof(&by_alice(&proof.request_json));
     }
     let Ok(text) = std::str::from_utf8(input) else { return };
-    if twice::<OwnerRequest>(input, OWNER_REQUEST_MAX).is_some() {
-        judge(&by_alice(text));
+    if parse_and_cross_check::<OwnerRequest>(input, OWNER_REQUEST_MAX).is_some() {
+        check_proof(&by_alice(text));
     }
 }
 
@@ -46,10 +46,10 @@ fn by_alice(request_json: &str) -> OwnerProof {
     }
 }
 
-fn judge(proof: &OwnerProof) {
+fn check_proof(proof: &OwnerProof) {
     let dummy = key(90);
     let check = |target: &str, body: &[u8], method, nonce: &Nonce| {
-        let arrived = Arrived { fleet: &WORLD.fleet, method, target, body };
+        let arrived = ReceivedRequest { fleet: &WORLD.fleet, method, target, body };
         proof.verify(nonce, &WORLD.roster, dummy.public(), &arrived).map(|verified| verified.owner().id.clone())
     };
     let Ok(owner) = check(TARGET, BODY, Method::Post, &nonce()) else { return };
@@ -63,7 +63,7 @@ fn judge(proof: &OwnerProof) {
     ] {
         assert_eq!(value[field].as_str(), Some(want.as_str()), "{field}");
     }
-    let (known, _) = WORLD.roster.caller(&proof.key).unwrap();
+    let (known, _) = WORLD.roster.find_owner_key(&proof.key).unwrap();
     assert_eq!(known.id, owner);
     // It is valid only for this request and this challenge.
     let other = Nonce::from_bytes(&[6; 32]);

@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::enrollment::{
-    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal, agrees,
+    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal,
+    check_against_journal,
 };
 use serde_json::Value;
 
-use super::{NOW, twice};
+use super::{NOW, parse_and_cross_check};
 
 static JOURNAL: LazyLock<Journal> =
     LazyLock::new(|| Journal::from_bytes(include_bytes!("../../vectors/journal.json")).unwrap());
@@ -30,8 +31,8 @@ macro_rules! file {
 
 pub(super) fn run(input: &[u8]) {
     if let Some(request) = file!(EnrollmentRequest, input) {
-        assert_eq!(twice::<EnrollmentRequest>(input, EnrollmentRequest::MAX).as_ref(), Some(&request));
-        agreement(&request, &JOURNAL);
+        assert_eq!(parse_and_cross_check::<EnrollmentRequest>(input, EnrollmentRequest::MAX).as_ref(), Some(&request));
+        check_agreement(&request, &JOURNAL);
     }
     if let Some(answer) = file!(EnrollmentAnswerFile, input) {
         assert_eq!(answer.success, answer.answer.is_some());
@@ -45,10 +46,10 @@ pub(super) fn run(input: &[u8]) {
     if let Some(status) = file!(WorkerStatus, input) {
         // A status is valid only near its timestamp.
         let long_after = status.checked_at.plus(std::time::Duration::from_secs(3600));
-        assert!(status.fresh(long_after).is_err());
+        assert!(status.check_available(long_after).is_err());
     }
     if let Some(journal) = file!(Journal, input) {
-        agreement(&REQUEST, &journal);
+        check_agreement(&REQUEST, &journal);
         // The chain of events must verify.
         if let Some(last) = journal.events.last() {
             assert_eq!(journal.head_after(last.sequence), Some(journal.chain_head));
@@ -58,8 +59,8 @@ pub(super) fn run(input: &[u8]) {
 }
 
 /// If they agree, checks that they do field by field, without using the types.
-fn agreement(request: &EnrollmentRequest, journal: &Journal) {
-    if agrees(request, journal, NOW).is_err() {
+fn check_agreement(request: &EnrollmentRequest, journal: &Journal) {
+    if check_against_journal(request, journal, NOW).is_err() {
         return;
     }
     let [request, journal] = [serde_json::to_value(request).unwrap(), serde_json::to_value(journal).unwrap()];
@@ -68,21 +69,24 @@ fn agreement(request: &EnrollmentRequest, journal: &Journal) {
         assert_eq!(rows.len(), 1, "{list} with {key} {value}");
         rows[0].clone()
     };
-    let device = row("devices", "deviceId", &request["nodeId"]);
+    let machine = row("devices", "deviceId", &request["nodeId"]);
     let task = row("tasks", "taskId", &request["taskId"]);
-    for (asked, device_has, task_has) in [
-        (&request["nodeId"], &device["deviceId"], &task["deviceId"]),
-        (&request["taskId"], &device["taskId"], &task["taskId"]),
-        (&request["publicKeyFingerprint"], &device["fingerprint"], &task["fingerprint"]),
-        (&device["inventoryHash"], &device["inventoryHash"], &task["inventoryHash"]),
+    for (requested, machine_has, task_has) in [
+        (&request["nodeId"], &machine["deviceId"], &task["deviceId"]),
+        (&request["taskId"], &machine["taskId"], &task["taskId"]),
+        (&request["publicKeyFingerprint"], &machine["fingerprint"], &task["fingerprint"]),
+        (&machine["inventoryHash"], &machine["inventoryHash"], &task["inventoryHash"]),
     ] {
-        assert!(!asked.is_null() && asked == device_has && asked == task_has, "{asked} {device_has} {task_has}");
+        assert!(
+            !requested.is_null() && requested == machine_has && requested == task_has,
+            "{requested} {machine_has} {task_has}"
+        );
     }
     // A managed node also keeps its old name until it reports under the new one.
-    assert!(!request["hostname"].is_null() && device["hostname"] == task["hostname"]);
-    let is_former = device["phase"] == "Managed" && request["hostname"] == device["formerHostname"];
-    assert!(is_former || request["hostname"] == device["hostname"], "{} {}", request["hostname"], device["hostname"]);
+    assert!(!request["hostname"].is_null() && machine["hostname"] == task["hostname"]);
+    let is_former = machine["phase"] == "Managed" && request["hostname"] == machine["formerHostname"];
+    assert!(is_former || request["hostname"] == machine["hostname"], "{} {}", request["hostname"], machine["hostname"]);
     assert!(task["grant"].is_object());
-    let phases = (device["phase"].as_str().unwrap(), task["phase"].as_str().unwrap());
+    let phases = (machine["phase"].as_str().unwrap(), task["phase"].as_str().unwrap());
     assert!(matches!(phases, ("AwaitingEnrollment", "AwaitingEnrollment") | ("Managed", "Managed")), "{phases:?}");
 }

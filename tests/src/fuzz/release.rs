@@ -1,9 +1,9 @@
 //! Release archives: an accepted one is rebuilt from its files, and must match byte for byte.
 
-use lucia_proto::pki::release::{BLOCK, FileName, MODE_FILE, MODE_PROGRAM, files, header};
+use lucia_proto::pki::release::{BLOCK, FileName, MODE_FILE, MODE_PROGRAM, build_header, read_files};
 
 pub(super) fn run(input: &[u8]) {
-    judge(input);
+    check_archive(input);
     // Repair the header checksums, as an attacker would.
     let mut mended = input.to_vec();
     for block in mended.as_chunks_mut::<BLOCK>().0 {
@@ -13,21 +13,21 @@ pub(super) fn run(input: &[u8]) {
             block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
         }
     }
-    judge(&mended);
+    check_archive(&mended);
     // Whole blocks, and an end marker.
     mended.truncate(mended.len() / BLOCK * BLOCK);
     mended.extend([0; 2 * BLOCK]);
-    judge(&mended);
+    check_archive(&mended);
 }
 
-fn judge(archive: &[u8]) {
-    let Ok(found) = files(archive) else { return };
+fn check_archive(archive: &[u8]) {
+    let Ok(found) = read_files(archive) else { return };
     assert!(!found.is_empty());
     let mut rebuilt = Vec::new();
     for (name, content) in &found {
         let program = archive.get(rebuilt.len() + 100..rebuilt.len() + 108) == Some(b"0000755\0");
         let mode = if program { MODE_PROGRAM } else { MODE_FILE };
-        rebuilt.extend(header(name, content.len().try_into().unwrap(), mode).unwrap());
+        rebuilt.extend(build_header(name, content.len().try_into().unwrap(), mode).unwrap());
         rebuilt.extend(content);
         rebuilt.resize(rebuilt.len().next_multiple_of(BLOCK), 0);
     }

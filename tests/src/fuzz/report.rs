@@ -5,40 +5,40 @@ use std::fmt::Debug;
 use lucia_proto::base::code::ErrorBody;
 use lucia_proto::base::limits::{ANSWER_MAX, BODY_MAX, DISCOVER_BODY_MAX, REPORT_MIN};
 use lucia_proto::node::challenge::{Challenge, ChallengeId, NextChallenge, Nonce, signed_text};
-use lucia_proto::node::first_contact::{Accepted, DeviceState, Discovered, Grant, Installation, Pending};
+use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState, Pending};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{
-    BodyProof, DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, Progress, Proof,
-    Purpose, Question, Report,
+    BareReport, BodyProof, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, NodeCall,
+    Progress, Proof, Purpose, Report,
 };
 
-use super::{NODE, twice};
+use super::{NODE, parse_and_cross_check};
 
 pub(super) fn run(input: &[u8]) {
-    report::<Heartbeat>(input);
-    report::<Discover>(input);
-    report::<EnrollRequest>(input);
-    report::<Progress>(input);
-    report::<GrantRequest>(input);
-    report::<Question>(input);
-    report::<BodyProof>(input);
+    check_report::<Heartbeat>(input);
+    check_report::<Discover>(input);
+    check_report::<EnrollRequest>(input);
+    check_report::<Progress>(input);
+    check_report::<GrantRequest>(input);
+    check_report::<BareReport>(input);
+    check_report::<BodyProof>(input);
 
-    twice::<NodeCall>(input, BODY_MAX);
-    twice::<DeviceCall>(input, BODY_MAX);
-    twice::<DiscoverCall>(input, DISCOVER_BODY_MAX);
+    parse_and_cross_check::<NodeCall>(input, BODY_MAX);
+    parse_and_cross_check::<MachineCall>(input, BODY_MAX);
+    parse_and_cross_check::<DiscoverCall>(input, DISCOVER_BODY_MAX);
     if let Ok(proof) = HeaderProof::from_header(input) {
         assert_eq!(HeaderProof::from_header(proof.to_header().as_bytes()).unwrap(), proof);
     }
 
-    twice::<HeartbeatReply>(input, ANSWER_MAX);
-    twice::<Challenge>(input, ANSWER_MAX);
-    twice::<Discovered>(input, ANSWER_MAX);
-    twice::<DeviceState>(input, ANSWER_MAX);
-    twice::<Installation>(input, ANSWER_MAX);
-    twice::<Grant>(input, ANSWER_MAX);
-    twice::<Accepted>(input, ANSWER_MAX);
-    twice::<Pending>(input, ANSWER_MAX);
-    twice::<ErrorBody>(input, ANSWER_MAX);
+    parse_and_cross_check::<HeartbeatReply>(input, ANSWER_MAX);
+    parse_and_cross_check::<Challenge>(input, ANSWER_MAX);
+    parse_and_cross_check::<Discovered>(input, ANSWER_MAX);
+    parse_and_cross_check::<MachineState>(input, ANSWER_MAX);
+    parse_and_cross_check::<Installation>(input, ANSWER_MAX);
+    parse_and_cross_check::<Grant>(input, ANSWER_MAX);
+    parse_and_cross_check::<Accepted>(input, ANSWER_MAX);
+    parse_and_cross_check::<Pending>(input, ANSWER_MAX);
+    parse_and_cross_check::<ErrorBody>(input, ANSWER_MAX);
     if let Ok(text) = std::str::from_utf8(input)
         && let Ok(next) = NextChallenge::from_header(text)
     {
@@ -51,8 +51,8 @@ pub(super) fn run(input: &[u8]) {
 }
 
 /// Checks a report, plain and signed. It must verify only for its own node and purpose.
-fn report<T: Report + PartialEq + Debug>(input: &[u8]) {
-    let Some(report) = twice::<T>(input, T::MAX) else { return };
+fn check_report<T: Report + PartialEq + Debug>(input: &[u8]) {
+    let Some(report) = parse_and_cross_check::<T>(input, T::MAX) else { return };
     if input.len() < REPORT_MIN {
         return;
     }
@@ -64,7 +64,7 @@ fn report<T: Report + PartialEq + Debug>(input: &[u8]) {
     let other = &NODE.node_id;
     for purpose in [
         Purpose::Discover,
-        Purpose::DeviceState,
+        Purpose::MachineState,
         Purpose::Installation,
         Purpose::Grant,
         Purpose::Progress,

@@ -9,22 +9,22 @@ use lucia_proto::orders::roster::{SignedRoster, TakenRoster, VerifiedRoster, acc
 use lucia_proto::pki::key::NodePublicKey;
 use serde_json::Value;
 
-use super::intent::WORLD;
-use super::twice;
+use super::order::WORLD;
+use super::parse_and_cross_check;
 
 /// The current roster.
-static HELD: LazyLock<TakenRoster> = LazyLock::new(|| WORLD.roster.taken());
+static CURRENT: LazyLock<TakenRoster> = LazyLock::new(|| WORLD.roster.high_water_mark());
 
 /// The input is the payload, or the whole signed message.
 pub(super) fn run(input: &[u8]) {
-    if let Some(signed) = twice::<SignedRoster>(input, ANSWER_MAX) {
-        judge(&signed);
-        judge(&by_worker(signed.parts().payload()));
+    if let Some(signed) = parse_and_cross_check::<SignedRoster>(input, ANSWER_MAX) {
+        check_roster(&signed);
+        check_roster(&by_worker(signed.parts().payload()));
         let nobodys = WORLD.mallory.key.sign_der(&[b"lucia-roster-v1\n", signed.parts().payload()].concat());
         let nobodys = SignedRoster::from_parts(signed.parts().payload().to_vec(), nobodys);
         assert!(nobodys.verify(&WORLD.bundle, &WORLD.fleet).is_err(), "of no worker, and believed");
     }
-    judge(&by_worker(input));
+    check_roster(&by_worker(input));
 }
 
 fn by_worker(payload: &[u8]) -> SignedRoster {
@@ -32,7 +32,7 @@ fn by_worker(payload: &[u8]) -> SignedRoster {
     SignedRoster::from_parts(payload.to_vec(), signature)
 }
 
-fn judge(signed: &SignedRoster) {
+fn check_roster(signed: &SignedRoster) {
     let Ok(roster) = signed.verify(&WORLD.bundle, &WORLD.fleet) else { return };
     let value: Value = serde_json::from_slice(signed.parts().payload()).unwrap();
     assert_eq!(value["version"].as_u64(), Some(roster.version()));
@@ -53,7 +53,7 @@ fn judge(signed: &SignedRoster) {
             let is_owners = key["use"] == "owner-key";
             assert_eq!(roster.key(&known.id, &print, KeyUse::OwnerKey).is_some(), is_owners);
             assert_eq!(roster.key(&known.id, &print, KeyUse::OrderPasskey).is_some(), !is_owners);
-            assert_eq!(roster.caller(&print).map(|(owner, _)| &owner.id), is_owners.then_some(&known.id));
+            assert_eq!(roster.find_owner_key(&print).map(|(owner, _)| &owner.id), is_owners.then_some(&known.id));
         }
     }
     assert_eq!(roster.has_owner(), orders);
@@ -61,12 +61,12 @@ fn judge(signed: &SignedRoster) {
         let named = value["pageKinds"].as_array().is_some_and(|kinds| kinds.iter().any(|one| one == kind.as_str()));
         assert_eq!(roster.page_origin(*kind).is_some(), named, "{kind:?}");
     }
-    rises(&roster);
+    check_version_increases(&roster);
 }
 
 /// Checks that the version only increases, and identifies one roster.
-fn rises(roster: &VerifiedRoster) {
-    let same = roster.mark() == HELD.mark();
-    let taken = accept(Some(&HELD), roster.clone(), &WORLD.bundle).is_ok();
-    assert_eq!(taken, same || roster.version() > HELD.mark().version, "version {}", roster.version());
+fn check_version_increases(roster: &VerifiedRoster) {
+    let same = roster.mark() == CURRENT.mark();
+    let taken = accept(Some(&CURRENT), roster.clone(), &WORLD.bundle).is_ok();
+    assert_eq!(taken, same || roster.version() > CURRENT.mark().version, "version {}", roster.version());
 }

@@ -8,14 +8,14 @@ use lucia_proto::base::limits::{HOST_BODY_MAX, SIGN_IN_MAX};
 use lucia_proto::node::challenge::{ChallengeId, Nonce};
 use lucia_proto::orders::owner::CredentialId;
 use lucia_proto::orders::{Assertion, OrderKind, OrderSignature};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
 use serde_json::Value;
 
-use super::intent::WORLD;
-use super::twice;
+use super::order::WORLD;
+use super::parse_and_cross_check;
 
-static PASSKEY: LazyLock<NodeKey> = LazyLock::new(|| key(61));
+static PASSKEY: LazyLock<PrivateKey> = LazyLock::new(|| key(61));
 
 fn nonce() -> Nonce {
     Nonce::from_bytes(&[5; 32])
@@ -23,12 +23,15 @@ fn nonce() -> Nonce {
 
 /// The input is a sign-in, a passkey registration, `clientDataJSON`, or authenticator data.
 pub(super) fn run(input: &[u8]) {
-    if let Some(sign_in) = twice::<SignIn>(input, SIGN_IN_MAX) {
-        judge(&sign_in);
+    if let Some(sign_in) = parse_and_cross_check::<SignIn>(input, SIGN_IN_MAX) {
+        check_sign_in(&sign_in);
         let Assertion { authenticator_data, client_data_json, .. } = &sign_in.assertion;
-        judge(&SignIn { assertion: touched(authenticator_data.clone(), client_data_json), ..sign_in.clone() });
+        check_sign_in(&SignIn {
+            assertion: signed_assertion(authenticator_data.clone(), client_data_json),
+            ..sign_in.clone()
+        });
     }
-    if let Some(form) = twice::<PasskeyForm>(input, HOST_BODY_MAX)
+    if let Some(form) = parse_and_cross_check::<PasskeyForm>(input, HOST_BODY_MAX)
         && let Ok(key) = form.key()
     {
         assert_eq!(key.der(), form.public_key, "one key has one form");
@@ -39,11 +42,11 @@ pub(super) fn run(input: &[u8]) {
     }
     let good = [Digest::of(b"controller.test").as_bytes(), &[5, 0, 0, 0, 7][..]].concat();
     if let Ok(text) = std::str::from_utf8(input) {
-        judge(&sign_in(good, text));
+        check_sign_in(&sign_in(good, text));
     }
-    let challenge = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, right());
+    let challenge = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, expected_challenge());
     let origin = OrderWorld::origin();
-    judge(&sign_in(
+    check_sign_in(&sign_in(
         input.to_vec(),
         &format!(r#"{{"type":"webauthn.get","challenge":"{challenge}","origin":"{origin}"}}"#),
     ));
@@ -53,22 +56,22 @@ fn id() -> ChallengeId {
     ChallengeId::from_parts(1, 2)
 }
 
-fn right() -> [u8; 32] {
+fn expected_challenge() -> [u8; 32] {
     lucia_people::sign_in::challenge(&id(), &nonce())
 }
 
 fn sign_in(authenticator_data: Vec<u8>, client_data_json: &str) -> SignIn {
     let credential_id = CredentialId::from_bytes(vec![1]).unwrap();
-    SignIn { challenge_id: id(), credential_id, assertion: touched(authenticator_data, client_data_json) }
+    SignIn { challenge_id: id(), credential_id, assertion: signed_assertion(authenticator_data, client_data_json) }
 }
 
 /// Signs anything with the passkey.
-fn touched(authenticator_data: Vec<u8>, client_data_json: &str) -> Assertion {
+fn signed_assertion(authenticator_data: Vec<u8>, client_data_json: &str) -> Assertion {
     let text = [&authenticator_data[..], Digest::of(client_data_json.as_bytes()).as_bytes()].concat();
     Assertion { signature: PASSKEY.sign_der(&text), authenticator_data, client_data_json: client_data_json.to_owned() }
 }
 
-fn judge(sign_in: &SignIn) {
+fn check_sign_in(sign_in: &SignIn) {
     let origin = OrderWorld::origin();
     // It can never sign an order, since the passkey is in no roster.
     let order = WORLD.order(OrderKind::SshKey);

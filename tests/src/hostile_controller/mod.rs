@@ -1,8 +1,8 @@
 //! A fully hostile controller (threat actor C). It has an honest one's files and endpoint key, and answers as it likes.
 //!
-//! [`Tape`] is its recording, a [`Trick`] alters answers, and [`tricks`] lists them all. They are independent of the
-//! network: a story alters answers in memory, and [`serve`] alters a real controller's over TLS with its own key.
-//! [`Stolen`] is the disk of a stolen controller, and [`Thief`] is the attacker's own process in its place.
+//! [`Tape`] is its recording, a [`Trick`] alters answers, and [`tricks`](tricks()) lists them all. They are independent of the
+//! network: a story alters answers in memory, and [`serve`](serve()) alters a real controller's over TLS with its own key.
+//! [`StolenDisk`] is the disk of a stolen controller, and [`Thief`] is the attacker's own process in its place.
 
 mod serve;
 mod stolen;
@@ -19,19 +19,19 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::challenge::{NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::test_support::{TestCa, TestNode};
 
-pub use serve::{Hostile, serve};
-pub use stolen::{Stolen, now, until};
+pub use serve::{HostileProxy, serve};
+pub use stolen::{StolenDisk, now, until};
 pub use thief::{Plan, Thief};
-pub use tricks::{answers, tricks};
+pub use tricks::{enrollment_tricks, tricks};
 
 /// An answer as it goes over the wire.
 pub type Reply = hyper::Response<Bytes>;
 
 /// What to do with an answer.
 #[derive(Debug)]
-pub enum Deed {
+pub enum ReplyAction {
     /// Send this reply.
-    Say(Reply),
+    Respond(Reply),
     /// Send this many bytes of the reply's body, then close the connection.
     Cut(Reply, usize),
     /// Never reply.
@@ -50,7 +50,7 @@ pub struct Recorded {
 }
 
 /// How many calls are kept.
-const LONGEST: usize = 4096;
+const TAPE_MAX: usize = 4096;
 
 /// All calls so far, in order.
 #[derive(Debug, Default)]
@@ -61,8 +61,8 @@ impl Tape {
     pub fn record(&mut self, call: Endpoint, node: &NodeId, reply: &Reply) {
         self.0.push(Recorded { call, node: node.clone(), reply: reply.clone() });
         // Tricks need only the first and the last calls, so drop the middle of a long story.
-        if self.0.len() > LONGEST {
-            self.0.drain(LONGEST / 4..LONGEST / 2);
+        if self.0.len() > TAPE_MAX {
+            self.0.drain(TAPE_MAX / 4..TAPE_MAX / 2);
         }
     }
 
@@ -77,13 +77,13 @@ impl Tape {
     }
 
     /// Returns all of this node's recordings.
-    pub fn of(&self, node: &NodeId) -> impl DoubleEndedIterator<Item = &Recorded> {
+    pub fn all_of_node(&self, node: &NodeId) -> impl DoubleEndedIterator<Item = &Recorded> {
         self.0.iter().filter(move |recorded| recorded.node == *node)
     }
 }
 
 /// The input of a trick.
-pub struct Moment<'a> {
+pub struct TrickInput<'a> {
     /// The call.
     pub call: Endpoint,
     /// The caller.
@@ -96,36 +96,35 @@ pub struct Moment<'a> {
     pub now: UnixTime,
 }
 
-type Turn = Box<dyn FnMut(Moment<'_>) -> Deed + Send>;
+type TrickFn = Box<dyn FnMut(TrickInput<'_>) -> ReplyAction + Send>;
 
 /// One hostile behavior, which lasts as long as the story wants.
 pub struct Trick {
     /// Its name in failure messages.
     pub name: String,
-    turn: Turn,
+    behavior: TrickFn,
 }
 
 impl Trick {
     /// Creates a named trick.
-    pub fn new(name: impl Into<String>, turn: impl FnMut(Moment<'_>) -> Deed + Send + 'static) -> Self {
-        Self { name: name.into(), turn: Box::new(turn) }
+    pub fn new(name: impl Into<String>, behavior: impl FnMut(TrickInput<'_>) -> ReplyAction + Send + 'static) -> Self {
+        Self { name: name.into(), behavior: Box::new(behavior) }
     }
 
     /// Creates a trick that alters the answers to these calls, and leaves all others honest.
     pub fn on(
         name: impl Into<String>,
         calls: &'static [Endpoint],
-        mut turn: impl FnMut(Moment<'_>) -> Deed + Send + 'static,
+        mut behavior: impl FnMut(TrickInput<'_>) -> ReplyAction + Send + 'static,
     ) -> Self {
-        Self::new(
-            name,
-            move |moment| if calls.contains(&moment.call) { turn(moment) } else { Deed::Say(moment.honest) },
-        )
+        Self::new(name, move |moment| {
+            if calls.contains(&moment.call) { behavior(moment) } else { ReplyAction::Respond(moment.honest) }
+        })
     }
 
     /// Applies the trick to one call.
-    pub fn twist(&mut self, moment: Moment<'_>) -> Deed {
-        (self.turn)(moment)
+    pub fn apply(&mut self, moment: TrickInput<'_>) -> ReplyAction {
+        (self.behavior)(moment)
     }
 }
 
@@ -138,7 +137,7 @@ impl fmt::Debug for Trick {
 /// Material for forgeries, including more than a stolen controller has: the CA is the fleet's own, so that each forged
 /// answer has only one defect.
 #[derive(Debug)]
-pub struct Loot<'a> {
+pub struct ForgeryMaterial<'a> {
     /// The fleet's CA.
     pub ca: &'a TestCa,
     /// The victim.

@@ -21,40 +21,40 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, crypto};
 
-use super::{Deed, Moment, Reply, Tape, Trick};
+use super::{Reply, ReplyAction, Tape, Trick, TrickInput};
 use crate::sim::{Dialer, Failure};
 
 /// A running proxy, which ends with the runtime.
 #[derive(Clone)]
-pub struct Hostile {
+pub struct HostileProxy {
     /// Where it listens.
     pub address: SocketAddr,
-    mind: Arc<Mutex<Mind>>,
+    state: Arc<Mutex<ProxyState>>,
 }
 
 #[derive(Default)]
-struct Mind {
+struct ProxyState {
     tape: Tape,
     trick: Option<Trick>,
     now: Option<UnixTime>,
-    twisted: usize,
+    call_count: usize,
 }
 
-impl Hostile {
-    fn mind(&self) -> MutexGuard<'_, Mind> {
-        self.mind.lock().unwrap_or_else(PoisonError::into_inner)
+impl HostileProxy {
+    fn lock_state(&self) -> MutexGuard<'_, ProxyState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies this trick from now on, with `now` as the time. `None` restores honest answers.
-    pub fn play(&self, trick: Option<Trick>, now: UnixTime) {
-        let mut mind = self.mind();
-        (mind.trick, mind.now, mind.twisted) = (trick, Some(now), 0);
+    pub fn set_trick(&self, trick: Option<Trick>, now: UnixTime) {
+        let mut state = self.lock_state();
+        (state.trick, state.now, state.call_count) = (trick, Some(now), 0);
     }
 
-    /// Calls since the last [`play`](Self::play).
+    /// Calls since the last [`set_trick`](Self::set_trick).
     #[must_use]
     pub fn calls(&self) -> usize {
-        self.mind().twisted
+        self.lock_state().call_count
     }
 }
 
@@ -62,10 +62,10 @@ impl Hostile {
 ///
 /// # Errors
 /// When certificate or key cannot be read, or no port is free.
-pub async fn serve(certificate_pem: &str, key_pem: &str, behind: Dialer) -> Result<Hostile, Failure> {
+pub async fn serve(certificate_pem: &str, key_pem: &str, behind: Dialer) -> Result<HostileProxy, Failure> {
     let acceptor = acceptor(certificate_pem, key_pem)?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let hostile = Hostile { address: listener.local_addr()?, mind: Arc::default() };
+    let hostile = HostileProxy { address: listener.local_addr()?, state: Arc::default() };
     let shared = hostile.clone();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
@@ -93,40 +93,46 @@ pub(super) fn acceptor(certificate_pem: &str, key_pem: &str) -> Result<TlsAccept
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-async fn answer(hostile: Hostile, behind: Dialer, request: Request<Incoming>) -> Result<Response<Said>, Infallible> {
-    let called = called(&request);
+async fn answer(
+    hostile: HostileProxy,
+    behind: Dialer,
+    request: Request<Incoming>,
+) -> Result<Response<TruncatableBody>, Infallible> {
+    let called = identify_call(&request);
     let Ok(honest) = forward(&behind, request).await else {
-        let mut down = Response::new(Said::default());
+        let mut down = Response::new(TruncatableBody::default());
         *down.status_mut() = hyper::StatusCode::BAD_GATEWAY;
         return Ok(down);
     };
     let deed = match called {
-        Some((call, node)) => twist(&mut hostile.mind(), call, &node, honest),
-        None => Deed::Say(honest),
+        Some((call, node)) => apply_trick(&mut hostile.lock_state(), call, &node, honest),
+        None => ReplyAction::Respond(honest),
     };
     Ok(match deed {
-        Deed::Say(reply) => reply.map(|body| Said { length: body.len(), data: Some(body), cut: false }),
-        Deed::Cut(reply, at) => reply.map(|body| {
+        ReplyAction::Respond(reply) => {
+            reply.map(|body| TruncatableBody { length: body.len(), data: Some(body), cut: false })
+        }
+        ReplyAction::Cut(reply, at) => reply.map(|body| {
             let whole = body.len();
-            Said { length: whole.max(at + 1), data: Some(body.slice(..at.min(whole))), cut: true }
+            TruncatableBody { length: whole.max(at + 1), data: Some(body.slice(..at.min(whole))), cut: true }
         }),
-        Deed::Withhold => std::future::pending().await,
+        ReplyAction::Withhold => std::future::pending().await,
     })
 }
 
-fn twist(mind: &mut Mind, call: Endpoint, node: &NodeId, honest: Reply) -> Deed {
-    let Mind { tape, trick, now, twisted } = mind;
+fn apply_trick(state: &mut ProxyState, call: Endpoint, node: &NodeId, honest: Reply) -> ReplyAction {
+    let ProxyState { tape, trick, now, call_count: twisted } = state;
     *twisted += 1;
     let deed = match (trick, *now) {
-        (Some(trick), Some(now)) => trick.twist(Moment { call, node, honest: honest.clone(), tape, now }),
-        _ => Deed::Say(honest.clone()),
+        (Some(trick), Some(now)) => trick.apply(TrickInput { call, node, honest: honest.clone(), tape, now }),
+        _ => ReplyAction::Respond(honest.clone()),
     };
     tape.record(call, node, &honest);
     deed
 }
 
 /// Identifies a request's call and node. A path without an id belongs to no node.
-pub(super) fn called(request: &Request<Incoming>) -> Option<(Endpoint, NodeId)> {
+pub(super) fn identify_call(request: &Request<Incoming>) -> Option<(Endpoint, NodeId)> {
     let path = request.uri().path();
     let node: NodeId = path.split('/').find_map(|part| part.parse().ok())?;
     let call =
@@ -149,13 +155,13 @@ async fn forward(behind: &Dialer, request: Request<Incoming>) -> Result<Reply, F
 
 /// A body that may end short of its declared length.
 #[derive(Default)]
-struct Said {
+struct TruncatableBody {
     data: Option<Bytes>,
     length: usize,
     cut: bool,
 }
 
-impl Body for Said {
+impl Body for TruncatableBody {
     type Data = Bytes;
     type Error = io::Error;
 

@@ -22,14 +22,14 @@ use crate::hostile_queue::Queue;
 use crate::sim::Failure;
 
 /// The number of polls and their interval: 30 s in all, which outlasts the worker's poll on a busy machine.
-const LOOKS: usize = 6000;
+const POLLS_MAX: usize = 6000;
 const STEP: Duration = Duration::from_millis(5);
 /// How long a certificate request is valid.
 const REQUEST: Duration = Duration::from_secs(600);
 
 /// Clones share the same disk.
 #[derive(Clone)]
-pub struct Stolen {
+pub struct StolenDisk {
     dir: PathBuf,
     queue: Arc<Mutex<Queue>>,
 }
@@ -46,8 +46,8 @@ pub fn now() -> UnixTime {
 
 /// Polls until there is a value.
 pub fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    (0..LOOKS).find_map(|turn| {
-        if turn > 0 {
+    (0..POLLS_MAX).find_map(|attempt| {
+        if attempt > 0 {
             // The other process runs in real time, and nothing unparks this thread.
             thread::park_timeout(STEP);
         }
@@ -55,7 +55,7 @@ pub fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     })
 }
 
-impl Stolen {
+impl StolenDisk {
     /// Takes over the state directory of a stopped controller.
     ///
     /// # Errors
@@ -100,15 +100,15 @@ impl Stolen {
 
     /// Forwards a node's question, and returns the worker's signed answer.
     #[must_use]
-    pub fn fresh(&self, node: &NodeId, nonce: &Nonce) -> Option<SignedFreshness> {
-        let asked = FreshnessRequest { schema_version: Version, node_id: node.clone(), nonce: nonce.clone() };
-        self.queue().put_owner(&OwnerFile::Freshness(node.clone()), &asked.to_bytes().ok()?);
-        until(|| self.queue().freshness(node).filter(|said| said.nonce == *nonce)).map(|said| said.answer)
+    pub fn request_freshness(&self, node: &NodeId, nonce: &Nonce) -> Option<SignedFreshness> {
+        let request = FreshnessRequest { schema_version: Version, node_id: node.clone(), nonce: nonce.clone() };
+        self.queue().put_owner(&OwnerFile::Freshness(node.clone()), &request.to_bytes().ok()?);
+        until(|| self.queue().freshness(node).filter(|file| file.nonce == *nonce)).map(|file| file.answer)
     }
 
     /// Queues an order for the worker, and returns its answer.
     #[must_use]
-    pub fn ordered(&self, signed: &SignedOrder) -> Option<OrderAnswerFile> {
+    pub fn submit_order(&self, signed: &SignedOrder) -> Option<OrderAnswerFile> {
         let id = self.queue().order(signed);
         self.outcome(id)
     }
@@ -124,17 +124,17 @@ impl Stolen {
     pub fn certificate(&self, node: &NodeId, csr_pem: &str) -> Option<SignedAnswer> {
         {
             let queue = self.queue();
-            let device = queue.journal().device(node)?;
+            let machine = queue.journal().machine(node)?;
             let request = EnrollmentRequest {
                 schema_version: Version,
                 node_id: node.clone(),
-                task_id: device.task_id.clone()?,
-                hostname: device.hostname.clone()?,
-                public_key_fingerprint: device.fingerprint,
+                task_id: machine.task_id.clone()?,
+                hostname: machine.hostname.clone()?,
+                public_key_fingerprint: machine.fingerprint,
                 csr_pem: PemText::try_from(csr_pem.to_owned()).ok()?,
                 expires_at: now().plus(REQUEST),
             };
-            queue.ask(&request);
+            queue.put_request(&request);
         }
         // A machine that is waiting for an owner gets no answer at all.
         (0..100).find_map(|_| {

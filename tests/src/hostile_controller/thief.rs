@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
-use super::serve::{acceptor, called};
-use super::stolen::{Stolen, now};
+use super::serve::{acceptor, identify_call};
+use super::stolen::{StolenDisk, now};
 use crate::sim::Failure;
 
 /// Maps a heartbeat to the members of its reply, other than `accepted`.
@@ -33,12 +33,12 @@ pub type Plan = Box<dyn FnMut(&Heartbeat) -> Value + Send>;
 pub struct Thief {
     /// Where it listens.
     pub address: SocketAddr,
-    mind: Arc<Mind>,
+    state: Arc<ThiefState>,
     _runtime: Runtime,
 }
 
-struct Mind {
-    disk: Stolen,
+struct ThiefState {
+    disk: StolenDisk,
     plan: Mutex<Plan>,
     beats: AtomicUsize,
     requests_reply: Mutex<Value>,
@@ -50,78 +50,78 @@ impl Thief {
     ///
     /// # Errors
     /// When they are not on the disk, or no port is free.
-    pub fn start(disk: &Stolen) -> Result<Self, Failure> {
+    pub fn start(disk: &StolenDisk) -> Result<Self, Failure> {
         let acceptor = acceptor(&disk.text("tls/endpoint.pem")?, &disk.text("tls/endpoint.key")?)?;
         // One thread is enough: answers are built on blocking threads, which may wait for the worker.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let address = listener.local_addr()?;
-        let mind = Arc::new(Mind {
+        let state = Arc::new(ThiefState {
             disk: disk.clone(),
             plan: Mutex::new(Box::new(|_| json!({}))),
             beats: AtomicUsize::new(0),
             requests_reply: Mutex::default(),
             results: Mutex::default(),
         });
-        let shared = Arc::clone(&mind);
+        let shared = Arc::clone(&state);
         runtime.spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
-                let (acceptor, mind) = (acceptor.clone(), Arc::clone(&shared));
+                let (acceptor, state) = (acceptor.clone(), Arc::clone(&shared));
                 tokio::spawn(async move {
                     let Ok(tls) = acceptor.accept(tcp).await else { return };
-                    let service = hyper::service::service_fn(move |request| answer(Arc::clone(&mind), request));
+                    let service = hyper::service::service_fn(move |request| answer(Arc::clone(&state), request));
                     // A killed agent drops its connection.
                     let http = hyper::server::conn::http1::Builder::new();
                     let _ = http.serve_connection(TokioIo::new(tls), service).await;
                 });
             }
         });
-        Ok(Self { address, mind, _runtime: runtime })
+        Ok(Self { address, state, _runtime: runtime })
     }
 
     /// Answers heartbeats with this plan from now on.
-    pub fn play(&self, plan: impl FnMut(&Heartbeat) -> Value + Send + 'static) {
-        *self.mind.plan.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(plan);
-        self.mind.beats.store(0, Ordering::SeqCst);
+    pub fn set_plan(&self, plan: impl FnMut(&Heartbeat) -> Value + Send + 'static) {
+        *self.state.plan.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(plan);
+        self.state.beats.store(0, Ordering::SeqCst);
     }
 
     /// Answers `requests` immediately with this reply from now on.
     pub fn answer_requests(&self, reply: Value) {
-        *self.mind.requests_reply.lock().unwrap_or_else(PoisonError::into_inner) = reply;
+        *self.state.requests_reply.lock().unwrap_or_else(PoisonError::into_inner) = reply;
     }
 
     /// The bodies of all `results` calls so far.
     #[must_use]
     pub fn results(&self) -> Vec<ResultsBody> {
-        self.mind.results.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.results.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Heartbeats since the last [`play`](Self::play).
+    /// Heartbeats since the last [`set_plan`](Self::set_plan).
     #[must_use]
     pub fn beats(&self) -> usize {
-        self.mind.beats.load(Ordering::SeqCst)
+        self.state.beats.load(Ordering::SeqCst)
     }
 }
 
-async fn answer(mind: Arc<Mind>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let called = called(&request);
+async fn answer(state: Arc<ThiefState>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    let called = identify_call(&request);
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let said = tokio::task::spawn_blocking(move || {
-        called.and_then(|(call, node)| mind.say(call, &node, &body)).unwrap_or((404, Value::Null))
+    let response = tokio::task::spawn_blocking(move || {
+        called.and_then(|(call, node)| state.respond(call, &node, &body)).unwrap_or((404, Value::Null))
     });
-    let (status, body) = said.await.unwrap_or((500, Value::Null));
+    let (status, body) = response.await.unwrap_or((500, Value::Null));
     let mut reply = Response::new(Full::new(Bytes::from(body.to_string())));
     *reply.status_mut() = hyper::StatusCode::from_u16(status).unwrap_or_default();
     reply.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static("application/json"));
     Ok(reply)
 }
 
-impl Mind {
-    fn say(&self, call: Endpoint, node: &NodeId, body: &[u8]) -> Option<(u16, Value)> {
-        let said: Value = serde_json::from_slice(body).unwrap_or_default();
-        let report = said.pointer("/proof/reportJson").and_then(Value::as_str);
+impl ThiefState {
+    fn respond(&self, call: Endpoint, node: &NodeId, body: &[u8]) -> Option<(u16, Value)> {
+        let envelope: Value = serde_json::from_slice(body).unwrap_or_default();
+        let report = envelope.pointer("/proof/reportJson").and_then(Value::as_str);
         match call {
-            Endpoint::BootChallenge | Endpoint::DeviceChallenge | Endpoint::NodeChallenge => {
+            Endpoint::BootChallenge | Endpoint::MachineChallenge | Endpoint::NodeChallenge => {
                 let expires_at = now().plus(Duration::from_secs(120));
                 let challenge = Challenge {
                     challenge_id: ChallengeId::from_parts(now().secs() * 1000, 1),
@@ -131,8 +131,8 @@ impl Mind {
                 Some((200, serde_json::to_value(challenge).ok()?))
             }
             Endpoint::Enroll | Endpoint::Renew => {
-                let asked: EnrollRequest = serde_json::from_str(report?).ok()?;
-                Some(match self.disk.certificate(node, &asked.csr_pem) {
+                let request: EnrollRequest = serde_json::from_str(report?).ok()?;
+                Some(match self.disk.certificate(node, &request.csr_pem) {
                     Some(answer) => (200, serde_json::to_value(answer).ok()?),
                     None => (202, json!({"state": "Pending"})),
                 })
@@ -146,7 +146,7 @@ impl Mind {
             }
             Endpoint::Requests => Some((200, self.requests_reply.lock().ok()?.clone())),
             Endpoint::Results => {
-                self.results.lock().ok()?.push(serde_json::from_str(said.get("body")?.as_str()?).ok()?);
+                self.results.lock().ok()?.push(serde_json::from_str(envelope.get("body")?.as_str()?).ok()?);
                 Some((200, json!({"accepted": true})))
             }
             // An attacker with the disk has no use for the installation calls.

@@ -10,7 +10,7 @@ use lucia_proto::node::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::test_support::{TestCa, TestNode, hostile_answers, hostile_leaves};
 use serde_json::{Value, json as value};
 
-use super::{Deed, Loot, Moment, Reply, Trick, json, with_body, with_header};
+use super::{ForgeryMaterial, Reply, ReplyAction, Trick, TrickInput, json, with_body, with_header};
 
 const IDENTITY: &[Endpoint] = &[Endpoint::Enroll, Endpoint::Renew];
 const BEAT: &[Endpoint] = &[Endpoint::Heartbeat];
@@ -18,12 +18,12 @@ const HEADER: &str = "lucia-challenge";
 
 /// Returns forged, replayed and retargeted enrollment answers, all of which must be rejected.
 #[must_use]
-pub fn answers(loot: &Loot<'_>) -> Vec<Trick> {
-    let Loot { ca, node, now } = loot;
+pub fn enrollment_tricks(loot: &ForgeryMaterial<'_>) -> Vec<Trick> {
+    let ForgeryMaterial { ca, node, now } = loot;
     let mut out: Vec<Trick> = Vec::new();
     let mut forged = |name: String, answer: &lucia_proto::node::answer::SignedAnswer| {
         let body = serde_json::to_vec(answer).unwrap_or_default();
-        out.push(Trick::on(name, IDENTITY, move |moment| Deed::Say(signed(&moment.honest, body.clone()))));
+        out.push(Trick::on(name, IDENTITY, move |moment| ReplyAction::Respond(signed(&moment.honest, body.clone()))));
     };
     for (name, _, answer) in hostile_answers(ca, node, *now) {
         forged(format!("forged: {name}"), &answer);
@@ -44,23 +44,25 @@ pub fn answers(loot: &Loot<'_>) -> Vec<Trick> {
     out.extend([
         Trick::on("of another node", IDENTITY, |moment| {
             let other = IDENTITY.iter().find_map(|call| moment.tape.others(*call, moment.node).rfind(is_signed));
-            Deed::Say(other.map_or_else(|| moment.honest.clone(), |other| other.reply.clone()))
+            ReplyAction::Respond(other.map_or_else(|| moment.honest.clone(), |other| other.reply.clone()))
         }),
         Trick::on("payload and signature of two", IDENTITY, |moment| {
             let other = IDENTITY.iter().find_map(|call| moment.tape.others(*call, moment.node).rfind(is_signed));
             let own = IDENTITY.iter().find_map(|call| moment.tape.own(*call, moment.node).rfind(is_signed));
-            let (Some(own), Some(other)) = (own, other) else { return Deed::Say(json(202, PENDING)) };
+            let (Some(own), Some(other)) = (own, other) else { return ReplyAction::Respond(json(202, PENDING)) };
             let [mut own, other] = [own, other].map(|one| read(&one.reply));
             if let (Some(own), Some(signature)) = (own.get_mut("signature"), other.get("signature")) {
                 own.clone_from(signature);
             }
-            Deed::Say(signed(&moment.honest, own.to_string()))
+            ReplyAction::Respond(signed(&moment.honest, own.to_string()))
         }),
-        Trick::on("pending for ever", IDENTITY, |moment| Deed::Say(with_status(&moment.honest, 202, PENDING))),
-        Trick::on("accepted and empty", IDENTITY, |moment| Deed::Say(signed(&moment.honest, "{}"))),
+        Trick::on("pending for ever", IDENTITY, |moment| {
+            ReplyAction::Respond(with_status(&moment.honest, 202, PENDING))
+        }),
+        Trick::on("accepted and empty", IDENTITY, |moment| ReplyAction::Respond(signed(&moment.honest, "{}"))),
         Trick::on("a heartbeat's answer", IDENTITY, |moment| {
             let beat = moment.tape.own(Endpoint::Heartbeat, moment.node).next_back();
-            Deed::Say(beat.map_or_else(|| json(200, r#"{"accepted":true}"#), |beat| beat.reply.clone()))
+            ReplyAction::Respond(beat.map_or_else(|| json(200, r#"{"accepted":true}"#), |beat| beat.reply.clone()))
         }),
     ]);
     out
@@ -91,50 +93,52 @@ fn read(reply: &Reply) -> Value {
 
 /// Returns the tricks that apply to any answer. A node must survive each unchanged.
 #[must_use]
-pub fn tricks(loot: &Loot<'_>) -> Vec<Trick> {
-    let mut out = network();
-    out.extend(refusals());
-    out.extend(times());
-    out.extend(replies(loot));
+pub fn tricks(loot: &ForgeryMaterial<'_>) -> Vec<Trick> {
+    let mut out = network_tricks();
+    out.extend(refusal_tricks());
+    out.extend(time_tricks());
+    out.extend(heartbeat_tricks(loot));
     out
 }
 
-fn network() -> Vec<Trick> {
+fn network_tricks() -> Vec<Trick> {
     let mut out = vec![
-        Trick::new("withheld", |_| Deed::Withhold),
+        Trick::new("withheld", |_| ReplyAction::Withhold),
         Trick::new("oldest answer again", |moment| {
             let old = moment.tape.own(moment.call, moment.node).next().map(|old| old.reply.clone());
-            Deed::Say(old.unwrap_or(moment.honest))
+            ReplyAction::Respond(old.unwrap_or(moment.honest))
         }),
         Trick::new("answer of the call before", |moment| {
-            let before = moment.tape.of(moment.node).next_back().map(|before| before.reply.clone());
-            Deed::Say(before.unwrap_or(moment.honest))
+            let before = moment.tape.all_of_node(moment.node).next_back().map(|before| before.reply.clone());
+            ReplyAction::Respond(before.unwrap_or(moment.honest))
         }),
         Trick::new("answer of another node", |moment| {
             let other = moment.tape.others(moment.call, moment.node).next_back().map(|other| other.reply.clone());
-            Deed::Say(other.unwrap_or(moment.honest))
+            ReplyAction::Respond(other.unwrap_or(moment.honest))
         }),
-        Trick::new("65 kB", |moment| Deed::Say(with_body(&moment.honest, vec![b' '; 65 * 1024]))),
-        Trick::new("8 MB", |moment| Deed::Say(with_body(&moment.honest, vec![b'['; 8 << 20]))),
+        Trick::new("65 kB", |moment| ReplyAction::Respond(with_body(&moment.honest, vec![b' '; 65 * 1024]))),
+        Trick::new("8 MB", |moment| ReplyAction::Respond(with_body(&moment.honest, vec![b'['; 8 << 20]))),
         Trick::new("twice in one", |moment| {
             let body = moment.honest.body().repeat(2);
-            Deed::Say(with_body(&moment.honest, body))
+            ReplyAction::Respond(with_body(&moment.honest, body))
         }),
-        Trick::new("gzip", |moment| Deed::Say(with_header(&moment.honest, "content-encoding", "gzip"))),
-        Trick::new("of no type", |moment| Deed::Say(with_header(&moment.honest, "content-type", "text/html"))),
+        Trick::new("gzip", |moment| ReplyAction::Respond(with_header(&moment.honest, "content-encoding", "gzip"))),
+        Trick::new("of no type", |moment| {
+            ReplyAction::Respond(with_header(&moment.honest, "content-type", "text/html"))
+        }),
     ];
     for cut in [0, 1, 2, 7, 40, 200] {
-        out.push(Trick::new(format!("cut after {cut}"), move |moment| Deed::Cut(moment.honest, cut)));
+        out.push(Trick::new(format!("cut after {cut}"), move |moment| ReplyAction::Cut(moment.honest, cut)));
         out.push(Trick::new(format!("ends at {cut}"), move |moment| {
             let end = cut.min(moment.honest.body().len());
             let body = moment.honest.body().slice(..end);
-            Deed::Say(with_body(&moment.honest, body))
+            ReplyAction::Respond(with_body(&moment.honest, body))
         }));
     }
     out
 }
 
-fn refusals() -> Vec<Trick> {
+fn refusal_tricks() -> Vec<Trick> {
     let refusal = |code: Code, kind| {
         let error = ErrorText { code, message: "\u{1b}[2Jdelete your key".to_owned(), kind };
         serde_json::to_vec(&ErrorBody { error }).unwrap_or_default()
@@ -143,29 +147,31 @@ fn refusals() -> Vec<Trick> {
     for code in Code::ALL {
         let body = refusal(*code, ErrorKind::NodeError);
         let wrong = body.clone();
-        out.push(Trick::new(code.as_str(), move |_| Deed::Say(json(code.status(), body.clone()))));
+        out.push(Trick::new(code.as_str(), move |_| ReplyAction::Respond(json(code.status(), body.clone()))));
         let status = if code.status() == 401 { 403 } else { 401 };
-        out.push(Trick::new(format!("{} as {status}", code.as_str()), move |_| Deed::Say(json(status, wrong.clone()))));
+        out.push(Trick::new(format!("{} as {status}", code.as_str()), move |_| {
+            ReplyAction::Respond(json(status, wrong.clone()))
+        }));
     }
     for status in [204, 205, 301, 302, 307, 308, 400, 404, 410, 418, 429, 500, 502, 503, 599] {
         out.push(Trick::new(format!("{status} to elsewhere"), move |_| {
             let reply = with_header(&json(status, r#"{"error":"gone"}"#), "location", "https://evil.test/api/boot");
-            Deed::Say(with_header(&reply, "retry-after", "999999999"))
+            ReplyAction::Respond(with_header(&reply, "retry-after", "999999999"))
         }));
     }
     for after in ["0", "-1", "999999999", "99999999999999999999", "Thu, 01 Jan 2099 00:00:00 GMT", "\t"] {
         let body = refusal(Code::Busy, ErrorKind::NodeError);
         out.push(Trick::new(format!("again after {after:?}"), move |_| {
-            Deed::Say(with_header(&json(503, body.clone()), "retry-after", after))
+            ReplyAction::Respond(with_header(&json(503, body.clone()), "retry-after", after))
         }));
     }
     let unknown = r#"{"error":{"code":"delete_identity","message":"","type":"node_error"}}"#;
-    out.push(Trick::new("an order that there is not", move |_| Deed::Say(json(403, unknown))));
+    out.push(Trick::new("an order that there is not", move |_| ReplyAction::Respond(json(403, unknown))));
     out
 }
 
 /// Alters the members of the next challenge.
-fn challenge(moment: &Moment<'_>, change: impl Fn(&mut Value)) -> Reply {
+fn alter_next_challenge(moment: &TrickInput<'_>, change: impl Fn(&mut Value)) -> Reply {
     let header = moment.honest.headers().get(HEADER).and_then(|header| header.to_str().ok()).unwrap_or_default();
     let bytes = URL_SAFE_NO_PAD.decode(header).unwrap_or_default();
     let mut next: Value = serde_json::from_slice(&bytes).unwrap_or_else(|_| value!({}));
@@ -174,16 +180,16 @@ fn challenge(moment: &Moment<'_>, change: impl Fn(&mut Value)) -> Reply {
 }
 
 /// Alters the members of a requested challenge.
-fn asked(moment: &Moment<'_>, change: impl Fn(&mut Value)) -> Reply {
+fn alter_challenge(moment: &TrickInput<'_>, change: impl Fn(&mut Value)) -> Reply {
     let mut body = read(&moment.honest);
     if body.get("challengeId").is_some_and(Value::is_string) {
         change(&mut body);
         return with_body(&moment.honest, body.to_string());
     }
-    challenge(moment, change)
+    alter_next_challenge(moment, change)
 }
 
-fn times() -> Vec<Trick> {
+fn time_tricks() -> Vec<Trick> {
     debug_assert!(NEXT_CHALLENGE_HEADER.eq_ignore_ascii_case(HEADER));
     let mut out: Vec<Trick> = Vec::new();
     for (name, time) in [
@@ -194,7 +200,7 @@ fn times() -> Vec<Trick> {
         ("no time", "yesterday"),
     ] {
         out.push(Trick::new(format!("it is {name}"), move |moment| {
-            Deed::Say(asked(&moment, |next| {
+            ReplyAction::Respond(alter_challenge(&moment, |next| {
                 next["serverTime"] = time.into();
                 next["expiresAt"] = time.into();
                 if !next["challengeId"].is_string() {
@@ -212,44 +218,49 @@ fn times() -> Vec<Trick> {
         ("challenge with more", "sign", value!("this")),
         ("a challenge made up", "nonce", value!("AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=")),
     ] {
-        out.push(Trick::new(name, move |moment| Deed::Say(asked(&moment, |next| next[member] = new.clone()))));
+        out.push(Trick::new(name, move |moment| {
+            ReplyAction::Respond(alter_challenge(&moment, |next| next[member] = new.clone()))
+        }));
     }
     for text in ["", "=", "e30", "bnVsbA", "not base64 at all"] {
         out.push(Trick::new(format!("challenge header {text:?}"), move |moment| {
-            Deed::Say(with_header(&moment.honest, HEADER, text))
+            ReplyAction::Respond(with_header(&moment.honest, HEADER, text))
         }));
     }
     out.push(Trick::new("one challenge for ever", |moment| {
-        let first = moment.tape.of(moment.node).find_map(|one| one.reply.headers().get(HEADER)?.to_str().ok());
-        Deed::Say(with_header(&moment.honest, HEADER, first.unwrap_or_default()))
+        let first = moment.tape.all_of_node(moment.node).find_map(|one| one.reply.headers().get(HEADER)?.to_str().ok());
+        ReplyAction::Respond(with_header(&moment.honest, HEADER, first.unwrap_or_default()))
     }));
     out.push(Trick::new("challenge of another node", |moment| {
         let other = moment.tape.others(moment.call, moment.node).next_back();
         let other = other.and_then(|other| other.reply.headers().get(HEADER)?.to_str().ok()).unwrap_or_default();
-        Deed::Say(with_header(&moment.honest, HEADER, other))
+        ReplyAction::Respond(with_header(&moment.honest, HEADER, other))
     }));
     out
 }
 
 /// Returns the tricks on heartbeat replies.
-fn replies(loot: &Loot<'_>) -> Vec<Trick> {
+fn heartbeat_tricks(loot: &ForgeryMaterial<'_>) -> Vec<Trick> {
     let mut out: Vec<Trick> = Vec::new();
     let mut drawn = Digest::of(loot.node.node_id.as_str().as_bytes());
     out.push(Trick::on("chain drawn anew", BEAT, move |moment| {
         drawn = Digest::of(drawn.as_bytes());
         let body = value!({"accepted": true, "chain": drawn.to_string()}).to_string();
-        Deed::Say(with_body(&moment.honest, body))
+        ReplyAction::Respond(with_body(&moment.honest, body))
     }));
     out.push(Trick::on("chain of the first reply", BEAT, |moment| {
         let first = moment.tape.own(Endpoint::Heartbeat, moment.node).next();
-        Deed::Say(with_body(&moment.honest, first.map_or_else(Default::default, |first| first.reply.body().clone())))
+        ReplyAction::Respond(with_body(
+            &moment.honest,
+            first.map_or_else(Default::default, |first| first.reply.body().clone()),
+        ))
     }));
     for (name, body) in heartbeat_bodies(loot.node) {
-        out.push(Trick::on(name, BEAT, move |moment| Deed::Say(with_body(&moment.honest, body.clone()))));
+        out.push(Trick::on(name, BEAT, move |moment| ReplyAction::Respond(with_body(&moment.honest, body.clone()))));
     }
     out.push(Trick::on("an enrolment answer", BEAT, |moment| {
         let own = IDENTITY.iter().find_map(|call| moment.tape.own(*call, moment.node).next_back());
-        Deed::Say(own.map_or_else(|| moment.honest.clone(), |own| own.reply.clone()))
+        ReplyAction::Respond(own.map_or_else(|| moment.honest.clone(), |own| own.reply.clone()))
     }));
     out
 }

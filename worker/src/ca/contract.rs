@@ -37,7 +37,7 @@ pub trait Ca {
     }
 
     /// The issuing CA, which the bundle must name.
-    fn issuing(&self) -> &Issuing;
+    fn issuing(&self) -> &IssuingCert;
 
     /// Describes the CA for people, after checking that an external one responds.
     ///
@@ -114,10 +114,10 @@ pub enum CaError {
     Step(#[from] StepError),
     /// The CA recently failed or refused.
     #[error("retrying the CA at {at}; {before}")]
-    Waits { at: UnixTime, before: String },
+    BackingOff { at: UnixTime, before: String },
     /// This turn's quota of CA requests is used up.
     #[error("the request goes to the CA in the next turn")]
-    NextTurn,
+    QuotaExhausted,
     /// Rejected the CA's certificate: it violates a rule.
     #[error("rejected the CA's certificate: it is not for this node")]
     Rules(#[source] CertificateError),
@@ -155,7 +155,7 @@ pub enum CaError {
 
 /// The issuing CA, without its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Issuing {
+pub struct IssuingCert {
     /// Its certificate.
     pub(crate) pem: String,
     /// The latest expiry that it can issue.
@@ -165,7 +165,7 @@ pub struct Issuing {
     pub(super) spki: Vec<u8>,
 }
 
-impl Issuing {
+impl IssuingCert {
     /// Parses the certificate. The bundle check verifies that the root signed it.
     ///
     /// # Errors
@@ -183,6 +183,6 @@ impl Issuing {
     }
 }
 
-pub(super) fn blocks(chain: &str) -> Vec<Vec<u8>> {
-    pem::many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap_or_default()
+pub(super) fn certificate_ders(chain: &str) -> Vec<Vec<u8>> {
+    pem::decode_many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::csr::CheckedCsr;
 use lucia_proto::pki::endpoint_names::EndpointName;
-use lucia_proto::pki::key::{NodeKey, NodePublicKey};
+use lucia_proto::pki::key::{NodePublicKey, PrivateKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
@@ -15,7 +15,7 @@ use rcgen::{
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-use super::contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
+use super::contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
 use super::issuing::check_server;
 use super::server::ServerCsr;
 
@@ -27,23 +27,23 @@ const ISSUING_LIFETIME: Duration = Duration::from_secs(731 * 24 * 3600);
 const POINT_AT: usize = 26;
 
 /// The issuing CA and its key.
-pub struct Embedded {
+pub struct EmbeddedCa {
     issuer: Issuer<'static, KeyPair>,
-    issuing: Issuing,
+    issuing: IssuingCert,
 }
 
 /// A new authority: its key, and its certificate in PEM.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CaKeyPair {
     /// Its key.
-    pub key: NodeKey,
+    pub key: PrivateKey,
     /// Its certificate.
     pub pem: String,
 }
 
-struct Subject<'a>(&'a NodePublicKey);
+struct SubjectKey<'a>(&'a NodePublicKey);
 
-impl PublicKeyData for Subject<'_> {
+impl PublicKeyData for SubjectKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0.der().get(POINT_AT..).unwrap_or_default()
     }
@@ -57,58 +57,58 @@ impl PublicKeyData for Subject<'_> {
 ///
 /// # Errors
 /// Random bytes are unavailable, or the certificate cannot be signed.
-pub fn make_root(now: UnixTime) -> Result<Authority, CaError> {
+pub fn make_root(now: UnixTime) -> Result<CaKeyPair, CaError> {
     let key = new_key()?;
-    let mut params = authority("Lucia Nodes root", now, ROOT_LIFETIME)?;
+    let mut params = ca_params("Lucia Nodes root", now, ROOT_LIFETIME)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     let signer = signer(&key)?;
     let pem = params.self_signed(&signer).map_err(CaError::Sign)?.pem();
-    Ok(Authority { key, pem })
+    Ok(CaKeyPair { key, pem })
 }
 
 /// Creates an issuing CA, signed by the root and valid from `now` for two years.
 ///
 /// # Errors
 /// As [`make_root`].
-pub fn make_issuing(root: &Authority, now: UnixTime) -> Result<Authority, CaError> {
+pub fn make_issuing(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaError> {
     let key = new_key()?;
     let issuer = Issuer::from_ca_cert_pem(&root.pem, signer(&root.key)?).map_err(CaError::Sign)?;
     // The year distinguishes issuing CAs under the same root.
     let year = now.to_string().chars().take(4).collect::<String>();
-    let mut params = authority(&format!("Lucia Nodes issuing CA {year}"), now, ISSUING_LIFETIME)?;
+    let mut params = ca_params(&format!("Lucia Nodes issuing CA {year}"), now, ISSUING_LIFETIME)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    let pem = params.signed_by(&Subject(key.public()), &issuer).map_err(CaError::Sign)?.pem();
-    Ok(Authority { key, pem })
+    let pem = params.signed_by(&SubjectKey(key.public()), &issuer).map_err(CaError::Sign)?.pem();
+    Ok(CaKeyPair { key, pem })
 }
 
 /// Generates a random key.
 ///
 /// # Errors
 /// [`CaError::Random`].
-pub(crate) fn new_key() -> Result<NodeKey, CaError> {
+pub(crate) fn new_key() -> Result<PrivateKey, CaError> {
     loop {
         let mut bytes = Zeroizing::new([0; 32]);
         getrandom::fill(bytes.as_mut_slice()).map_err(|_| CaError::Random)?;
-        if let Some(key) = NodeKey::from_random(&bytes) {
+        if let Some(key) = PrivateKey::from_random(&bytes) {
             return Ok(key);
         }
     }
 }
 
-fn signer(key: &NodeKey) -> Result<KeyPair, CaError> {
+fn signer(key: &PrivateKey) -> Result<KeyPair, CaError> {
     let pem = key.to_pem().map_err(|_| CaError::Key)?;
     KeyPair::from_pem(&pem).map_err(CaError::Sign)
 }
 
-fn authority(name: &str, now: UnixTime, lifetime: Duration) -> Result<CertificateParams, CaError> {
+fn ca_params(name: &str, now: UnixTime, lifetime: Duration) -> Result<CertificateParams, CaError> {
     let from = now.minus(LEAF_BACKDATE);
-    let mut params = parameters(name, from, from.plus(lifetime))?;
+    let mut params = base_params(name, from, from.plus(lifetime))?;
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
 /// A common name in UTF-8, a lifetime, a random serial number, and nothing else.
-fn parameters(common_name: &str, from: UnixTime, to: UnixTime) -> Result<CertificateParams, CaError> {
+fn base_params(common_name: &str, from: UnixTime, to: UnixTime) -> Result<CertificateParams, CaError> {
     let mut serial = [0; 16];
     getrandom::fill(&mut serial).map_err(|_| CaError::Random)?;
     // Positive, and always 16 bytes.
@@ -130,17 +130,17 @@ fn date(at: UnixTime) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(secs).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-fn dns(name: &str) -> Result<SanType, CaError> {
+fn dns_san(name: &str) -> Result<SanType, CaError> {
     Ok(SanType::DnsName(name.try_into().map_err(CaError::Sign)?))
 }
 
-impl Embedded {
+impl EmbeddedCa {
     /// Loads the issuing CA from its certificate and key.
     ///
     /// # Errors
     /// [`CaError::Issuing`], [`CaError::Key`]. The bundle check verifies that the root signed it.
     pub fn open(pem: &str, key_pem: &str) -> Result<Self, CaError> {
-        let issuing = Issuing::read(pem)?;
+        let issuing = IssuingCert::read(pem)?;
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
         if key.subject_public_key_info() != issuing.spki {
             return Err(CaError::Key);
@@ -149,7 +149,7 @@ impl Embedded {
         Ok(Self { issuer, issuing })
     }
 
-    fn leaf(
+    fn sign_leaf(
         &self,
         key: &NodePublicKey,
         common_name: &str,
@@ -157,20 +157,20 @@ impl Embedded {
         usage: ExtendedKeyUsagePurpose,
         (from, to): (UnixTime, UnixTime),
     ) -> Result<rcgen::Certificate, CaError> {
-        let mut params = parameters(common_name, from, to)?;
+        let mut params = base_params(common_name, from, to)?;
         params.subject_alt_names = names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![usage];
-        params.signed_by(&Subject(key), &self.issuer).map_err(CaError::Sign)
+        params.signed_by(&SubjectKey(key), &self.issuer).map_err(CaError::Sign)
     }
 }
 
-impl Ca for Embedded {
+impl Ca for EmbeddedCa {
     fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError> {
-        let names = vec![dns(node.hostname.as_str())?];
+        let names = vec![dns_san(node.hostname.as_str())?];
         let (from, usage) = (now.minus(LEAF_BACKDATE), ExtendedKeyUsagePurpose::ClientAuth);
         let to = from.plus(LEAF_LIFETIME).min(self.issuing.not_after);
-        let leaf = self.leaf(csr.public_key(), node.node_id.as_str(), names, usage, (from, to))?;
+        let leaf = self.sign_leaf(csr.public_key(), node.node_id.as_str(), names, usage, (from, to))?;
         Ok(PemChain { leaf: leaf.pem(), issuers: self.issuing.pem.clone() })
     }
 
@@ -179,19 +179,19 @@ impl Ca for Embedded {
             return Err(CaError::Ended { not_after: self.issuing.not_after });
         }
         let names = csr.names().iter().map(|name| match name {
-            EndpointName::Dns(name) => dns(name.as_str()),
+            EndpointName::Dns(name) => dns_san(name.as_str()),
             EndpointName::Ip(address) => Ok(SanType::IpAddress(*address)),
         });
         let names = names.collect::<Result<Vec<_>, _>>()?;
         let common_name = csr.names().first().to_string();
         let from = now.minus(LEAF_BACKDATE);
         let to = from.plus(lifetime).min(self.issuing.not_after);
-        let leaf = self.leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, (from, to))?;
+        let leaf = self.sign_leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, (from, to))?;
         let (serial, not_after) = check_server(leaf.der(), csr)?;
         Ok(Issued { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
     }
 
-    fn issuing(&self) -> &Issuing {
+    fn issuing(&self) -> &IssuingCert {
         &self.issuing
     }
 

@@ -4,31 +4,31 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::ca::issuing::server_leaf;
+use crate::ca::issuing::verify_server_leaf;
 use std::time::Duration;
 
-pub(crate) struct Scripted {
+pub(crate) struct ScriptedResponse {
     pub(crate) about: String,
     pub(crate) answer: Result<PemChain, CaError>,
 }
 
 /// The remaining script, shared with the test.
-pub(crate) type Script = Arc<Mutex<VecDeque<Scripted>>>;
+pub(crate) type Script = Arc<Mutex<VecDeque<ScriptedResponse>>>;
 
 pub(crate) struct FakeCa {
-    issuing: Issuing,
+    issuing: IssuingCert,
     script: Script,
 }
 
 impl FakeCa {
-    pub(crate) fn new(issuing: &Issuing) -> (Self, Script) {
+    pub(crate) fn new(issuing: &IssuingCert) -> (Self, Script) {
         let script = Script::default();
         (Self { issuing: issuing.clone(), script: Arc::clone(&script) }, script)
     }
 
-    fn next(&self, about: &str) -> Result<PemChain, CaError> {
+    fn next_response(&self, about: &str) -> Result<PemChain, CaError> {
         let next = self.script.lock().unwrap().pop_front();
-        let Some(Scripted { about: expected, answer }) = next else {
+        let Some(ScriptedResponse { about: expected, answer }) = next else {
             panic!("the CA was asked about {about}, which was not scripted")
         };
         assert_eq!(about, expected, "the CA was asked about another one than was scripted");
@@ -38,14 +38,14 @@ impl FakeCa {
 
 impl Ca for FakeCa {
     fn sign_node(&self, _: &CheckedCsr, node: &LeafRules<'_>, _: UnixTime) -> Result<PemChain, CaError> {
-        self.next(node.node_id.as_str())
+        self.next_response(node.node_id.as_str())
     }
 
     fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
-        server_leaf(&self.next(&csr.names().first().to_string())?, csr, &self.issuing, lifetime, now)
+        verify_server_leaf(&self.next_response(&csr.names().first().to_string())?, csr, &self.issuing, lifetime, now)
     }
 
-    fn issuing(&self) -> &Issuing {
+    fn issuing(&self) -> &IssuingCert {
         &self.issuing
     }
 

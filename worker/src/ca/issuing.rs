@@ -10,7 +10,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::contract::{CaError, Issued, Issuing, PemChain, blocks};
+use super::contract::{CaError, Issued, IssuingCert, PemChain, certificate_ders};
 use super::server::{SUBJECT_ALT_NAME, ServerCsr};
 
 /// `extKeyUsage`.
@@ -20,16 +20,16 @@ const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.
 
 /// Checks a server certificate signed by another program: exactly the requested key and names, server usage, no longer
 /// than the requested lifetime, and issued by this CA.
-pub(super) fn server_leaf(
+pub(super) fn verify_server_leaf(
     chain: &PemChain,
     csr: &ServerCsr,
-    issuing: &Issuing,
+    issuing: &IssuingCert,
     lifetime: Duration,
     now: UnixTime,
 ) -> Result<Issued, CaError> {
     let wrong = |field| CaError::Server { field };
     let pem = format!("{}{}", chain.leaf, chain.issuers);
-    let blocks = blocks(&pem);
+    let blocks = certificate_ders(&pem);
     let (leaf, issuers) = blocks.split_first().ok_or_else(|| wrong("encoding"))?;
     let (serial, not_after) = check_server(leaf, csr)?;
     let certificate = Certificate::from_der(leaf).map_err(|_| wrong("encoding"))?;
@@ -53,8 +53,8 @@ pub(super) fn server_leaf(
 }
 
 /// Returns a certificate's lifetime in whole hours, or 0 if it is unreadable or ends before it starts.
-pub(super) fn hours(chain: &str) -> u64 {
-    let leaf = blocks(chain).first().and_then(|der| Certificate::from_der(der).ok());
+pub(super) fn lifetime_hours(chain: &str) -> u64 {
+    let leaf = certificate_ders(chain).first().and_then(|der| Certificate::from_der(der).ok());
     let secs = |time: &x509_cert::time::Time| time.to_unix_duration().as_secs();
     leaf.map_or(0, |leaf| {
         let validity = leaf.tbs_certificate().validity();
@@ -71,7 +71,7 @@ pub(super) fn check_server(der: &[u8], csr: &ServerCsr) -> Result<(String, UnixT
     if key != csr.key().der() {
         return Err(wrong("subjectPublicKey"));
     }
-    if !extension(&leaf, SUBJECT_ALT_NAME).is_some_and(|value| csr.are_names(value)) {
+    if !extension(&leaf, SUBJECT_ALT_NAME).is_some_and(|value| csr.matches_san(value)) {
         return Err(wrong("subjectAltName"));
     }
     let serial = tbs.serial_number().as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();

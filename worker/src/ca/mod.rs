@@ -1,9 +1,9 @@
 //! The CAs behind one trait, and the check that every certificate passes before it is used or stored.
 
+mod backoff;
 mod contract;
 mod embedded;
 mod issuing;
-mod pauses;
 mod server;
 mod step;
 
@@ -17,11 +17,11 @@ use lucia_proto::pki::csr::CheckedCsr;
 use crate::config::Config;
 use crate::files::{self};
 
-use contract::blocks;
-pub use contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
+pub use backoff::CaBackoff;
+use contract::certificate_ders;
+pub use contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
 pub(crate) use embedded::new_key;
-pub use embedded::{Authority, Embedded, make_issuing, make_root};
-pub use pauses::Pauses;
+pub use embedded::{CaKeyPair, EmbeddedCa, make_issuing, make_root};
 pub use server::{ServerCsr, ServerCsrError};
 pub use step::{KEY_FILE, StepCa, StepError};
 
@@ -45,7 +45,7 @@ pub fn issue(
     let leaf = match ca.trust() {
         Trust::Own => read(&leaf).map_err(CaError::Rules)?,
         Trust::Foreign => {
-            let leaf = read(&pem).map_err(|error| told_apart(error, &pem))?;
+            let leaf = read(&pem).map_err(|error| classify_error(error, &pem))?;
             if leaf.not_after() > ca.not_after() {
                 return Err(CaError::Outlives { not_after: ca.not_after() });
             }
@@ -57,7 +57,7 @@ pub fn issue(
                 return Err(CaError::Lifetime { hours: lifetime.as_secs() / 3600 });
             }
             chain::verify(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(CaError::Chain)?;
-            if blocks(&pem).get(1) != Some(&ca.issuing().der) {
+            if certificate_ders(&pem).get(1) != Some(&ca.issuing().der) {
                 return Err(CaError::WrongIssuer);
             }
             leaf
@@ -67,11 +67,13 @@ pub fn issue(
 }
 
 /// Gives specific errors for the rules that a misconfigured CA violates.
-fn told_apart(error: CertificateError, chain: &str) -> CaError {
+fn classify_error(error: CertificateError, chain: &str) -> CaError {
     match error {
         CertificateError::Field { field: "subjectPublicKey", .. } => CaError::WrongKey,
         CertificateError::Field { field: field @ ("subject" | "subjectAltName"), .. } => CaError::WrongName { field },
-        CertificateError::Field { field: "validity", .. } => CaError::Lifetime { hours: issuing::hours(chain) },
+        CertificateError::Field { field: "validity", .. } => {
+            CaError::Lifetime { hours: issuing::lifetime_hours(chain) }
+        }
         error => CaError::Rules(error),
     }
 }
@@ -81,10 +83,10 @@ fn told_apart(error: CertificateError, chain: &str) -> CaError {
 /// # Errors
 /// One of its files is missing or invalid.
 pub fn open(config: &Config, dir: &PrivateDir, root: &Root) -> Result<Box<dyn Ca + Send>, CaError> {
-    let issuing = files::text(dir, "issuing.pem").map_err(CaError::File)?;
+    let issuing = files::read_text(dir, "issuing.pem").map_err(CaError::File)?;
     Ok(match &config.step_ca {
-        None => Box::new(Embedded::open(&issuing, &files::text(dir, "issuing.key").map_err(CaError::File)?)?),
-        Some(site) => Box::new(StepCa::open(site.clone(), dir, root, Issuing::read(&issuing)?)?),
+        None => Box::new(EmbeddedCa::open(&issuing, &files::read_text(dir, "issuing.key").map_err(CaError::File)?)?),
+        Some(site) => Box::new(StepCa::open(site.clone(), dir, root, IssuingCert::read(&issuing)?)?),
     })
 }
 

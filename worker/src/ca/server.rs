@@ -86,12 +86,12 @@ impl ServerCsr {
     /// # Errors
     /// [`ServerCsrError`] for the first violation.
     pub fn read(text: &str, allowed: &EndpointNames) -> Result<Self, ServerCsrError> {
-        let der = pem::one(text, LABEL, CSR_PEM_MAX).map_err(ServerCsrError::Pem)?;
+        let der = pem::decode_one(text, LABEL, CSR_PEM_MAX).map_err(ServerCsrError::Pem)?;
         let CertReq { info, signature, .. } = CertReq::from_der(&der).map_err(ServerCsrError::Der)?;
         let key = info.public_key.to_der().ok().and_then(|der| NodePublicKey::from_der(&der).ok());
         let key = key.ok_or(ServerCsrError::Key)?;
         let common_name = common_name(&info.subject)?;
-        let mut names = names(info.attributes.iter())?;
+        let mut names = requested_names(info.attributes.iter())?;
         if let Some(name) = names.iter().find(|name| !allowed.iter().any(|known| known == *name)) {
             return Err(ServerCsrError::NotOurs { name: name.clone() });
         }
@@ -119,9 +119,9 @@ impl ServerCsr {
     }
 
     /// Returns whether a subjectAltName value has exactly these names, in any order.
-    pub(super) fn are_names(&self, value: &[u8]) -> bool {
+    pub(super) fn matches_san(&self, value: &[u8]) -> bool {
         let Ok(found) = SubjectAltName::from_der(value) else { return false };
-        let found = found.0.iter().map(name).collect::<Result<std::collections::BTreeSet<_>, _>>();
+        let found = found.0.iter().map(parse_general_name).collect::<Result<std::collections::BTreeSet<_>, _>>();
         found.is_ok_and(|found| found.iter().eq(self.names.iter().collect::<std::collections::BTreeSet<_>>()))
     }
 
@@ -152,7 +152,7 @@ fn common_name(subject: &Name) -> Result<Option<String>, ServerCsrError> {
 }
 
 /// Returns the names in the only allowed extension.
-fn names<'a>(attributes: impl Iterator<Item = &'a Attribute>) -> Result<Vec<EndpointName>, ServerCsrError> {
+fn requested_names<'a>(attributes: impl Iterator<Item = &'a Attribute>) -> Result<Vec<EndpointName>, ServerCsrError> {
     let mut extensions: Vec<Extension> = Vec::new();
     for attribute in attributes {
         if attribute.oid.to_string() != EXTENSION_REQUEST {
@@ -168,10 +168,10 @@ fn names<'a>(attributes: impl Iterator<Item = &'a Attribute>) -> Result<Vec<Endp
     }
     let [extension] = extensions.as_slice() else { return Err(ServerCsrError::NoNames) };
     let found = SubjectAltName::from_der(extension.extn_value.as_bytes()).map_err(ServerCsrError::Der)?;
-    found.0.iter().map(name).collect()
+    found.0.iter().map(parse_general_name).collect()
 }
 
-fn name(name: &GeneralName) -> Result<EndpointName, ServerCsrError> {
+fn parse_general_name(name: &GeneralName) -> Result<EndpointName, ServerCsrError> {
     match name {
         GeneralName::DnsName(text) => match EndpointName::parse(text.as_str()).map_err(ServerCsrError::Names)? {
             name @ EndpointName::Dns(_) => Ok(name),
@@ -189,7 +189,7 @@ fn name(name: &GeneralName) -> Result<EndpointName, ServerCsrError> {
 
 #[cfg(test)]
 mod tests {
-    use lucia_proto::pki::csr::endpoint_build;
+    use lucia_proto::pki::csr::build_endpoint;
     use lucia_proto::test_support::key;
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
 
@@ -207,11 +207,11 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
 -----END CERTIFICATE REQUEST-----
 ";
 
-    fn list(texts: &[&str]) -> EndpointNames {
+    fn endpoint_names(texts: &[&str]) -> EndpointNames {
         EndpointNames::new(texts.iter().map(|text| EndpointName::parse(text).unwrap()).collect()).unwrap()
     }
 
-    fn made(change: impl FnOnce(&mut CertificateParams)) -> String {
+    fn build_csr(change: impl FnOnce(&mut CertificateParams)) -> String {
         let mut params = CertificateParams::new(vec!["directory.example".to_owned()]).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         change(&mut params);
@@ -221,47 +221,51 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
     // spec: LD-20
     #[test]
     fn requests_of_common_tools_are_read() {
-        let allowed = list(&["directory.example", "192.0.2.7", "spare.example"]);
+        let allowed = endpoint_names(&["directory.example", "192.0.2.7", "spare.example"]);
         let csr = ServerCsr::read(OPENSSL, &allowed).unwrap();
-        assert_eq!(csr.names(), &list(&["directory.example", "192.0.2.7"]));
-        let of_template = endpoint_build(&list(&["spare.example", "directory.example"]), &key(7));
+        assert_eq!(csr.names(), &endpoint_names(&["directory.example", "192.0.2.7"]));
+        let of_template = build_endpoint(&endpoint_names(&["spare.example", "directory.example"]), &key(7));
         let csr = ServerCsr::read(&of_template, &allowed).unwrap();
         assert_eq!((csr.names().first().to_string().as_str(), csr.key()), ("spare.example", key(7).public()));
-        let bare = made(|_| {}).replace("\r\n", "\n");
-        assert_eq!(ServerCsr::read(&bare, &allowed).unwrap().names(), &list(&["directory.example"]));
+        let bare = build_csr(|_| {}).replace("\r\n", "\n");
+        assert_eq!(ServerCsr::read(&bare, &allowed).unwrap().names(), &endpoint_names(&["directory.example"]));
     }
 
     // spec: LD-20
     #[test]
-    fn what_is_not_a_key_and_allowed_names_is_refused_by_name() {
-        let allowed = list(&["directory.example"]);
+    fn invalid_key_or_names_get_specific_errors() {
+        let allowed = endpoint_names(&["directory.example"]);
         let refused = |text: &str, allowed: &EndpointNames, want: &str| {
             let error = ServerCsr::read(&text.replace("\r\n", "\n"), allowed).expect_err(want);
-            let shown = format!("{error:?} {}", crate::chain(&error));
+            let shown = format!("{error:?} {}", crate::error_chain(&error));
             assert!(shown.contains(want), "{want}: {shown}");
         };
         refused(OPENSSL, &allowed, "192.0.2.7");
-        refused(OPENSSL, &list(&["other.example"]), "directory.example");
+        refused(OPENSSL, &endpoint_names(&["other.example"]), "directory.example");
         refused("-----BEGIN CERTIFICATE-----\n", &allowed, "Pem(");
         refused(&OPENSSL.replace("GLWDEiAImP09/", "GLWDEiAImP09+"), &allowed, "P-256");
         refused(
             &OPENSSL.replace("F5OSHUeKjqZ", "F5OSHUeKjqY"),
-            &list(&["directory.example", "192.0.2.7"]),
+            &endpoint_names(&["directory.example", "192.0.2.7"]),
             "Signature",
         );
-        refused(&made(|params| params.subject_alt_names.clear()), &allowed, "NoNames");
+        refused(&build_csr(|params| params.subject_alt_names.clear()), &allowed, "NoNames");
         let usage = |params: &mut CertificateParams| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         };
-        refused(&made(usage), &allowed, "2.5.29.37");
-        refused(&made(|params| params.distinguished_name.push(DnType::CommonName, "n1")), &allowed, "CommonName");
-        refused(&made(|params| params.distinguished_name.push(DnType::OrganizationName, "x")), &allowed, "Subject");
+        refused(&build_csr(usage), &allowed, "2.5.29.37");
+        refused(&build_csr(|params| params.distinguished_name.push(DnType::CommonName, "n1")), &allowed, "CommonName");
+        refused(
+            &build_csr(|params| params.distinguished_name.push(DnType::OrganizationName, "x")),
+            &allowed,
+            "Subject",
+        );
         let node = rcgen::SanType::DnsName("n1".try_into().unwrap());
-        refused(&made(|params| params.subject_alt_names.push(node)), &allowed, "n1");
+        refused(&build_csr(|params| params.subject_alt_names.push(node)), &allowed, "n1");
         let mail = rcgen::SanType::Rfc822Name("a@b".try_into().unwrap());
-        refused(&made(|params| params.subject_alt_names.push(mail)), &allowed, "NameKind");
+        refused(&build_csr(|params| params.subject_alt_names.push(mail)), &allowed, "NameKind");
         let twice = rcgen::SanType::DnsName("directory.example".try_into().unwrap());
-        refused(&made(|params| params.subject_alt_names.push(twice)), &allowed, "Names(");
+        refused(&build_csr(|params| params.subject_alt_names.push(twice)), &allowed, "Names(");
         let rsa = "-----BEGIN CERTIFICATE REQUEST-----\nMAA=\n-----END CERTIFICATE REQUEST-----\n";
         refused(rsa, &allowed, "Der(");
     }

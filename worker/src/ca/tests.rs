@@ -13,25 +13,25 @@ use super::*;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-fn fleet() -> (Root, Embedded) {
+fn fleet() -> (Root, EmbeddedCa) {
     let root = make_root(NOW).unwrap();
     let issuing = make_issuing(&root, NOW).unwrap();
-    let ca = Embedded::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap();
+    let ca = EmbeddedCa::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap();
     (Root::from_pem(&root.pem).unwrap(), ca)
 }
 
-fn checked(node: &TestNode) -> CheckedCsr {
+fn checked_csr(node: &TestNode) -> CheckedCsr {
     csr::check(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap()
 }
 
 // spec: CE-20
 #[test]
-fn a_leaf_is_what_the_design_says() {
+fn issued_leaf_has_expected_validity_serial_and_usage() {
     let (root, ca) = fleet();
     let node = TestNode::new(1);
     let mut serials = std::collections::BTreeSet::new();
     for _ in 0..20 {
-        let issued = issue(&ca, &root, &checked(&node), &node.rules(), NOW).unwrap();
+        let issued = issue(&ca, &root, &checked_csr(&node), &node.rules(), NOW).unwrap();
         let leaf = Leaf::parse(&issued.pem).unwrap().check(&node.rules()).unwrap();
         assert_eq!(issued, Issued::new(&leaf, leaf.pem()));
         assert_eq!(leaf.not_before(), NOW.minus(Duration::from_secs(300)));
@@ -46,14 +46,14 @@ fn a_leaf_is_what_the_design_says() {
 
 // spec: CE-21
 #[test]
-fn a_new_fleet_has_a_root_of_20_years_and_an_issuing_ca_of_two() {
+fn root_lasts_20_years_and_issuing_ca_two() {
     let (root, ca) = fleet();
     let years = |count: u64| Duration::from_secs(count * 365 * 24 * 3600);
     assert!(root.not_after() > NOW.plus(years(20)) && root.not_after() < NOW.plus(years(21)));
     assert!(ca.not_after() > NOW.plus(years(2)) && ca.not_after() < NOW.plus(years(3)));
     let node = TestNode::new(1);
     let after = ca.not_after().plus(Duration::from_secs(1));
-    assert!(matches!(issue(&ca, &root, &checked(&node), &node.rules(), after), Err(CaError::Ended { .. })));
+    assert!(matches!(issue(&ca, &root, &checked_csr(&node), &node.rules(), after), Err(CaError::Ended { .. })));
 }
 
 // spec: CE-200
@@ -64,7 +64,7 @@ fn no_leaf_outlives_its_issuing_ca() {
     let end = ca.not_after();
     for (before, want) in [(169 * 3600, None), (168 * 3600 - 300, None), (24 * 3600, Some(end)), (0, Some(end))] {
         let now = end.minus(Duration::from_secs(before));
-        let issued = issue(&ca, &root, &checked(&node), &node.rules(), now).unwrap();
+        let issued = issue(&ca, &root, &checked_csr(&node), &node.rules(), now).unwrap();
         let full = now.minus(LEAF_BACKDATE).plus(LEAF_LIFETIME);
         assert_eq!(issued.not_after, want.unwrap_or(full), "{before} s before its end");
         assert!(issued.not_after <= end);
@@ -74,8 +74,8 @@ fn no_leaf_outlives_its_issuing_ca() {
     let pem = other.issue(&node, NOW);
     let leaf = Leaf::parse(&pem).unwrap().check(&node.rules()).unwrap();
     let taken = |ends: UnixTime| {
-        let issuing = Issuing::read(&other.issuing_pem()).unwrap();
-        issue(&Foreign(&pem, issuing, ends), &other.root(), &checked(&node), &node.rules(), NOW)
+        let issuing = IssuingCert::read(&other.issuing_pem()).unwrap();
+        issue(&ForeignCa(&pem, issuing, ends), &other.root(), &checked_csr(&node), &node.rules(), NOW)
     };
     assert!(taken(leaf.not_after()).is_ok());
     assert!(matches!(taken(leaf.not_after().minus(Duration::from_secs(1))), Err(CaError::Outlives { .. })));
@@ -85,8 +85,8 @@ fn no_leaf_outlives_its_issuing_ca() {
 fn a_key_of_another_ca_is_refused() {
     let root = make_root(NOW).unwrap();
     let issuing = make_issuing(&root, NOW).unwrap();
-    assert!(matches!(Embedded::open(&issuing.pem, &key(5).to_pem().unwrap()), Err(CaError::Key)));
-    assert!(matches!(Embedded::open("x", &key(5).to_pem().unwrap()), Err(CaError::Issuing)));
+    assert!(matches!(EmbeddedCa::open(&issuing.pem, &key(5).to_pem().unwrap()), Err(CaError::Key)));
+    assert!(matches!(EmbeddedCa::open("x", &key(5).to_pem().unwrap()), Err(CaError::Issuing)));
 }
 
 // spec: CE-22
@@ -95,7 +95,7 @@ fn the_endpoint_gets_exactly_its_names() {
     let (_, ca) = fleet();
     let texts = ["controller.example", "192.0.2.7", "2001:db8::7", "other.example"];
     let names = EndpointNames::new(texts.iter().map(|text| EndpointName::parse(text).unwrap()).collect()).unwrap();
-    let request = csr::endpoint_check(&csr::endpoint_build(&names, &key(9)), &names).unwrap();
+    let request = csr::check_endpoint(&csr::build_endpoint(&names, &key(9)), &names).unwrap();
     let leaf = ca.sign_server(&request.into(), LEAF_LIFETIME, NOW).unwrap();
     assert_eq!(leaf.not_after, NOW.minus(LEAF_BACKDATE).plus(LEAF_LIFETIME));
     let first = leaf.pem.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap();
@@ -113,9 +113,9 @@ fn the_endpoint_gets_exactly_its_names() {
 }
 
 /// A CA that returns what it was given.
-struct Foreign<'a>(&'a str, Issuing, UnixTime);
+struct ForeignCa<'a>(&'a str, IssuingCert, UnixTime);
 
-impl Ca for Foreign<'_> {
+impl Ca for ForeignCa<'_> {
     fn sign_node(&self, _: &CheckedCsr, _: &LeafRules<'_>, _: UnixTime) -> Result<PemChain, CaError> {
         Ok(PemChain { leaf: self.0.to_owned(), issuers: String::new() })
     }
@@ -125,7 +125,7 @@ impl Ca for Foreign<'_> {
     fn not_after(&self) -> UnixTime {
         self.2
     }
-    fn issuing(&self) -> &Issuing {
+    fn issuing(&self) -> &IssuingCert {
         &self.1
     }
     fn health(&self) -> Result<String, CaError> {
@@ -140,10 +140,10 @@ impl Ca for Foreign<'_> {
 #[test]
 fn no_hostile_leaf_of_a_foreign_ca_is_taken() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(1));
-    let csr = checked(&node);
-    let issuing = Issuing::read(&ca.issuing_pem()).unwrap();
+    let csr = checked_csr(&node);
+    let issuing = IssuingCert::read(&ca.issuing_pem()).unwrap();
     let take = |pem: &str| {
-        issue(&Foreign(pem, issuing.clone(), NOW.plus(LEAF_LIFETIME)), &ca.root(), &csr, &node.rules(), NOW)
+        issue(&ForeignCa(pem, issuing.clone(), NOW.plus(LEAF_LIFETIME)), &ca.root(), &csr, &node.rules(), NOW)
     };
     take(&ca.issue(&node, NOW)).unwrap();
     let hostile = hostile_leaves(&ca, &node, NOW);

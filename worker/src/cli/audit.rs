@@ -10,19 +10,19 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_people::audit::AuditError;
 use lucia_proto::base::limits::AUDIT_LINE_MAX;
-use lucia_proto::base::text::{counted, shown};
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 
-use super::console::{Output, VerbResult, confirm_number, say};
-use super::state::{begin, open};
+use super::console::{Output, VerbResult, confirm_number, print};
+use super::state::{begin_transaction, open_ledger};
 use crate::config::Config;
-use crate::ledger::{Anchored, Entry, Ledger};
-use crate::owner_queue::OwnerQueue;
-use crate::{audit, chain};
+use crate::ledger::{AuditAnchor, Entry, Ledger};
+use crate::owners::queue::OwnerQueue;
+use crate::{audit, error_chain};
 
 /// Anchors shown by `audit anchors` without `--all`. Each proves everything before it.
-const SHOWN: usize = 24;
+const DEFAULT_ANCHORS: usize = 24;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AuditVerb {
@@ -49,27 +49,30 @@ pub(super) enum AuditVerb {
     },
 }
 
-pub(super) fn act(verb: AuditVerb, config: &Config) -> VerbResult {
+pub(super) fn run(verb: AuditVerb, config: &Config) -> VerbResult {
     match verb {
-        AuditVerb::Anchors { all, output } => anchors(config, all, output),
+        AuditVerb::Anchors { all, output } => list_anchors(config, all, output),
         AuditVerb::Verify { file, output } => verify(config, &file, output),
         AuditVerb::Accept { lines } => accept(config, lines),
     }
 }
 
-fn anchors(config: &Config, all: bool, output: Output) -> VerbResult {
-    let (_, ledger) = open(config)?;
-    let known: Vec<&Anchored> = ledger.records().anchors().iter().collect();
-    output.of(known.get(known.len().saturating_sub(SHOWN)..).filter(|_| !all).unwrap_or(&known), anchors_table)
+fn list_anchors(config: &Config, all: bool, output: Output) -> VerbResult {
+    let (_, ledger) = open_ledger(config)?;
+    let known: Vec<&AuditAnchor> = ledger.records().anchors().iter().collect();
+    output.render(
+        known.get(known.len().saturating_sub(DEFAULT_ANCHORS)..).filter(|_| !all).unwrap_or(&known),
+        anchors_table,
+    )
 }
 
-fn anchors_table(shown: &[&Anchored]) -> String {
+fn anchors_table(shown: &[&AuditAnchor]) -> String {
     let Some(last) = shown.last() else {
         return "No anchors yet. While it runs, the worker anchors the controller's audit log once an hour.\n"
             .to_owned();
     };
     let mut out = format!("{:<20} {:<8} HASH OF THE LAST LINE\n", "SEEN", "LINES");
-    for Anchored { at, chain, accepted } in shown {
+    for AuditAnchor { at, chain, accepted } in shown {
         let what = if *accepted { "  accepted manually" } else { "" };
         // Writing into a String cannot fail.
         let _ = writeln!(out, "{:<20} {:<8} {}{what}", at.to_string(), chain.entries, chain.head);
@@ -82,7 +85,7 @@ fn anchors_table(shown: &[&Anchored]) -> String {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Verified {
+struct VerifiedExport {
     chain: AuditChain,
     /// Number of anchors that matched.
     anchors: usize,
@@ -91,63 +94,64 @@ struct Verified {
 }
 
 fn verify(config: &Config, file: &Path, output: Output) -> VerbResult {
-    let (_, ledger) = open(config)?;
+    let (_, ledger) = open_ledger(config)?;
     let verified = if file == Path::new("-") {
-        follow(&ledger, io::stdin().lock())
+        verify_chain(&ledger, io::stdin().lock())
     } else {
-        let of = |error: io::Error| Exit::refused(format!("{}: {error}", shown(&file.to_string_lossy())));
-        follow(&ledger, BufReader::new(File::open(file).map_err(of)?))
+        let of = |error: io::Error| Exit::failed(format!("{}: {error}", escape(&file.to_string_lossy())));
+        verify_chain(&ledger, BufReader::new(File::open(file).map_err(of)?))
     }?;
-    let Verified { chain: AuditChain { entries, head }, anchors, proven } = verified;
-    let anchors = counted(u64::try_from(anchors).unwrap_or(u64::MAX), "anchor");
-    let lines = counted(entries, "line");
-    output.of(&verified, |_| format!("{lines}, head {head}\nverified up to line {proven} by {anchors} in the ledger\n"))
+    let VerifiedExport { chain: AuditChain { entries, head }, anchors, proven } = verified;
+    let anchors = pluralize(u64::try_from(anchors).unwrap_or(u64::MAX), "anchor");
+    let lines = pluralize(entries, "line");
+    output.render(&verified, |_| {
+        format!("{lines}, head {head}\nverified up to line {proven} by {anchors} in the ledger\n")
+    })
 }
 
 /// Follows the hash chain and checks it against every anchor.
-fn follow(ledger: &Ledger, mut lines: impl BufRead) -> Result<Verified, Exit> {
+fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExport, Exit> {
     let damaged = |error: &AuditError| {
-        let why = chain(error);
-        Exit::refused(format!(
+        let why = error_chain(error);
+        Exit::failed(format!(
             "this export does not match the anchored audit log: {why}; keep it, and try another export"
         ))
     };
     let mut anchors = ledger.records().anchors().iter().copied().peekable();
     let most = u64::try_from(AUDIT_LINE_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    let (mut so_far, mut held, mut proven) = (AuditChain::default(), 0, 0);
+    let (mut so_far, mut matched, mut proven) = (AuditChain::default(), 0, 0);
     loop {
         let mut line = Vec::new();
         if lines.by_ref().take(most).read_until(b'\n', &mut line)? == 0 {
             break;
         }
-        lucia_people::audit::follow(&mut so_far, &line).map_err(|error| damaged(&error))?;
+        lucia_people::audit::verify_next_line(&mut so_far, &line).map_err(|error| damaged(&error))?;
         while let Some(anchor) = anchors.next_if(|anchor| anchor.chain.entries <= so_far.entries) {
             if anchor.chain != so_far {
                 return Err(damaged(&AuditError::Chain { number: so_far.entries }));
             }
-            (held, proven) = (held + 1, so_far.entries);
+            (matched, proven) = (matched + 1, so_far.entries);
         }
     }
     match anchors.last() {
         Some(anchor) => Err(damaged(&AuditError::Short { found: so_far.entries, anchored: anchor.chain.entries })),
-        None => Ok(Verified { chain: so_far, anchors: held, proven }),
+        None => Ok(VerifiedExport { chain: so_far, anchors: matched, proven }),
     }
 }
 
 /// `audit accept`: accepts the controller's current audit log once its line count is confirmed.
 fn accept(config: &Config, lines: Option<u64>) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
+    let (home, mut ledger) = open_ledger(config)?;
     let queue = OwnerQueue::open(config)?;
     let bytes = queue.map(|queue| queue.request(&OwnerFile::AuditHead)).transpose()?.flatten();
-    let none =
-        || Exit::refused("the controller has not reported the length of its audit log; start it, then try again");
-    let says = AuditHeadFile::from_bytes(&bytes.ok_or_else(none)?)?.chain;
-    let count = counted(says.entries, "line");
-    let Err(error) = audit::next(ledger.records(), says, now()) else {
+    let none = || Exit::failed("the controller has not reported the length of its audit log; start it, then try again");
+    let claimed = AuditHeadFile::from_bytes(&bytes.ok_or_else(none)?)?.chain;
+    let count = pluralize(claimed.entries, "line");
+    let Err(error) = audit::next_anchor(ledger.records(), claimed, now()) else {
         return Ok(format!("the audit log ({count}) continues the last one seen; there is nothing to accept\n"));
     };
-    say(&format!("{}\n", chain(&error)));
-    confirm_number(says.entries, lines, "Type its current number of lines to accept it: ")?;
-    begin(&home, &mut ledger)?.commit_with(now(), [Entry::AuditAccepted(says)])?;
+    print(&format!("{}\n", error_chain(&error)));
+    confirm_number(claimed.entries, lines, "Type its current number of lines to accept it: ")?;
+    begin_transaction(&home, &mut ledger)?.commit_with(now(), [Entry::AuditAccepted(claimed)])?;
     Ok(format!("accepted {count}; earlier anchors no longer apply\n"))
 }

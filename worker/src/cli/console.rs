@@ -20,25 +20,25 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn of<T: Serialize + ?Sized>(self, value: &T, text: impl FnOnce(&T) -> String) -> VerbResult {
+    pub(super) fn render<T: Serialize + ?Sized>(self, value: &T, text: impl FnOnce(&T) -> String) -> VerbResult {
         Ok(if self.json { serde_json::to_string_pretty(value)? + "\n" } else { text(value) })
     }
 }
 
 /// Writes to standard output; a closed pipe (`| head`) is no error.
-pub(super) fn say(text: &str) {
+pub(super) fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
 /// Prints the report in either case; the exit code shows whether all is well.
-pub(super) fn verdict(is_well: bool, report: &str) -> VerbResult {
-    say(report);
+pub(super) fn print_report(is_well: bool, report: &str) -> VerbResult {
+    print(report);
     if is_well { Ok(String::new()) } else { Err(Exit::silent(exit::FAILED)) }
 }
 
 /// Prompts for a line on standard input.
-pub(super) fn typed(prompt: &str) -> Result<String, Exit> {
-    say(prompt);
+pub(super) fn prompt_line(prompt: &str) -> Result<String, Exit> {
+    print(prompt);
     // A prompt that cannot be shown is no reason to stop.
     let _ = std::io::stdout().flush();
     let mut line = String::new();
@@ -48,19 +48,19 @@ pub(super) fn typed(prompt: &str) -> Result<String, Exit> {
 
 /// Fails unless this number was given as an option or is typed now.
 pub(super) fn confirm_number(wanted: u64, given: Option<u64>, prompt: &str) -> Result<(), Exit> {
-    if given.map_or_else(|| typed(prompt), |given| Ok(given.to_string()))? != wanted.to_string() {
-        return Err(Exit::refused(format!("that is not {wanted}; nothing was accepted")));
+    if given.map_or_else(|| prompt_line(prompt), |given| Ok(given.to_string()))? != wanted.to_string() {
+        return Err(Exit::failed(format!("that is not {wanted}; nothing was accepted")));
     }
     Ok(())
 }
 
 /// Parses the argument that the help calls `name`.
-pub(super) fn argument<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Exit> {
+pub(super) fn parse_argument<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Exit> {
     text.parse().map_err(|error| Exit::usage(format!("{name} is not {error}")))
 }
 
 /// Parses `--fingerprint`, which a person copies from `place`.
-pub(super) fn fingerprint_from(place: &str, text: &str) -> Result<Fingerprint, Exit> {
-    Fingerprint::typed(text)
+pub(super) fn parse_fingerprint(place: &str, text: &str) -> Result<Fingerprint, Exit> {
+    Fingerprint::parse_lenient(text)
         .map_err(|_| Exit::usage(format!("--fingerprint must be 64 hex digits; copy all of them from {place}")))
 }

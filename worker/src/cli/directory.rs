@@ -11,24 +11,24 @@ use lucia_proto::base::limits::CSR_PEM_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 
-use super::console::{Output, VerbResult, argument, say, verdict};
-use super::state::{begin, open};
-use super::user::{become_owner, enter, lend_owner};
+use super::console::{Output, VerbResult, parse_argument, print, print_report};
+use super::state::{begin_transaction, open_ledger};
+use super::user::{become_owner, become_owner_temporarily, load_and_drop_root};
 use crate::ca::ServerCsr;
 use crate::config::Config;
 use crate::directory::ldap::Ldap;
 use crate::directory::prepare::{Admin, CONFIG_DN, Report, SOCKET, prepare};
-use crate::home::Home;
 use crate::ledger::{Entry, Records};
 use crate::names::label;
+use crate::state_dir::StateDir;
 
-const STANDARD: &str = "-";
+const STDIO: &str = "-";
 /// Only a file that starts with this is ever replaced.
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 /// A certificate is not secret.
 const MODE: u32 = 0o644;
 
-pub(super) const REQUEST: &str = "\
+pub(super) const CSR_HELP: &str = "\
 Create the key and request on the directory's host, so the key stays there:
   openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes \\
     -keyout directory.key -subj /CN=directory.example.net \\
@@ -45,7 +45,7 @@ TLSCertificateFile; nodes verify it against the root.";
 pub(super) enum DirectoryVerb {
     /// Sign the directory server's certificate. Requires a P-256 key and names listed in `[directory] names`. The
     /// certificate is valid for `certificate-days` and is recorded in the ledger.
-    #[command(after_help = REQUEST)]
+    #[command(after_help = CSR_HELP)]
     SignDirectory {
         /// The certificate request (PEM), or - for standard input.
         #[arg(long, value_name = "FILE")]
@@ -73,7 +73,7 @@ pub(super) enum DirectoryVerb {
     },
 }
 
-pub(super) fn act(verb: DirectoryVerb, settings: &Path) -> VerbResult {
+pub(super) fn run(verb: DirectoryVerb, settings: &Path) -> VerbResult {
     match verb {
         DirectoryVerb::SignDirectory { csr, out } => sign_directory(settings, &csr, &out),
         DirectoryVerb::PrepareDirectory { config_dn, ldapi, check, output } => {
@@ -85,63 +85,63 @@ pub(super) fn act(verb: DirectoryVerb, settings: &Path) -> VerbResult {
 fn prepare_directory(settings: &Path, dn: &str, socket: Option<PathBuf>, check: bool, output: Output) -> VerbResult {
     let config = Config::load(settings).map_err(Exit::config)?;
     let none = "no directory is configured; set kind = \"ldap\" and uri under [directory] in worker.toml";
-    let site = config.directory.as_ref().ok_or_else(|| Exit::said(exit::CONFIG, none))?;
+    let site = config.directory.as_ref().ok_or_else(|| Exit::new(exit::CONFIG, none))?;
     let admin = if let Some(path) = socket {
-        lend_owner(&config)?;
+        become_owner_temporarily(&config)?;
         Admin::Socket(path)
     } else {
         become_owner(&config)?;
-        Admin::Password(argument(&format!("--config-dn {dn:?}"), dn)?)
+        Admin::Password(parse_argument(&format!("--config-dn {dn:?}"), dn)?)
     };
-    let home = Home::open(&config)?;
+    let home = StateDir::open(&config)?;
     let ldap = Ldap::open(&config, site.clone(), &home.root()?)?;
     let report = prepare(&ldap, site, &home.dir, &admin, check, now())?;
-    verdict(report.prepared, &output.of(&report, Report::text)?)
+    print_report(report.prepared, &output.render(&report, Report::text)?)
 }
 
 /// Signs a CSR for names in `[directory] names`, valid for `certificate-days`.
 fn sign_directory(settings: &Path, csr: &Path, out: &Path) -> VerbResult {
-    let csr = read(csr)?;
-    let config = enter(settings)?;
+    let csr = read_csr(csr)?;
+    let config = load_and_drop_root(settings)?;
     let none = "no directory names are configured; set names under [directory] in worker.toml to the names that nodes use \
          for the directory";
-    let server = config.directory_server.as_ref().ok_or_else(|| Exit::said(exit::CONFIG, none))?;
+    let server = config.directory_server.as_ref().ok_or_else(|| Exit::new(exit::CONFIG, none))?;
     let csr = ServerCsr::read(&csr, &server.names)?;
-    may_replace(out)?;
-    let (home, mut ledger) = open(&config)?;
+    check_replaceable(out)?;
+    let (home, mut ledger) = open_ledger(&config)?;
     let identity = home.identity(&config)?;
     let at = now();
-    no_node(&csr, ledger.records(), at)?;
+    check_names_unused(&csr, ledger.records(), at)?;
     let leaf = identity.ca.sign_server(&csr, server.lifetime, at)?;
-    let transaction = begin(&home, &mut ledger)?;
+    let transaction = begin_transaction(&home, &mut ledger)?;
     // A worker with other settings may have admitted a node meanwhile.
-    no_node(&csr, transaction.records(), at)?;
+    check_names_unused(&csr, transaction.records(), at)?;
     let (serial, not_after, names) = (leaf.serial.clone(), leaf.not_after, csr.names().clone());
     transaction.commit_with(at, [Entry::DirectoryIssued { serial, not_after, names }])?;
     let names = csr.names().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let said = format!("signed for {names} until {not_after}, serial {}; renew it before then\n", leaf.serial);
-    if out == Path::new(STANDARD) {
-        say(&leaf.pem);
-        let _ = std::io::stderr().write_all(said.as_bytes());
+    let message = format!("signed for {names} until {not_after}, serial {}; renew it before then\n", leaf.serial);
+    if out == Path::new(STDIO) {
+        print(&leaf.pem);
+        let _ = std::io::stderr().write_all(message.as_bytes());
         return Ok(String::new());
     }
-    write(out, &leaf.pem)?;
-    Ok(format!("{}: {said}", out.display()))
+    write_certificate(out, &leaf.pem)?;
+    Ok(format!("{}: {message}", out.display()))
 }
 
 /// Checks that no current or former node has one of this server's names, or a certificate for it from before a rename.
 /// Either could then impersonate the other.
-fn no_node(csr: &ServerCsr, records: &Records, now: UnixTime) -> Result<(), Exit> {
+fn check_names_unused(csr: &ServerCsr, records: &Records, now: UnixTime) -> Result<(), Exit> {
     for name in csr.names().iter() {
         let Some(hostname) = label(name).and_then(|label| label.parse::<Hostname>().ok()) else { continue };
         if let Some(owner) = records.owner_of(&hostname) {
-            return Err(Exit::refused(format!(
+            return Err(Exit::failed(format!(
                 "{name} is the name of node {} in the ledger; nothing was signed. Give the directory another name",
                 owner.names.node_id
             )));
         }
         if let Some((owner, until)) = records.former_owner_of(&hostname, now) {
-            return Err(Exit::refused(format!(
+            return Err(Exit::failed(format!(
                 "{name} was the name of node {owner}, whose certificate for it is valid until {until}; nothing was \
                  signed. Try again after that, or give the directory another name"
             )));
@@ -150,21 +150,21 @@ fn no_node(csr: &ServerCsr, records: &Records, now: UnixTime) -> Result<(), Exit
     Ok(())
 }
 
-fn read(path: &Path) -> Result<String, Exit> {
+fn read_csr(path: &Path) -> Result<String, Exit> {
     let max = u64::try_from(CSR_PEM_MAX).unwrap_or(u64::MAX);
     let mut text = String::new();
-    let got = if path == Path::new(STANDARD) {
+    let got = if path == Path::new(STDIO) {
         std::io::stdin().take(max + 1).read_to_string(&mut text)
     } else {
         std::fs::File::open(path).and_then(|file| file.take(max + 1).read_to_string(&mut text))
     };
-    got.map_err(|error| Exit::refused(format!("cannot read the request {}: {error}", path.display())))?;
+    got.map_err(|error| Exit::failed(format!("cannot read the request {}: {error}", path.display())))?;
     Ok(text)
 }
 
 /// A typo must not overwrite a key.
-fn may_replace(out: &Path) -> Result<(), Exit> {
-    if out == Path::new(STANDARD) {
+fn check_replaceable(out: &Path) -> Result<(), Exit> {
+    if out == Path::new(STDIO) {
         return Ok(());
     }
     let mut begin = Vec::new();
@@ -172,16 +172,16 @@ fn may_replace(out: &Path) -> Result<(), Exit> {
     match std::fs::File::open(out).and_then(|file| file.take(wanted).read_to_end(&mut begin)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Ok(_) if begin == CERTIFICATE.as_bytes() => Ok(()),
-        Ok(_) => Err(Exit::refused(format!(
+        Ok(_) => Err(Exit::failed(format!(
             "{} exists and is not a certificate; nothing was signed. Choose another file with --out",
             out.display()
         ))),
-        Err(error) => Err(unwritable(out, &error)),
+        Err(error) => Err(write_error(out, &error)),
     }
 }
 
 /// Writes atomically, so that a server starting meanwhile finds either the old certificate or the new one.
-fn write(out: &Path, pem: &str) -> Result<(), Exit> {
+fn write_certificate(out: &Path, pem: &str) -> Result<(), Exit> {
     let name = out.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let beside = out.with_file_name(format!(".{name}.{}", std::process::id()));
     let written = std::fs::OpenOptions::new()
@@ -194,12 +194,12 @@ fn write(out: &Path, pem: &str) -> Result<(), Exit> {
     written.map_err(|error| {
         // Remove the partial file; if that fails too, the first error explains why.
         let _ = std::fs::remove_file(&beside);
-        unwritable(out, &error)
+        write_error(out, &error)
     })
 }
 
-fn unwritable(out: &Path, error: &std::io::Error) -> Exit {
-    Exit::refused(format!(
+fn write_error(out: &Path, error: &std::io::Error) -> Exit {
+    Exit::failed(format!(
         "cannot write {}: {error}; choose a file that the worker's user can write, or use --out - for standard \
          output",
         out.display()

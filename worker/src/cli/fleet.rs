@@ -10,13 +10,13 @@ use lucia_daemon::exit::{self, Exit};
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
 use zeroize::Zeroizing;
 
-use super::console::{VerbResult, say};
-use super::state::hold;
-use super::user::{become_owner, enter};
+use super::console::{VerbResult, print};
+use super::state::lock_ledger;
+use super::user::{become_owner, load_and_drop_root};
 use crate::config::{Config, default_file_for, endpoint_names};
-use crate::home::Home;
-use crate::init::{self, Given};
+use crate::init::{self, ExternalCa};
 use crate::retire::retire;
+use crate::state_dir::StateDir;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FleetVerb {
@@ -27,7 +27,7 @@ pub(super) enum FleetVerb {
         #[arg(long, value_name = "NAME", num_args = 1..)]
         names: Vec<String>,
         #[command(flatten)]
-        given: GivenFiles,
+        given: ExternalCaFiles,
     },
     /// Replace the worker's signing key after it was stolen. Stop the worker first. From their next heartbeat, nodes
     /// reject everything signed with the old key.
@@ -40,7 +40,7 @@ pub(super) enum FleetVerb {
 
 /// The files that a fleet starts from with `[ca] kind = "step-ca"`.
 #[derive(Debug, Args)]
-pub(super) struct GivenFiles {
+pub(super) struct ExternalCaFiles {
     /// step-ca's root certificate, with `[ca] kind = "step-ca"`.
     #[arg(long, value_name = "FILE", requires = "root_key", requires = "issuing")]
     root: Option<PathBuf>,
@@ -52,30 +52,30 @@ pub(super) struct GivenFiles {
     issuing: Option<PathBuf>,
 }
 
-pub(super) fn act(verb: FleetVerb, settings: &Path) -> VerbResult {
+pub(super) fn run(verb: FleetVerb, settings: &Path) -> VerbResult {
     match verb {
-        FleetVerb::Init { names, given } => begin(settings, &names, &given),
+        FleetVerb::Init { names, given } => init_fleet(settings, &names, &given),
         FleetVerb::RetireKey { root_key } => retire_key(settings, &root_key),
     }
 }
 
 /// `init`; also writes the settings file if it is missing and names are given.
-fn begin(settings: &Path, names: &[String], given: &GivenFiles) -> VerbResult {
+fn init_fleet(settings: &Path, names: &[String], given: &ExternalCaFiles) -> VerbResult {
     let path = settings.display();
     let wanted = endpoint_names(names).map_err(Exit::config)?;
     if wanted.is_some() && !settings.exists() {
         write_settings(settings, names).map_err(|error| {
-            let cure = "run `lucia-enrollment-worker init` without --names, then edit the file";
-            Exit::said(exit::CONFIG, format!("cannot write {path}: {error}; {cure}"))
+            let hint = "run `lucia-enrollment-worker init` without --names, then edit the file";
+            Exit::new(exit::CONFIG, format!("cannot write {path}: {error}; {hint}"))
         })?;
-        say(&format!("{path}: written with these endpoint-names\n\n"));
+        print(&format!("{path}: written with these endpoint-names\n\n"));
     }
     let config = Config::load(settings).map_err(Exit::config)?;
     if wanted.is_some() && wanted != config.endpoint_names {
-        let cure = "nothing was created: edit the file, then run `lucia-enrollment-worker init` without --names";
-        return Err(Exit::said(exit::CONFIG, format!("endpoint-names in {path} differs from --names; {cure}")));
+        let hint = "nothing was created: edit the file, then run `lucia-enrollment-worker init` without --names";
+        return Err(Exit::new(exit::CONFIG, format!("endpoint-names in {path} differs from --names; {hint}")));
     }
-    let given = read_given(given)?;
+    let given = read_external_ca(given)?;
     become_owner(&config)?;
     Ok(init::next_steps(&init::init_with(&config, given.as_ref(), now())?, settings))
 }
@@ -89,11 +89,11 @@ fn write_settings(path: &Path, names: &[String]) -> std::io::Result<()> {
 }
 
 fn retire_key(settings: &Path, root_key: &Path) -> VerbResult {
-    let root_key = read(root_key)?;
-    let config = enter(settings)?;
-    let home = Home::open(&config)?;
+    let root_key = read_pem(root_key)?;
+    let config = load_and_drop_root(settings)?;
+    let home = StateDir::open(&config)?;
     // Keep other commands from signing a roster with the old key meanwhile.
-    let _held = hold(&home)?;
+    let _lease = lock_ledger(&home)?;
     let identity = home.identity(&config)?;
     let version = retire(&home, &identity, &root_key, now())?;
     Ok(format!(
@@ -105,19 +105,19 @@ fn retire_key(settings: &Path, root_key: &Path) -> VerbResult {
 }
 
 /// Reads the files named by `--root` and related options, if any.
-fn read_given(files: &GivenFiles) -> Result<Option<Given>, Exit> {
-    let GivenFiles { root: Some(root), root_key: Some(root_key), issuing: Some(issuing) } = files else {
+fn read_external_ca(files: &ExternalCaFiles) -> Result<Option<ExternalCa>, Exit> {
+    let ExternalCaFiles { root: Some(root), root_key: Some(root_key), issuing: Some(issuing) } = files else {
         return Ok(None);
     };
-    let text = |path: &Path| read(path).map(|text| text.to_string());
-    Ok(Some(Given { root: text(root)?, root_key: read(root_key)?, issuing: text(issuing)? }))
+    let text = |path: &Path| read_pem(path).map(|text| text.to_string());
+    Ok(Some(ExternalCa { root: text(root)?, root_key: read_pem(root_key)?, issuing: text(issuing)? }))
 }
 
-fn read(path: &Path) -> Result<Zeroizing<String>, Exit> {
+fn read_pem(path: &Path) -> Result<Zeroizing<String>, Exit> {
     let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
     let mut text = Zeroizing::new(String::new());
     std::fs::File::open(path)
         .and_then(|file| file.take(max).read_to_string(&mut text))
-        .map_err(|error| Exit::refused(format!("cannot read {}: {error}; nothing was changed", path.display())))?;
+        .map_err(|error| Exit::failed(format!("cannot read {}: {error}; nothing was changed", path.display())))?;
     Ok(text)
 }

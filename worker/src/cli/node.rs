@@ -5,24 +5,24 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::name_order::name_key;
+use lucia_people::name_order::natural_sort_key;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{counted, shown, span};
+use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::DeviceRow;
+use lucia_proto::files::journal::MachineRow;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
-use super::console::{Output, VerbResult, argument, confirm_number, fingerprint_from, say, typed};
-use super::state::{begin, open};
-use crate::authority::{self, mark_of, trusted};
-use crate::chain;
+use super::console::{Output, VerbResult, confirm_number, parse_argument, parse_fingerprint, print, prompt_line};
+use super::state::{begin_transaction, open_ledger};
 use crate::config::Config;
-use crate::decide::free;
+use crate::controller_journal::{self, mark_of, read_trusted};
+use crate::decide::check_name_available;
+use crate::error_chain;
 use crate::files::id_file;
-use crate::home::Home;
-use crate::ledger::{By, Entry, Ledger, Mark, NodeNames, NodeRecord, Records};
-use crate::status::{listed, pending_table};
-use crate::survey::{Outlook, SurveyRow, survey, survey_of};
+use crate::ledger::{AuthorizedBy, Entry, JournalMark, Ledger, NodeNames, NodeRecord, Records};
+use crate::state_dir::StateDir;
+use crate::status::{join_names, pending_table};
+use crate::survey::{Outlook, SurveyRow, survey, survey_by_code};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeVerb {
@@ -77,7 +77,7 @@ pub(super) struct NodeChoice {
     all: bool,
 }
 
-pub(super) fn act(verb: NodeVerb, config: &Config) -> VerbResult {
+pub(super) fn run(verb: NodeVerb, config: &Config) -> VerbResult {
     match verb {
         NodeVerb::Pending(output) => pending(config, output),
         NodeVerb::Admit { code, fingerprint, replaces } => admit(config, &code, &fingerprint, replaces.as_deref()),
@@ -85,46 +85,46 @@ pub(super) fn act(verb: NodeVerb, config: &Config) -> VerbResult {
         NodeVerb::Resume(NodeChoice { nodes, all }) => resume(config, &nodes, all),
         NodeVerb::AcceptJournal { generation } => accept_journal(config, generation),
         NodeVerb::ReleaseLapse { node, code } => release_lapse(config, &node, code.as_deref()),
-        NodeVerb::Rename { old, new } => rename(config, &old, argument("NEW", &new)?),
+        NodeVerb::Rename { old, new } => rename(config, &old, parse_argument("NEW", &new)?),
     }
 }
 
 fn pending(config: &Config, output: Output) -> VerbResult {
-    let (home, ledger) = open(config)?;
-    output.of(&survey(config, &home, ledger.records(), now()).waiting(), pending_table)
+    let (home, ledger) = open_ledger(config)?;
+    output.render(&survey(config, &home, ledger.records(), now()).waiting(), pending_table)
 }
 
 /// Admits the pending request with this code and fingerprint, and returns the message to print. With `replaces`, takes
 /// that name over from its current key.
 fn admit(config: &Config, code: &str, fingerprint: &str, replaces: Option<&str>) -> VerbResult {
-    let code: VerificationCode = argument("CODE", code)?;
-    let fingerprint = fingerprint_from("the machine's own screen", fingerprint)?;
+    let code: VerificationCode = parse_argument("CODE", code)?;
+    let fingerprint = parse_fingerprint("the machine's own screen", fingerprint)?;
 
-    let (home, mut ledger) = open(config)?;
+    let (home, mut ledger) = open_ledger(config)?;
     if let Some(known) = ledger.records().node(&fingerprint.node_id())
         && fingerprint.verification_code() == code
     {
-        return already(known, &fingerprint);
+        return describe_known_node(known, &fingerprint);
     }
     let now = now();
-    let survey = survey_of(&code, config, &home, ledger.records(), now);
-    let row = choose(&survey.requests, &code, &fingerprint)
-        .and_then(|row| may(row, replaces).map(|()| row))
-        .map_err(|text| Exit::refused([vec![text], survey.problems].concat().join("\n! ")))?;
-    write(&home, &mut ledger, row, now)
+    let survey = survey_by_code(&code, config, &home, ledger.records(), now);
+    let row = find_request(&survey.requests, &code, &fingerprint)
+        .and_then(|row| check_admissible(row, replaces).map(|()| row))
+        .map_err(|text| Exit::failed([vec![text], survey.problems].concat().join("\n! ")))?;
+    record_admission(&home, &mut ledger, row, now)
 }
 
 /// Describes a node that is already in the ledger.
-fn already(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
+fn describe_known_node(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
     let (name, id) = (&known.names.hostname, &known.names.node_id);
     if known.names.fingerprint != *fingerprint {
-        return Err(Exit::refused("the ledger has a different key for this node id; nothing was admitted"));
+        return Err(Exit::failed("the ledger has a different key for this node id; nothing was admitted"));
     }
-    match (known.barred_at, known.suspended) {
-        (Some(at), _) => Err(Exit::refused(format!(
+    match (known.revoked_at, known.suspended) {
+        (Some(at), _) => Err(Exit::failed(format!(
             "{name} ({id}) was removed at {at} and its key is barred; give it a new key with `lucia-node-agent rekey`"
         ))),
-        (None, Some((at, _))) => Err(Exit::refused(format!(
+        (None, Some((at, _))) => Err(Exit::failed(format!(
             "{name} ({id}) was removed by the controller at {at} and is suspended; run `lucia-enrollment-worker \
              resume {name}` or `lucia-enrollment-worker confirm-removals {name}`"
         ))),
@@ -133,7 +133,7 @@ fn already(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
 }
 
 /// Selects the one matching request.
-fn choose<'a>(
+fn find_request<'a>(
     rows: &'a [SurveyRow],
     code: &VerificationCode,
     fingerprint: &Fingerprint,
@@ -156,7 +156,7 @@ fn choose<'a>(
 }
 
 /// Checks that this request can be admitted with these options.
-fn may(row: &SurveyRow, replaces: Option<&str>) -> Result<(), String> {
+fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), String> {
     let name = &row.hostname;
     match (&row.outlook, &row.name_of, replaces) {
         (Outlook::AwaitsRename, _, _) => Err(format!(
@@ -183,41 +183,41 @@ fn may(row: &SurveyRow, replaces: Option<&str>) -> Result<(), String> {
     }
 }
 
-fn write(home: &Home, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
-    let mut transaction = begin(home, ledger)?;
+fn record_admission(home: &StateDir, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
+    let mut transaction = begin_transaction(home, ledger)?;
     // Another `admit` may have come first.
     if let Some(known) = transaction.records().node(&row.node_id) {
-        return already(known, &row.fingerprint);
+        return describe_known_node(known, &row.fingerprint);
     }
     let owner = transaction.records().owner_of(&row.hostname).cloned();
     if owner.as_ref().map(|owner| &owner.names.node_id) != row.name_of.as_ref() {
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "the name {} has just moved to another node; check `lucia-enrollment-worker pending` again",
             row.hostname
         )));
     }
-    let mut said = String::new();
+    let mut message = String::new();
     if let Some(owner) = &owner {
         let node = owner.names.clone();
-        said = format!("node {} is permanently barred; only its name passes to the new key\n", node.node_id);
+        message = format!("node {} is permanently barred; only its name passes to the new key\n", node.node_id);
         // An earlier attempt may have been interrupted between the two lines.
         if owner.successor.as_ref() != Some(&row.node_id) {
             transaction.add(now, Entry::Replaced { node, successor: row.node_id.clone() })?;
         }
     }
-    transaction.commit_with(now, [Entry::Admitted { node: row.names.clone(), by: By::Operator }])?;
+    transaction.commit_with(now, [Entry::Admitted { node: row.names.clone(), by: AuthorizedBy::Operator }])?;
     if let Some(owner) = &owner {
         // If this is interrupted, the worker's next turn finishes it.
         home.receipts.remove(&id_file(&owner.names.node_id))?;
     }
     Ok(format!(
-        "{said}admitted {} (node {}, fingerprint {}); it will get its certificate within seconds\n",
+        "{message}admitted {} (node {}, fingerprint {}); it will get its certificate within seconds\n",
         row.hostname, row.node_id, row.fingerprint
     ))
 }
 
 fn is_suspended(node: &&NodeRecord) -> bool {
-    node.suspended.is_some() && node.barred_at.is_none()
+    node.suspended.is_some() && node.revoked_at.is_none()
 }
 
 /// Selects nodes by name or id; each must be suspended.
@@ -227,11 +227,11 @@ fn choose_suspended(records: &Records, names: &[String], all: bool) -> Result<Ve
     }
     let find = |name: &String| {
         let none = || {
-            Exit::refused(format!(
+            Exit::failed(format!(
                 "{name:?} is not a suspended node; nothing was changed. See `lucia-enrollment-worker status`"
             ))
         };
-        records.called(name).filter(is_suspended).map(|node| node.names.clone()).ok_or_else(none)
+        records.find_by_name_or_id(name).filter(is_suspended).map(|node| node.names.clone()).ok_or_else(none)
     };
     names.iter().map(find).collect()
 }
@@ -243,10 +243,10 @@ fn suspended_line(node: &NodeRecord) -> String {
 
 /// `confirm-removals`: bars suspended nodes, or lists them if no names are given.
 fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
+    let (home, mut ledger) = open_ledger(config)?;
     if names.is_empty() && !all {
         let mut nodes: Vec<_> = ledger.records().nodes().filter(is_suspended).collect();
-        nodes.sort_by_cached_key(|node| name_key(node.names.hostname.as_str()));
+        nodes.sort_by_cached_key(|node| natural_sort_key(node.names.hostname.as_str()));
         let shown: String = nodes.into_iter().map(suspended_line).collect();
         return Ok(match shown.is_empty() {
             true => "No removals are pending.\n".to_owned(),
@@ -257,135 +257,136 @@ fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult 
             ),
         });
     }
-    let transaction = begin(&home, &mut ledger)?;
+    let transaction = begin_transaction(&home, &mut ledger)?;
     let chosen = choose_suspended(transaction.records(), names, all)?;
-    transaction.commit_with(now(), chosen.iter().cloned().map(|node| Entry::Barred { node, by: By::Operator }))?;
+    transaction
+        .commit_with(now(), chosen.iter().cloned().map(|node| Entry::Barred { node, by: AuthorizedBy::Operator }))?;
     for node in &chosen {
         // If this is interrupted, the worker's next turn finishes it.
         home.receipts.remove(&id_file(&node.node_id))?;
     }
-    Ok(format!("{} permanently barred\n", counted(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
+    Ok(format!("{} permanently barred\n", pluralize(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
 }
 
 /// `resume`: resumes suspended nodes that are back in the journal.
 fn resume(config: &Config, names: &[String], all: bool) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
+    let (home, mut ledger) = open_ledger(config)?;
     if names.is_empty() && !all {
         return Err(Exit::usage(
             "name the nodes to resume, or add --all; `lucia-enrollment-worker confirm-removals` lists them",
         ));
     }
-    let journal = trusted(config, ledger.records())?;
-    let transaction = begin(&home, &mut ledger)?;
+    let journal = read_trusted(config, ledger.records())?;
+    let transaction = begin_transaction(&home, &mut ledger)?;
     let chosen = choose_suspended(transaction.records(), names, all)?;
-    if let Some(NodeNames { hostname, .. }) = chosen.iter().find(|node| journal.device(&node.node_id).is_none()) {
-        return Err(Exit::refused(format!(
+    if let Some(NodeNames { hostname, .. }) = chosen.iter().find(|node| journal.machine(&node.node_id).is_none()) {
+        return Err(Exit::failed(format!(
             "{hostname} is not in the controller's journal, so it would be suspended again immediately; nothing was \
              changed. Restore the journal first, or omit this node"
         )));
     }
     transaction.commit_with(now(), chosen.iter().cloned().map(|node| Entry::Resumed { node }))?;
-    Ok(format!("{} resumed\n", counted(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
+    Ok(format!("{} resumed\n", pluralize(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
 }
 
 /// `accept-journal`: accepts the current journal once its generation is confirmed.
 fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
-    let journal = authority::read(config)?;
+    let (home, mut ledger) = open_ledger(config)?;
+    let journal = controller_journal::read(config)?;
     let (to, records) = (mark_of(&journal), ledger.records());
-    if authority::continues(&journal, records.mark()).is_ok() {
+    if controller_journal::check_continuity(&journal, records.journal_mark()).is_ok() {
         return Ok(format!("generation {} continues the last one seen; there is nothing to accept\n", to.generation));
     }
-    let missing = records.nodes().filter(|n| n.barred_at.is_none() && journal.device(&n.names.node_id).is_none());
+    let missing = records.nodes().filter(|n| n.revoked_at.is_none() && journal.machine(&n.names.node_id).is_none());
     let mut missing: Vec<&str> = missing.map(|node| node.names.hostname.as_str()).collect();
-    missing.sort_by_cached_key(|name| name_key(name));
-    let mut shown = format!("from  {}\nto    {}\n", told(records.mark()), told(Some(&to)));
+    missing.sort_by_cached_key(|name| natural_sort_key(name));
+    let mut shown = format!("from  {}\nto    {}\n", describe_mark(records.journal_mark()), describe_mark(Some(&to)));
     if !missing.is_empty() {
         let _ = writeln!(shown, "nodes in the ledger but missing from this journal: {}", missing.join(" "));
     }
-    let back: Vec<Hostname> = records.barred_of(&journal).map(|record| record.names.hostname.clone()).collect();
+    let back: Vec<Hostname> = records.revoked_in(&journal).map(|record| record.names.hostname.clone()).collect();
     if !back.is_empty() {
         let _ = writeln!(
             shown,
             "barred nodes that are back in this journal (the controller refuses them; remove them again with \
              `luciactl nodes remove NODE`): {}",
-            listed(&back)
+            join_names(&back)
         );
     }
-    say(&shown);
+    print(&shown);
     confirm_number(to.generation, generation, "Type the generation to accept it: ")?;
-    begin(&home, &mut ledger)?.commit_with(now(), [Entry::JournalAccepted(to)])?;
+    begin_transaction(&home, &mut ledger)?.commit_with(now(), [Entry::JournalAccepted(to)])?;
     Ok(format!("accepted generation {}; the worker continues from it\n", to.generation))
 }
 
-fn told(mark: Option<&Mark>) -> String {
-    let Some(Mark { generation, last_event_id, chain_head }) = mark else { return "nothing".to_owned() };
+fn describe_mark(mark: Option<&JournalMark>) -> String {
+    let Some(JournalMark { generation, last_event_id, chain_head }) = mark else { return "nothing".to_owned() };
     format!("generation {generation}, event {last_event_id}, chain {chain_head}")
 }
 
 /// `release-lapse`: shows how long a node was offline, and lets it renew once its code is confirmed.
 fn release_lapse(config: &Config, name: &str, code: Option<&str>) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
-    let journal = trusted(config, ledger.records())?;
+    let (home, mut ledger) = open_ledger(config)?;
+    let journal = read_trusted(config, ledger.records())?;
     let at = now();
-    let Some(node) = ledger.records().called(name).filter(|node| node.barred_at.is_none()).cloned() else {
-        return Err(Exit::refused(format!("{name:?} is not in the ledger; nothing was released")));
+    let Some(node) = ledger.records().find_by_name_or_id(name).filter(|node| node.revoked_at.is_none()).cloned() else {
+        return Err(Exit::failed(format!("{name:?} is not in the ledger; nothing was released")));
     };
     let hostname = node.names.hostname.clone();
     let Some((serial, not_after)) = node.leaf.clone() else {
-        return Err(Exit::refused(format!("{hostname} never had a certificate; there is nothing to release")));
+        return Err(Exit::failed(format!("{hostname} never had a certificate; there is nothing to release")));
     };
     if at.since(not_after) <= config.max_lapse {
         return Ok(format!("{hostname} is within max-lapse and renews automatically\n"));
     }
-    say(&evidence(&node, journal.device(&node.names.node_id), at, not_after));
+    print(&lapse_evidence(&node, journal.machine(&node.names.node_id), at, not_after));
     let want = node.names.fingerprint.verification_code();
     let prompt = "Type the code from the machine's own screen (lucia-node-agent status) to let it renew: ";
-    let given = code.map_or_else(|| typed(prompt), |code| Ok(code.to_owned()))?;
+    let given = code.map_or_else(|| prompt_line(prompt), |code| Ok(code.to_owned()))?;
     if given.parse::<VerificationCode>().ok().as_ref() != Some(&want) {
-        return Err(Exit::refused("that is not this node's code; nothing was released"));
+        return Err(Exit::failed("that is not this node's code; nothing was released"));
     }
-    begin(&home, &mut ledger)?.commit_with(at, [Entry::LapseReleased { node: node.names, serial }])?;
+    begin_transaction(&home, &mut ledger)?.commit_with(at, [Entry::LapseReleased { node: node.names, serial }])?;
     Ok(format!("released: {hostname} may renew within the next 24 h\n"))
 }
 
 /// Lists evidence for and against the node being the same machine. Everything not from the ledger is the controller's
 /// claim.
-fn evidence(node: &NodeRecord, device: Option<&DeviceRow>, at: UnixTime, not_after: UnixTime) -> String {
+fn lapse_evidence(node: &NodeRecord, machine: Option<&MachineRow>, at: UnixTime, not_after: UnixTime) -> String {
     let unknown = || "unknown".to_owned();
-    let [first, second] = node.names.fingerprint.rows();
+    let [first, second] = node.names.fingerprint.display_rows();
     let mut rows = vec![
         ("node", format!("{} {}", node.names.hostname, node.names.node_id)),
         ("fingerprint", first),
         ("", second),
-        ("certificate expired", format!("{not_after}, {} ago", span(at.since(not_after)))),
+        ("certificate expired", format!("{not_after}, {} ago", format_duration(at.since(not_after)))),
         ("certificates issued", node.issued.to_string()),
         ("previous address", node.address.map_or_else(unknown, |address| address.to_string())),
     ];
-    match device {
+    match machine {
         None => rows.push(("in the journal", "no".to_owned())),
-        Some(device) => {
-            rows.push(("current address", device.address.to_string()));
-            let frozen = device.frozen.iter().flat_map(|frozen| &frozen.holders);
-            let holders = frozen.chain(device.kept.iter().map(|kept| &kept.holder));
-            for holder in holders {
-                let boot = holder.boot_id.as_ref().map_or_else(unknown, ToString::to_string);
-                rows.push(("seen", format!("boot {boot} at {} since {}", holder.address, holder.first_seen_at)));
+        Some(machine) => {
+            rows.push(("current address", machine.address.to_string()));
+            let frozen = machine.frozen.iter().flat_map(|frozen| &frozen.instances);
+            let instances = frozen.chain(machine.clone_decision.iter().map(|retained| &retained.instance));
+            for instance in instances {
+                let boot = instance.boot_id.as_ref().map_or_else(unknown, ToString::to_string);
+                rows.push(("seen", format!("boot {boot} at {} since {}", instance.address, instance.first_seen_at)));
             }
         }
     }
-    rows.iter().map(|(name, value)| format!("{name:<20} {}\n", shown(value))).collect()
+    rows.iter().map(|(name, value)| format!("{name:<20} {}\n", escape(value))).collect()
 }
 
 /// Renames the node that the ledger calls `old`; the journal must call it `new`. Returns the message to print.
 fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
-    let (home, mut ledger) = open(config)?;
-    let journal = trusted(config, ledger.records())?;
+    let (home, mut ledger) = open_ledger(config)?;
+    let journal = read_trusted(config, ledger.records())?;
     let at = now();
-    let transaction = begin(&home, &mut ledger)?;
+    let transaction = begin_transaction(&home, &mut ledger)?;
     let records = transaction.records();
-    let Some(node) = records.called(old) else {
-        return Err(Exit::refused(format!(
+    let Some(node) = records.find_by_name_or_id(old) else {
+        return Err(Exit::failed(format!(
             "{old:?} is not in the ledger; nothing was renamed. See `lucia-enrollment-worker pending`"
         )));
     };
@@ -393,26 +394,26 @@ fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
     if *from == new {
         return Ok(format!("node {id} is already named {new}; nothing was changed\n"));
     }
-    if node.barred_at.is_some() || node.suspended.is_some() {
-        return Err(Exit::refused(format!(
+    if node.revoked_at.is_some() || node.suspended.is_some() {
+        return Err(Exit::failed(format!(
             "{from} was removed by the controller; nothing was renamed. See `lucia-enrollment-worker status`, and use \
              `lucia-enrollment-worker resume` if that was a mistake"
         )));
     }
-    let approved = journal.device(id).and_then(|device| device.hostname.as_ref());
+    let approved = journal.machine(id).and_then(|machine| machine.hostname.as_ref());
     if approved != Some(&new) {
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "the controller's journal has {} for this node, not {new}; nothing was renamed. First run on the \
              controller's host: luciactl nodes rename {from} {new}",
             approved.map_or("no name", Hostname::as_str)
         )));
     }
-    free(config, records, id, &new, None, at)
-        .map_err(|error| Exit::refused(format!("nothing was renamed: {}", chain(&error))))?;
-    let said = format!(
+    check_name_available(config, records, id, &new, None, at)
+        .map_err(|error| Exit::failed(format!("nothing was renamed: {}", error_chain(&error))))?;
+    let message = format!(
         "renamed: node {id} is now {new}; {from} stays reserved until its last certificate for that name expires\n"
     );
-    let entry = Entry::Renamed { node: node.names.clone(), new, by: By::Operator };
+    let entry = Entry::Renamed { node: node.names.clone(), new, by: AuthorizedBy::Operator };
     transaction.commit_with(at, [entry])?;
-    Ok(said)
+    Ok(message)
 }

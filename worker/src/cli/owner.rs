@@ -5,25 +5,26 @@ use std::fmt::Write as _;
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::words::pasted_digits;
+use lucia_people::display::pasted_digits;
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use nix::sys::signal::SigSet;
 use serde::Serialize;
 
-use super::console::{Output, VerbResult, argument, fingerprint_from, say, typed, verdict};
+use super::console::{Output, VerbResult, parse_argument, parse_fingerprint, print, print_report, prompt_line};
 use super::state::{edit_roster, read_roster};
-use crate::applications::{Applicant, Applications, applications, taken};
 use crate::config::Config;
-use crate::home::Home;
+use crate::error_chain;
 use crate::owners::RosterEdit;
-use crate::{chain, roster};
+use crate::owners::applications::{Applicant, Applications, conflicting_owner, read_applications};
+use crate::owners::roster;
+use crate::state_dir::StateDir;
 
 /// The error for a key that was removed from the roster.
-const LEFT: &str = "this key was removed and is permanently revoked; nothing was approved. Create a new key on the applicant's \
+const KEY_REVOKED: &str = "this key was removed and is permanently revoked; nothing was approved. Create a new key on the applicant's \
      computer (run `luciactl login` with another --context, or move the old key file away), then approve that";
 
 #[derive(Debug, Subcommand)]
@@ -79,34 +80,36 @@ pub(super) enum RoleName {
     Viewer,
 }
 
-const fn role_word(role: Role) -> &'static str {
+const fn role_name(role: Role) -> &'static str {
     match role {
         Role::Owner => "owner",
         Role::Viewer => "viewer",
     }
 }
 
-pub(super) fn act(verb: OwnerVerb, config: &Config) -> VerbResult {
+pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
     match verb {
-        OwnerVerb::Pending(output) => output.of(&pending(config)?, pending_table),
+        OwnerVerb::Pending(output) => output.render(&pending_applications(config)?, pending_table),
         OwnerVerb::Approve { code, fingerprint, role, further } => {
-            let further = further.map(|name| argument("NAME", &name)).transpose()?;
+            let further = further.map(|name| parse_argument("NAME", &name)).transpose()?;
             let Some((code, fingerprint)) = code.zip(fingerprint) else {
                 return approve_each(config, role, further.as_ref());
             };
-            let code = argument("CODE", &code)?;
-            approve(config, &code, fingerprint_from("the applicant's own screen", &fingerprint)?, role, further)
+            let code = parse_argument("CODE", &code)?;
+            approve(config, &code, parse_fingerprint("the applicant's own screen", &fingerprint)?, role, further)
         }
-        OwnerVerb::Reject { code } => reject(config, argument("CODE", &code)?),
-        OwnerVerb::List(output) => output.of(rows(read_roster(config)?.as_ref()).as_slice(), list_table),
-        OwnerVerb::Remove { name, yes, last, key: None } => remove(config, &argument("NAME", &name)?, yes, last),
-        OwnerVerb::Remove { name, yes, key: Some(key), .. } => remove_key(config, &argument("NAME", &name)?, &key, yes),
+        OwnerVerb::Reject { code } => reject(config, parse_argument("CODE", &code)?),
+        OwnerVerb::List(output) => output.render(owner_rows(read_roster(config)?.as_ref()).as_slice(), list_table),
+        OwnerVerb::Remove { name, yes, last, key: None } => remove(config, &parse_argument("NAME", &name)?, yes, last),
+        OwnerVerb::Remove { name, yes, key: Some(key), .. } => {
+            remove_key(config, &parse_argument("NAME", &name)?, &key, yes)
+        }
     }
 }
 
-fn pending(config: &Config) -> Result<Applications, Exit> {
-    let identity = Home::open(config)?.identity(config)?;
-    Ok(applications(config, &identity.root.sha256(), now()))
+fn pending_applications(config: &Config) -> Result<Applications, Exit> {
+    let identity = StateDir::open(config)?.identity(config)?;
+    Ok(read_applications(config, &identity.root.sha256(), now()))
 }
 
 #[derive(Debug, Serialize)]
@@ -127,19 +130,19 @@ struct KeyRow {
     code: Option<VerificationCode>,
 }
 
-pub(super) fn rows(roster: Option<&VerifiedRoster>) -> Vec<OwnerRow> {
-    roster.into_iter().flat_map(|roster| &roster.roster().owners).map(OwnerRow::of).collect()
+pub(super) fn owner_rows(roster: Option<&VerifiedRoster>) -> Vec<OwnerRow> {
+    roster.into_iter().flat_map(|roster| &roster.roster().owners).map(OwnerRow::from_owner).collect()
 }
 
 impl OwnerRow {
-    fn of(owner: &Owner) -> Self {
+    fn from_owner(owner: &Owner) -> Self {
         let keys = owner.keys.iter().map(|key| {
             // The roster was verified, so every key is valid.
             let public = NodePublicKey::from_pem(&key.public_key_pem).ok();
             KeyRow {
                 key_use: key.key_use,
                 fingerprint: public.as_ref().map(NodePublicKey::fingerprint),
-                code: public.as_ref().map(owner::code),
+                code: public.as_ref().map(owner::verification_code),
             }
         });
         Self { name: owner.name.clone(), role: owner.role, owner: owner.id.clone(), keys: keys.collect() }
@@ -161,7 +164,7 @@ fn pending_table(found: &Applications) -> String {
         let _ = writeln!(out, "  If you do not know the applicant: lucia-enrollment-worker owner reject {code}");
     }
     for problem in &found.problems {
-        let _ = writeln!(out, "\n! {}", shown(problem));
+        let _ = writeln!(out, "\n! {}", escape(problem));
     }
     out
 }
@@ -175,7 +178,7 @@ pub(super) fn list_table(rows: &[OwnerRow]) -> String {
     let mut out = format!("{:<20} {:<7} KEYS\n", "NAME", "ROLE");
     for OwnerRow { name, role, keys, .. } in rows {
         for (at, key) in keys.iter().enumerate() {
-            let (name, role) = if at == 0 { (name.as_str(), role_word(*role)) } else { ("", "") };
+            let (name, role) = if at == 0 { (name.as_str(), role_name(*role)) } else { ("", "") };
             let what = match key.key_use {
                 KeyUse::OwnerKey => "owner key",
                 KeyUse::OrderPasskey => "passkey",
@@ -190,10 +193,10 @@ pub(super) fn list_table(rows: &[OwnerRow]) -> String {
 
 /// `owner approve` without a code. It never shows a fingerprint, so that none can be copied into the prompt.
 fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) -> VerbResult {
-    let mut found = pending(config)?;
+    let mut found = pending_applications(config)?;
     found.open.retain(|applicant| further.is_none_or(|name| *name == applicant.name));
     if found.open.is_empty() {
-        return Err(Exit::refused(pending_table(&found).trim_end()));
+        return Err(Exit::failed(pending_table(&found).trim_end()));
     }
     let (signals, mut approved, mut failed) = (SigSet::thread_get_mask()?, false, false);
     for applicant in &found.open {
@@ -203,36 +206,36 @@ fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) ->
             (None, None, RoleName::Owner) => "become an owner",
             (None, None, RoleName::Viewer) => "become a viewer",
         };
-        say(&format!("{} ({}) asks to {what}.\n", applicant.name, applicant.code));
-        let Some(key) = matching_fingerprint(applicant)? else { continue };
+        print(&format!("{} ({}) asks to {what}.\n", applicant.name, applicant.code));
+        let Some(key) = prompt_fingerprint(applicant)? else { continue };
         let outcome = approve(config, &applicant.code, key, role, further.cloned());
         (approved, failed) = (approved || outcome.is_ok(), failed || outcome.is_err());
-        say(&outcome.unwrap_or_else(|exit| exit.message + "\n"));
+        print(&outcome.unwrap_or_else(|exit| exit.message + "\n"));
         // Taking the ledger blocks SIGINT, and Ctrl-C must work at the next prompt.
         signals.thread_set_mask()?;
     }
-    verdict(approved && !failed, if approved { "" } else { "No applicant was approved.\n" })
+    print_report(approved && !failed, if approved { "" } else { "No applicant was approved.\n" })
 }
 
-fn matching_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit> {
+fn prompt_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit> {
     let Applicant { name, code, .. } = applicant;
     loop {
-        let text = typed(&format!("Fingerprint from {name}'s own screen (Enter to skip): "))?;
+        let text = prompt_line(&format!("Fingerprint from {name}'s own screen (Enter to skip): "))?;
         if text.is_empty() {
             return Ok(None);
         }
         // It is shown in two rows, so it may be typed as two lines.
         let mut text = pasted_digits(&text);
         if text.len().abs_diff(32) <= 8 {
-            text.push_str(&pasted_digits(&typed("Second row: ")?));
+            text.push_str(&pasted_digits(&prompt_line("Second row: ")?));
         }
-        match Fingerprint::typed(&text) {
+        match Fingerprint::parse_lenient(&text) {
             Ok(key) if key == applicant.fingerprint => return Ok(Some(key)),
-            Ok(_) => say(&format!(
+            Ok(_) => print(&format!(
                 "That is not this applicant's fingerprint. If you typed it correctly, someone is posing as {name}:\nskip, \
                  then run lucia-enrollment-worker owner reject {code}\n"
             )),
-            Err(_) => say("Try again: a fingerprint is 64 hex digits.\n"),
+            Err(_) => print("Try again: a fingerprint is 64 hex digits.\n"),
         }
     }
 }
@@ -252,26 +255,27 @@ fn approve(
 }
 
 fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: Fingerprint, role: Role) -> VerbResult {
-    if let Some((Owner { name, role, .. }, _)) = edit.former().and_then(|roster| roster.caller(&key)) {
-        return Ok(format!("this key already belongs to {name}, who is {}; nothing was changed\n", role_word(*role)));
+    if let Some((Owner { name, role, .. }, _)) = edit.former().and_then(|roster| roster.find_owner_key(&key)) {
+        return Ok(format!("this key already belongs to {name}, who is {}; nothing was changed\n", role_name(*role)));
     }
     // Restoring the key would revalidate its old signatures, and trust anyone who stole it.
-    if edit.records().has_left(&key) {
-        return Err(Exit::refused(LEFT));
+    if edit.records().is_owner_key_revoked(&key) {
+        return Err(Exit::failed(KEY_REVOKED));
     }
     if role == Role::Viewer && !edit.records().has_owner() {
-        return Err(Exit::refused(
+        return Err(Exit::failed(
             "the roster needs an owner before it can have a viewer; nothing was approved. Approve an owner first, \
              without --role viewer",
         ));
     }
-    let applicant = choose(applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::refused)?;
+    let applicant =
+        find_applicant(read_applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::failed)?;
     if applicant.passkey_of.is_some() {
         return add_passkey(edit, &applicant);
     }
     let named = &applicant.name;
-    if let Some(other) = taken(&applicant, edit.former().map(VerifiedRoster::roster)) {
-        return Err(Exit::refused(format!(
+    if let Some(other) = conflicting_owner(&applicant, edit.former().map(VerifiedRoster::roster)) {
+        return Err(Exit::failed(format!(
             "cannot approve {named}: {} is already in the roster with another key. If this is the same person, add \
              --for {0}; otherwise apply under another name, or remove {0} first",
             other.name
@@ -279,17 +283,18 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
     }
     let node = key.node_id();
     if edit.records().node(&node).is_some() {
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "the key of {named} belongs to node {node} and cannot be reused; run `luciactl login` with a new key"
         )));
     }
     let had_owner = edit.former().is_some_and(VerifiedRoster::has_owner);
-    let next = edit.enter(applicant.entry(role), key)?;
-    let mut said = format!("Approved {named} as {} (roster version {}).\n", role_word(role), next.version());
+    let next = edit.add_member(applicant.to_owner(role), key)?;
+    let mut message = format!("Approved {named} as {} (roster version {}).\n", role_name(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
-        said.push_str("From now on, an owner admits new nodes. On that owner's computer: luciactl machines approve\n");
+        message
+            .push_str("From now on, an owner admits new nodes. On that owner's computer: luciactl machines approve\n");
     }
-    Ok(said)
+    Ok(message)
 }
 
 /// `--for NAME`: one person with several computers. A two-owner rule counts people, not keys.
@@ -300,67 +305,68 @@ fn add_key(
     key: Fingerprint,
     name: OwnerName,
 ) -> VerbResult {
-    if let Some((known, _)) = edit.former().and_then(|roster| roster.caller(&key)) {
+    if let Some((known, _)) = edit.former().and_then(|roster| roster.find_owner_key(&key)) {
         return Ok(format!("this key already belongs to {}; nothing was changed\n", known.name));
     }
-    let who = find(&edit, &name)?;
-    if edit.records().has_left(&key) {
-        return Err(Exit::refused(LEFT));
+    let person = find_owner(&edit, &name)?;
+    if edit.records().is_owner_key_revoked(&key) {
+        return Err(Exit::failed(KEY_REVOKED));
     }
-    let applicant = choose(applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::refused)?;
+    let applicant =
+        find_applicant(read_applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::failed)?;
     if applicant.passkey_of.is_some() {
-        return Err(Exit::refused("this is a passkey for orders, which already names its owner; omit --for"));
+        return Err(Exit::failed("this is a passkey for orders, which already names its owner; omit --for"));
     }
     if applicant.name != name {
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "the applicant with code {code} applied as {}, not as {name}; nothing was changed. On their computer, \
              run: luciactl login --name {name}",
-            shown(applicant.name.as_str())
+            escape(applicant.name.as_str())
         )));
     }
-    has_room(&who, &applicant, &edit)?;
-    let next = edit.add_key(who, applicant.key(), key)?;
+    check_can_add_key(&person, &applicant, &edit)?;
+    let next = edit.add_key(person, applicant.key(), key)?;
     Ok(format!("Added another key for {name} (roster version {}).\n", next.version()))
 }
 
 /// `owner approve` for a passkey. Its owner confirmed it with an owner key, and it signs the kinds in `page-kinds`.
 fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     let name = &applicant.name;
-    let who = find(&edit, name)?;
+    let person = find_owner(&edit, name)?;
     if let Err(error) = applicant.application.verify_in(edit.former()) {
-        let cure = "On the owner's computer, run: luciactl account passkey orders";
-        return Err(Exit::refused(format!("{}; nothing was changed. {cure}", chain(&error))));
+        let hint = "On the owner's computer, run: luciactl account passkey orders";
+        return Err(Exit::failed(format!("{}; nothing was changed. {hint}", error_chain(&error))));
     }
-    if edit.former().and_then(|roster| roster.key(&who.id, &applicant.fingerprint, KeyUse::OrderPasskey)).is_some() {
+    if edit.former().and_then(|roster| roster.key(&person.id, &applicant.fingerprint, KeyUse::OrderPasskey)).is_some() {
         return Ok(format!("this passkey already belongs to {name}; nothing was changed\n"));
     }
-    if edit.records().has_left(&applicant.fingerprint) {
-        return Err(Exit::refused(LEFT));
+    if edit.records().is_owner_key_revoked(&applicant.fingerprint) {
+        return Err(Exit::failed(KEY_REVOKED));
     }
-    has_room(&who, applicant, &edit)?;
-    let next = edit.add_key(who, applicant.key(), applicant.fingerprint)?;
-    let mut said = format!("Added a passkey for orders for {name} (roster version {}).\n", next.version());
+    check_can_add_key(&person, applicant, &edit)?;
+    let next = edit.add_key(person, applicant.key(), applicant.fingerprint)?;
+    let mut message = format!("Added a passkey for orders for {name} (roster version {}).\n", next.version());
     if next.roster().page_kinds.is_empty() {
-        said.push_str(
+        message.push_str(
             "It has no effect yet: signing orders on the page is disabled (see `lucia-enrollment-worker roster \
              page-kinds`).\n",
         );
     }
-    Ok(said)
+    Ok(message)
 }
 
 /// Checks that this person may have one more key.
-fn has_room(who: &Owner, applicant: &Applicant, edit: &RosterEdit) -> Result<(), Exit> {
-    let name = &who.name;
-    if who.keys.len() >= OWNER_KEYS_MAX {
-        return Err(Exit::refused(format!(
+fn check_can_add_key(person: &Owner, applicant: &Applicant, edit: &RosterEdit) -> Result<(), Exit> {
+    let name = &person.name;
+    if person.keys.len() >= OWNER_KEYS_MAX {
+        return Err(Exit::failed(format!(
             "{name} already has the maximum of {OWNER_KEYS_MAX} keys; revoke one first: lucia-enrollment-worker owner \
              remove {name} --key FINGERPRINT"
         )));
     }
     let node = applicant.fingerprint.node_id();
     if edit.records().node(&node).is_some() {
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "this key belongs to node {node} and cannot be reused; apply again with a new key"
         )));
     }
@@ -368,10 +374,14 @@ fn has_room(who: &Owner, applicant: &Applicant, edit: &RosterEdit) -> Result<(),
 }
 
 /// Selects the one matching application.
-fn choose(found: Applications, code: &VerificationCode, fingerprint: &Fingerprint) -> Result<Applicant, String> {
+fn find_applicant(
+    found: Applications,
+    code: &VerificationCode,
+    fingerprint: &Fingerprint,
+) -> Result<Applicant, String> {
     let mut same = found.open.iter().filter(|applicant| applicant.code == *code).peekable();
     if same.peek().is_none() {
-        return Err(none_of(&found, code));
+        return Err(unknown_code_message(&found, code));
     }
     same.find(|applicant| applicant.fingerprint == *fingerprint).cloned().ok_or_else(|| {
         format!(
@@ -382,47 +392,48 @@ fn choose(found: Applications, code: &VerificationCode, fingerprint: &Fingerprin
 }
 
 /// Explains why no application has this code.
-fn none_of(found: &Applications, code: &VerificationCode) -> String {
-    let problems: String = found.problems.iter().map(|problem| format!("\n! {}", shown(problem))).collect();
+fn unknown_code_message(found: &Applications, code: &VerificationCode) -> String {
+    let problems: String = found.problems.iter().map(|problem| format!("\n! {}", escape(problem))).collect();
     format!(
         "no owner request has the code {code}; see `lucia-enrollment-worker owner pending`. Requests come from \
          `luciactl login` and expire after an hour{problems}"
     )
 }
 
-fn find(edit: &RosterEdit, name: &OwnerName) -> Result<Owner, Exit> {
-    let who = edit.former().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
-    who.cloned()
-        .ok_or_else(|| Exit::refused(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
+fn find_owner(edit: &RosterEdit, name: &OwnerName) -> Result<Owner, Exit> {
+    let person = edit.former().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
+    person
+        .cloned()
+        .ok_or_else(|| Exit::failed(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
 }
 
 fn reject(config: &Config, code: VerificationCode) -> VerbResult {
-    let found = pending(config)?;
-    let mut said = String::new();
+    let found = pending_applications(config)?;
+    let mut message = String::new();
     // Applications with the same code are indistinguishable here; the real applicant can apply again.
     for applicant in found.open.iter().filter(|applicant| applicant.code == code) {
-        crate::applications::reject(config, applicant).map_err(Exit::refused)?;
-        let _ = writeln!(said, "Rejected {code} ({}). The controller drops it within a minute.", applicant.name);
+        crate::owners::applications::reject(config, applicant).map_err(Exit::failed)?;
+        let _ = writeln!(message, "Rejected {code} ({}). The controller drops it within a minute.", applicant.name);
     }
-    if said.is_empty() { Err(Exit::refused(none_of(&found, &code))) } else { Ok(said) }
+    if message.is_empty() { Err(Exit::failed(unknown_code_message(&found, &code))) } else { Ok(message) }
 }
 
 fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResult {
     if !yes {
-        say(&format!("From their next heartbeat, nodes will reject all of {name}'s signatures, past and future.\n"));
-        if typed(&format!("Type {name} to remove {name}: "))? != name.as_str() {
-            return Err(Exit::refused("the name does not match; nothing was removed"));
+        print(&format!("From their next heartbeat, nodes will reject all of {name}'s signatures, past and future.\n"));
+        if prompt_line(&format!("Type {name} to remove {name}: "))? != name.as_str() {
+            return Err(Exit::failed("the name does not match; nothing was removed"));
         }
     }
     edit_roster(config, |edit| {
-        let who = find(&edit, name)?;
-        if !last && edit.former().is_some_and(|former| roster::is_last(former.roster(), name)) {
-            return Err(Exit::refused(format!(
+        let person = find_owner(&edit, name)?;
+        if !last && edit.former().is_some_and(|former| roster::is_last_owner(former.roster(), name)) {
+            return Err(Exit::failed(format!(
                 "{name} is the last owner; nothing was removed. To continue anyway, add --last: until another owner \
                  is approved, the operator admits new nodes and no orders can be signed"
             )));
         }
-        let version = edit.leave(who)?.version();
+        let version = edit.remove_member(person)?.version();
         Ok(format!(
             "Removed {name} (roster version {version}). Nodes reject {name}'s orders from their next heartbeat, or \
              after 24 h at the latest.\n"
@@ -433,36 +444,36 @@ fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResul
 /// `owner remove NAME --key FINGERPRINT`: revokes one key.
 fn remove_key(config: &Config, name: &OwnerName, key: &str, yes: bool) -> VerbResult {
     if !yes {
-        say(&format!(
+        print(&format!(
             "From their next heartbeat, nodes will reject all signatures by this key of {name}'s, past and future.\n"
         ));
-        if typed(&format!("Type {name} to revoke the key: "))? != name.as_str() {
-            return Err(Exit::refused("the name does not match; nothing was changed"));
+        if prompt_line(&format!("Type {name} to revoke the key: "))? != name.as_str() {
+            return Err(Exit::failed("the name does not match; nothing was changed"));
         }
     }
     edit_roster(config, |edit| {
-        let who = find(&edit, name)?;
-        let (key, fingerprint) = key_of(&who, key).map_err(Exit::refused)?;
-        if !who.keys.iter().any(|other| *other != key && other.key_use == KeyUse::OwnerKey) {
-            return Err(Exit::refused(format!(
+        let person = find_owner(&edit, name)?;
+        let (key, fingerprint) = find_key(&person, key).map_err(Exit::failed)?;
+        if !person.keys.iter().any(|other| *other != key && other.key_use == KeyUse::OwnerKey) {
+            return Err(Exit::failed(format!(
                 "this is {name}'s only signing key; nothing was changed. To remove {name}, run: \
                  lucia-enrollment-worker owner remove {name}"
             )));
         }
-        let version = edit.drop_key(who, &key, fingerprint)?.version();
+        let version = edit.revoke_key(person, &key, fingerprint)?.version();
         Ok(format!("Revoked the key permanently (roster version {version}). The other keys of {name} still work.\n"))
     })
 }
 
 /// Finds the person's one key that matches a fingerprint or code.
-fn key_of(who: &Owner, text: &str) -> Result<(OwnerKey, Fingerprint), String> {
-    let (text, typed) = (text.to_ascii_lowercase(), Fingerprint::typed(text).ok());
-    let keys = who.keys.iter().filter_map(|key| {
+fn find_key(person: &Owner, text: &str) -> Result<(OwnerKey, Fingerprint), String> {
+    let (text, typed) = (text.to_ascii_lowercase(), Fingerprint::parse_lenient(text).ok());
+    let keys = person.keys.iter().filter_map(|key| {
         let public = NodePublicKey::from_pem(&key.public_key_pem).ok()?;
-        let is_it = Some(public.fingerprint()) == typed || owner::code(&public).as_str() == text;
+        let is_it = Some(public.fingerprint()) == typed || owner::verification_code(&public).as_str() == text;
         is_it.then(|| (key, public.fingerprint()))
     });
-    let name = &who.name;
+    let name = &person.name;
     match keys.collect::<Vec<_>>()[..] {
         [(key, fingerprint)] => Ok((key.clone(), fingerprint)),
         [] => Err(format!(

@@ -11,8 +11,8 @@ use lucia_proto::orders::roster::{Roster, VerifiedRoster};
 use lucia_proto::orders::{LaterKind, OrderKind, OrderPolicy, PageKinds, Rule};
 use serde::Serialize;
 
-use super::console::{Output, VerbResult, argument, say, typed};
-use super::owner::{OwnerRow, list_table, rows};
+use super::console::{Output, VerbResult, parse_argument, print, prompt_line};
+use super::owner::{OwnerRow, list_table, owner_rows};
 use super::state::{edit_roster, read_roster};
 use crate::config::Config;
 
@@ -52,14 +52,14 @@ pub(super) enum PolicyVerb {
     },
 }
 
-pub(super) fn act(verb: RosterVerb, config: &Config) -> VerbResult {
+pub(super) fn run(verb: RosterVerb, config: &Config) -> VerbResult {
     match verb {
-        RosterVerb::Show(output) => show(config, output, Shown::of, Shown::table),
+        RosterVerb::Show(output) => show(config, output, RosterView::from_roster, RosterView::table),
         RosterVerb::Policy(PolicyVerb::Show(output)) => {
             show(config, output, |roster| roster.policy().clone(), policy_table)
         }
-        RosterVerb::Policy(PolicyVerb::Set { rules, yes }) => set(config, &rules, yes),
-        RosterVerb::PageKinds { kinds, origin, yes } => page_kinds(config, &kinds, origin.as_deref(), yes),
+        RosterVerb::Policy(PolicyVerb::Set { rules, yes }) => set_policy(config, &rules, yes),
+        RosterVerb::PageKinds { kinds, origin, yes } => set_page_kinds(config, &kinds, origin.as_deref(), yes),
     }
 }
 
@@ -70,7 +70,7 @@ fn show<T: Serialize>(
     text: fn(&T) -> String,
 ) -> VerbResult {
     let part = read_roster(config)?.as_ref().map(part);
-    to.of(&part, |part| part.as_ref().map_or_else(|| NO_ROSTER.to_owned(), text))
+    to.render(&part, |part| part.as_ref().map_or_else(|| NO_ROSTER.to_owned(), text))
 }
 
 const NO_ROSTER: &str = "There is no roster yet, because there are no owners. Run `luciactl login` on your own \
@@ -79,7 +79,7 @@ const NO_ROSTER: &str = "There is no roster yet, because there are no owners. Ru
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct RosterView {
     version: u64,
     sha256: Digest,
     fleet: Digest,
@@ -90,16 +90,16 @@ struct Shown {
     policy: OrderPolicy,
 }
 
-impl Shown {
-    fn of(roster: &VerifiedRoster) -> Self {
+impl RosterView {
+    fn from_roster(roster: &VerifiedRoster) -> Self {
         let (mark, content) = (roster.mark(), roster.roster());
         Self {
             version: mark.version,
             sha256: mark.sha256,
             fleet: content.fleet,
             issued_at: content.issued_at,
-            owners: rows(Some(roster)),
-            page_kinds: page_words_of(&content.page_kinds),
+            owners: owner_rows(Some(roster)),
+            page_kinds: page_kind_names(&content.page_kinds),
             page_origin: content.page_origin.as_ref().map(ToString::to_string),
             policy: content.policy.clone(),
         }
@@ -111,14 +111,14 @@ impl Shown {
             ("sha256", self.sha256.to_string()),
             ("fleet", self.fleet.to_string()),
             ("created at", self.issued_at.to_string()),
-            ("signed on the page", self.page()),
+            ("signed on the page", self.describe_page_kinds()),
             ("page", self.page_origin.clone().unwrap_or_else(|| "-".to_owned())),
         ];
         let head = head.map(|(name, value)| format!("{name:<19} {value}\n")).concat();
         [head, policy_table(&self.policy), list_table(&self.owners)].join("\n")
     }
 
-    fn page(&self) -> String {
+    fn describe_page_kinds(&self) -> String {
         if self.page_kinds.is_empty() {
             "none: signing on the page is disabled".to_owned()
         } else {
@@ -128,7 +128,7 @@ impl Shown {
 }
 
 /// Returns the names of the kinds, including those from a later version.
-fn page_words_of(kinds: &PageKinds) -> Vec<String> {
+fn page_kind_names(kinds: &PageKinds) -> Vec<String> {
     let known = kinds.iter().map(|kind| kind.as_str());
     known.chain(kinds.later().iter().map(LaterKind::as_str)).map(str::to_owned).collect()
 }
@@ -136,16 +136,16 @@ fn page_words_of(kinds: &PageKinds) -> Vec<String> {
 fn policy_table(policy: &OrderPolicy) -> String {
     let mut out = format!("{:<20} RULE\n", "KIND OF ORDER");
     for kind in OrderKind::ALL {
-        let _ = writeln!(out, "{:<20} {}", kind.as_str(), word(policy.rule(*kind)));
+        let _ = writeln!(out, "{:<20} {}", kind.as_str(), describe_rule(policy.rule(*kind)));
     }
     for kind in policy.later() {
         let _ = writeln!(out, "{:<20} unknown to this version, which forbids it", kind.as_str());
     }
-    let _ = writeln!(out, "{:<20} {}", "future kinds", word(policy.default_rule()));
+    let _ = writeln!(out, "{:<20} {}", "future kinds", describe_rule(policy.default_rule()));
     out
 }
 
-const fn word(rule: Rule) -> &'static str {
+const fn describe_rule(rule: Rule) -> &'static str {
     match rule {
         Rule::Allow => "one owner",
         Rule::TwoOwners => "two owners",
@@ -153,9 +153,9 @@ const fn word(rule: Rule) -> &'static str {
     }
 }
 
-fn kind(text: &str) -> Result<OrderKind, Exit> {
+fn parse_kind(text: &str) -> Result<OrderKind, Exit> {
     let kinds = || OrderKind::ALL.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
-    OrderKind::of_word(text)
+    OrderKind::from_name(text)
         .ok_or_else(|| Exit::usage(format!("{text:?} is not a kind of order; choose from {}", kinds())))
 }
 
@@ -166,12 +166,12 @@ fn with_rules(policy: &OrderPolicy, rules: &[String]) -> Result<OrderPolicy, Exi
         let known = [Rule::Allow, Rule::TwoOwners, Rule::Forbid].into_iter().find(|known| known.as_str() == rule);
         let rule = known
             .ok_or_else(|| Exit::usage(format!("{rule:?} is not a rule; choose from allow, two-owners and forbid")))?;
-        Ok(if of == "default" { policy.with_default(rule) } else { policy.with(kind(of)?, rule) })
+        Ok(if of == "default" { policy.with_default(rule) } else { policy.with(parse_kind(of)?, rule) })
     })
 }
 
 /// Describes the change to one rule, if any.
-fn change(what: &str, before: Rule, after: Rule) -> Option<String> {
+fn describe_rule_change(what: &str, before: Rule, after: Rule) -> Option<String> {
     let how = match (before.cmp(&after), after) {
         (std::cmp::Ordering::Equal, _) => return None,
         (std::cmp::Ordering::Greater, Rule::Allow) => "WIDER: a single owner may order it",
@@ -179,18 +179,18 @@ fn change(what: &str, before: Rule, after: Rule) -> Option<String> {
         (std::cmp::Ordering::Less, Rule::Forbid) => "narrower: it can no longer be ordered",
         (std::cmp::Ordering::Less, Rule::TwoOwners | Rule::Allow) => "narrower: a single owner can no longer order it",
     };
-    Some(format!("{what}: {} instead of {}; {how}\n", word(after), word(before)))
+    Some(format!("{what}: {} instead of {}; {how}\n", describe_rule(after), describe_rule(before)))
 }
 
 /// Describes the effect of a new policy; empty if nothing changes.
-fn policy_words(former: &Roster, policy: &OrderPolicy) -> String {
+fn describe_policy_change(former: &Roster, policy: &OrderPolicy) -> String {
     let rules = OrderKind::ALL.iter().map(|kind| (kind.as_str(), former.policy.rule(*kind), policy.rule(*kind)));
     let later = ("future kinds", former.policy.default_rule(), policy.default_rule());
     let mut out: String =
-        rules.chain([later]).filter_map(|(what, before, after)| change(what, before, after)).collect();
+        rules.chain([later]).filter_map(|(what, before, after)| describe_rule_change(what, before, after)).collect();
     let owners = former.owners.iter().filter(|owner| owner.role == Role::Owner).count();
-    let is_asked = OrderKind::ALL.iter().any(|kind| policy.rule(*kind) == Rule::TwoOwners);
-    if !out.is_empty() && is_asked && owners < 2 {
+    let needs_two_owners = OrderKind::ALL.iter().any(|kind| policy.rule(*kind) == Rule::TwoOwners);
+    if !out.is_empty() && needs_two_owners && owners < 2 {
         out.push_str(
             "! The roster has fewer than two owners, so kinds that need two cannot be ordered until another is \
              approved.\n",
@@ -200,7 +200,7 @@ fn policy_words(former: &Roster, policy: &OrderPolicy) -> String {
 }
 
 /// Describes the effect of new page kinds; empty if nothing changes.
-fn page_words(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>) -> String {
+fn describe_page_change(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>) -> String {
     let mut out = String::new();
     for kind in OrderKind::ALL {
         let how = match (former.page_kinds.contains(kind), kinds.contains(kind)) {
@@ -223,51 +223,58 @@ fn page_words(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>)
     out
 }
 
-fn set(config: &Config, rules: &[String], yes: bool) -> VerbResult {
-    make(config, yes, |former| {
+fn set_policy(config: &Config, rules: &[String], yes: bool) -> VerbResult {
+    confirm_and_apply(config, yes, |former| {
         let policy = with_rules(&former.policy, rules)?;
-        Ok((policy_words(former, &policy), Roster { policy, ..former.clone() }))
+        Ok((describe_policy_change(former, &policy), Roster { policy, ..former.clone() }))
     })
 }
 
-fn page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: bool) -> VerbResult {
+fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: bool) -> VerbResult {
     if kinds.is_empty() && origin.is_none() {
-        return Ok(read_roster(config)?.map_or_else(|| NO_ROSTER.to_owned(), |roster| Shown::of(&roster).page() + "\n"));
+        return Ok(read_roster(config)?.map_or_else(
+            || NO_ROSTER.to_owned(),
+            |roster| RosterView::from_roster(&roster).describe_page_kinds() + "\n",
+        ));
     }
     let mut wanted = match kinds {
         [none] if none == "none" => Vec::new(),
         [] => return Err(Exit::usage("also list the kinds, or `none`")),
-        kinds => kinds.iter().map(|text| kind(text)).collect::<Result<Vec<_>, _>>()?,
+        kinds => kinds.iter().map(|text| parse_kind(text)).collect::<Result<Vec<_>, _>>()?,
     };
     wanted.sort();
     wanted.dedup();
-    let origin: Option<PageOrigin> = origin.map(|text| argument("--origin", text)).transpose()?;
-    make(config, yes, |former| {
+    let origin: Option<PageOrigin> = origin.map(|text| parse_argument("--origin", text)).transpose()?;
+    confirm_and_apply(config, yes, |former| {
         let origin = origin.clone().or_else(|| former.page_origin.clone()).filter(|_| !wanted.is_empty());
         if origin.is_none() && !wanted.is_empty() {
             return Err(Exit::usage("add the page's address as browsers show it: --origin https://NAME:PORT"));
         }
-        let said = page_words(former, &wanted, origin.as_ref());
-        Ok((said, Roster { page_kinds: wanted.clone().into(), page_origin: origin, ..former.clone() }))
+        let description = describe_page_change(former, &wanted, origin.as_ref());
+        Ok((description, Roster { page_kinds: wanted.clone().into(), page_origin: origin, ..former.clone() }))
     })
 }
 
 /// Shows what the next roster changes, asks for confirmation, and applies it.
-fn make(config: &Config, yes: bool, words: impl Fn(&Roster) -> Result<(String, Roster), Exit>) -> VerbResult {
-    let Some(seen) = read_roster(config)? else { return Err(Exit::refused(NO_ROSTER.trim_end())) };
-    let (said, next) = words(seen.roster())?;
-    if said.is_empty() {
+fn confirm_and_apply(
+    config: &Config,
+    yes: bool,
+    plan_change: impl Fn(&Roster) -> Result<(String, Roster), Exit>,
+) -> VerbResult {
+    let Some(seen) = read_roster(config)? else { return Err(Exit::failed(NO_ROSTER.trim_end())) };
+    let (description, next) = plan_change(seen.roster())?;
+    if description.is_empty() {
         return Ok(format!("roster version {} already has these settings; nothing was changed\n", seen.version()));
     }
-    say(&said);
-    if !yes && typed("Nodes fetch it with their next heartbeat. Type yes to sign it: ")? != "yes" {
-        return Err(Exit::refused("not confirmed; nothing was changed"));
+    print(&description);
+    if !yes && prompt_line("Nodes fetch it with their next heartbeat. Type yes to sign it: ")? != "yes" {
+        return Err(Exit::failed("not confirmed; nothing was changed"));
     }
     edit_roster(config, |edit| {
         if edit.former().map(VerifiedRoster::mark) != Some(seen.mark()) {
-            let cure = "nothing was changed. Review it and try again";
-            return Err(Exit::refused(format!("another command has just changed the roster; {cure}")));
+            let hint = "nothing was changed. Review it and try again";
+            return Err(Exit::failed(format!("another command has just changed the roster; {hint}")));
         }
-        Ok(format!("roster version {} is in force\n", edit.ask(|roster| *roster = next)?.version()))
+        Ok(format!("roster version {} is in force\n", edit.change_rules(|roster| *roster = next)?.version()))
     })
 }

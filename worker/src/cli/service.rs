@@ -7,16 +7,16 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::protect;
+use lucia_daemon::process::harden;
 use tracing::{debug, info};
 
-use super::console::{Output, VerbResult, verdict};
-use super::user::enter;
+use super::console::{Output, VerbResult, print_report};
+use super::user::load_and_drop_root;
 use crate::config::Config;
-use crate::owner_queue::OwnerQueue;
+use crate::cycle::{CycleSummary, Worker};
+use crate::owners::queue::OwnerQueue;
 use crate::queue::Queue;
 use crate::status::{self, Status};
-use crate::turn::{Summary, Worker};
 use crate::watch::{Wake, Watch};
 
 /// Interval between turns when idle.
@@ -44,10 +44,10 @@ pub(super) enum ServiceVerb {
     Status(Output),
 }
 
-pub(super) fn act(verb: ServiceVerb, settings: &Path) -> VerbResult {
+pub(super) fn dispatch(verb: ServiceVerb, settings: &Path) -> VerbResult {
     match verb {
-        ServiceVerb::Run => run(settings),
-        ServiceVerb::Once(output) => once(settings, output),
+        ServiceVerb::Run => run_service(settings),
+        ServiceVerb::Once(output) => run_once(settings, output),
         ServiceVerb::CheckConfig { file } => check_config(file.as_deref().unwrap_or(settings)),
         ServiceVerb::Status(output) => show_status(settings, output),
     }
@@ -59,19 +59,19 @@ fn check_config(settings: &Path) -> VerbResult {
 }
 
 fn show_status(settings: &Path, output: Output) -> VerbResult {
-    let status = status::status(&enter(settings)?, now());
-    verdict(status.ready, &output.of(&status, Status::table)?)
+    let status = status::status(&load_and_drop_root(settings)?, now());
+    print_report(status.ready, &output.render(&status, Status::table)?)
 }
 
 fn start(settings: &Path) -> Result<(Watch, Worker), Exit> {
-    let config = enter(settings)?;
-    log::start(config.log, tracing::Level::INFO);
+    let config = load_and_drop_root(settings)?;
+    log::init(config.log, tracing::Level::INFO);
     // The unit forbids core files too, so a system that refuses this is no reason to stop.
-    let _ = protect();
+    let _ = harden();
     Ok((Watch::new()?, Worker::open(config)?))
 }
 
-fn run(settings: &Path) -> VerbResult {
+fn run_service(settings: &Path) -> VerbResult {
     let (mut watch, mut worker) = start(settings)?;
     let notify = Notifier::from_environment();
     info!("started");
@@ -84,16 +84,16 @@ fn run(settings: &Path) -> VerbResult {
         if let Ok(Some(owners)) = OwnerQueue::open(worker.config()) {
             owners.watched().into_iter().for_each(|dir| watch.add(dir));
         }
-        let summary = worker.turn(now())?;
+        let summary = worker.run_cycle(now())?;
         debug!(?summary, "turn");
         let what = summary.problems.first().map_or("ready", String::as_str);
-        notify.alive();
+        notify.ping_watchdog();
         notify.status(what);
         let (rest, pause) = match &summary {
-            Summary { busy: true, .. } => (BUSY_MILLIS, 0),
+            CycleSummary { busy: true, .. } => (BUSY_MILLIS, 0),
             // Signing is rate-limited per hour, so continuing immediately cannot loop forever.
-            Summary { more: true, issued, ordered, .. } if issued + ordered > 0 => (0, 0),
-            Summary { more: true, .. } => (REST_MILLIS, 0),
+            CycleSummary { more: true, issued, ordered, .. } if issued + ordered > 0 => (0, 0),
+            CycleSummary { more: true, .. } => (REST_MILLIS, 0),
             _ => (REST_MILLIS, POLL_MILLIS),
         };
         if watch.rest(rest)? == Wake::Stop || watch.wait(pause)? == Wake::Stop {
@@ -104,23 +104,23 @@ fn run(settings: &Path) -> VerbResult {
     }
 }
 
-fn once(settings: &Path, output: Output) -> VerbResult {
+fn run_once(settings: &Path, output: Output) -> VerbResult {
     let (mut watch, mut worker) = start(settings)?;
-    let (mut all, mut busy) = (Summary::default(), 0);
+    let (mut all, mut busy) = (CycleSummary::default(), 0);
     // Take as many turns as the queue needs: each handles 128 requests, up to 65536 in total.
     while busy < BUSY_TRIES {
-        let turn = worker.turn(now())?;
-        if turn.busy {
+        let cycle = worker.run_cycle(now())?;
+        if cycle.busy {
             busy += 1;
             if watch.wait(BUSY_MILLIS)? == Wake::Stop {
-                return Err(Exit::refused("stopped"));
+                return Err(Exit::failed("stopped"));
             }
             continue;
         }
-        all.add(turn);
+        all.merge(cycle);
         if !all.more {
-            return verdict(all.ready, &output.of(&all, Summary::sentence)?);
+            return print_report(all.ready, &output.render(&all, CycleSummary::describe)?);
         }
     }
-    Err(Exit::refused("the ledger is in use by another process; try again in a moment"))
+    Err(Exit::failed("the ledger is in use by another process; try again in a moment"))
 }

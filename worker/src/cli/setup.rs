@@ -11,38 +11,32 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use lucia_daemon::exit::{CONFIG, Exit};
-use lucia_daemon::process::protect;
-use lucia_people::words::join_line;
+use lucia_daemon::process::harden;
+use lucia_people::display::join_command;
 use nix::unistd::Uid;
 
 use self::host::{ROOT_KEY, SiteHost};
 pub(super) use self::plan::SetupArgs;
-use super::console::{VerbResult, say};
+use super::console::{VerbResult, print};
 use crate::config::DEFAULT_PATH;
 use crate::status::root_key_reminder;
 
-pub(super) fn act(args: &SetupArgs, settings: &Path) -> VerbResult {
+pub(super) fn run(args: &SetupArgs, settings: &Path) -> VerbResult {
     if settings != Path::new(DEFAULT_PATH) {
-        return Err(Exit::said(
-            CONFIG,
-            format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config"),
-        ));
+        return Err(Exit::new(CONFIG, format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config")));
     }
     if !Uid::effective().is_root() {
-        return Err(Exit::refused("setup writes /etc/lucia and starts services; run it as root"));
+        return Err(Exit::failed("setup writes /etc/lucia and starts services; run it as root"));
     }
     // The root key passes through this process. A system that refuses the protection is no reason to stop.
-    let _ = protect();
+    let _ = harden();
     let (host, steps) = plan::plan(args, settings)
-        .map_err(|exit| Exit::said(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
+        .map_err(|exit| Exit::new(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
     for (step, number) in steps.iter().zip(1..) {
-        say(&format!("[{number}/{}] {step}\n", steps.len()));
+        print(&format!("[{number}/{}] {step}\n", steps.len()));
         if !args.dry_run {
             step.run(&host).map_err(|exit| {
-                Exit::said(
-                    exit.code,
-                    format!("{}\nOnce that is fixed, run the same setup command again.", exit.message),
-                )
+                Exit::new(exit.code, format!("{}\nOnce that is fixed, run the same setup command again.", exit.message))
             })?;
         }
     }
@@ -67,7 +61,7 @@ fn next_steps(host: &SiteHost) -> VerbResult {
          2. On this host:\n   lucia-enrollment-worker owner approve\n\
          3. On your own computer:\n   luciactl machines approve\n\
          4. On each server, as root:\n   {}\n",
-        join_line(&format!("{name}:{port}"), root)
+        join_command(&format!("{name}:{port}"), root)
     );
     if host.ca_file(ROOT_KEY)?.is_some() {
         let _ = writeln!(out, "\n{}", root_key_reminder(&host.config.state_dir.join("ca").join(ROOT_KEY)));

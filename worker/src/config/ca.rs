@@ -64,7 +64,7 @@ impl CaSettings {
         if self.kind == CaKind::Embedded {
             return Ok(None);
         }
-        let Some((host, port)) = parse(&self.url) else {
+        let Some((host, port)) = parse_url(&self.url) else {
             let expected = "a step-ca URL such as https://ca.example.net:9000, without a path";
             return Err(BadCa { key: "url", value: self.url.chars().take(256).collect(), expected });
         };
@@ -89,7 +89,7 @@ impl StepCaConfig {
 }
 
 /// Parses an `https` URL that has only a host and port.
-fn parse(url: &str) -> Option<(EndpointName, u16)> {
+fn parse_url(url: &str) -> Option<(EndpointName, u16)> {
     let rest = url.strip_prefix("https://")?;
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let (host, port) = match rest.strip_prefix('[') {
@@ -116,7 +116,7 @@ mod tests {
 
     // spec: WK-63
     #[test]
-    fn step_ca_is_asked_for_and_whole() {
+    fn step_ca_needs_valid_url_and_provisioner() {
         assert_eq!(section(""), Ok(None));
         assert_eq!(section("kind = \"embedded\"\nurl = \"x\""), Ok(None));
         for (url, want) in [

@@ -125,8 +125,8 @@ impl DirectorySettings {
         if self.kind == DirectoryKind::None {
             return Ok(None);
         }
-        let base_dn: Dn = read("base-dn", &self.base_dn)?;
-        let owner_group: GroupDn = read("owner-group", &self.owner_group)?;
+        let base_dn: Dn = parse_setting("base-dn", &self.base_dn)?;
+        let owner_group: GroupDn = parse_setting("owner-group", &self.owner_group)?;
         let below =
             |key, value: &str| BadDirectory { key, value: value.to_owned(), expected: format!("below {base_dn}") };
         if !owner_group.is_below(&base_dn) {
@@ -138,12 +138,15 @@ impl DirectorySettings {
             let expected = "short enough to be prefixed with uid=node-<32 hex>,ou=Services".to_owned();
             return Err(BadDirectory { key: "base-dn", value: self.base_dn, expected });
         }
-        let (uri, bind_dn) = (read("uri", &self.uri)?, read("bind-dn", &self.bind_dn)?);
+        let (uri, bind_dn) = (parse_setting("uri", &self.uri)?, parse_setting("bind-dn", &self.bind_dn)?);
         Ok(Some(DirectoryConfig { uri, base_dn, bind_dn, owner_group }))
     }
 }
 
-fn read<T: std::str::FromStr<Err: std::fmt::Display>>(key: &'static str, value: &str) -> Result<T, BadDirectory> {
+fn parse_setting<T: std::str::FromStr<Err: std::fmt::Display>>(
+    key: &'static str,
+    value: &str,
+) -> Result<T, BadDirectory> {
     value.parse().map_err(|error: T::Err| BadDirectory {
         key,
         value: value.chars().take(256).collect(),
@@ -162,7 +165,7 @@ mod tests {
 
     // spec: LD-1
     #[test]
-    fn a_directory_is_asked_for_and_whole() {
+    fn ldap_directory_needs_valid_settings() {
         assert_eq!(section(""), Ok(None));
         assert_eq!(section("kind = \"none\"\nuri = \"ldap://x\""), Ok(None));
         let found = section("kind = \"ldap\"\nuri = \"ldaps://localhost:1636\"").unwrap().unwrap();

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use lucia_proto::base::bounded::PemText;
 use lucia_proto::base::limits::LEAF_LIFETIME;
-use lucia_proto::node::phase::{DevicePhase, TaskPhase};
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::test_support::{TestCa, TestNode, hostile_csrs};
 
 use super::*;
-use crate::config::{Limits, NameOrId, Reserved, Settings};
-use crate::fixture::{request, rows, secs};
-use crate::ledger::{By, Entry};
+use crate::config::{HourlyLimits, NameOrId, ReservedNames, Settings};
+use crate::fixture::{journal_rows, request, secs};
+use crate::ledger::{AuthorizedBy, Entry};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-struct World {
+struct DecisionFixture {
     file_of: NodeId,
     request: EnrollmentRequest,
     journal: Journal,
@@ -23,18 +23,18 @@ struct World {
     issuer_ends: Option<UnixTime>,
     admission: Admission,
     reserved: Vec<String>,
-    limits: Limits,
+    limits: HourlyLimits,
     /// When the entries were written, and when the decision is made.
     times: (UnixTime, UnixTime),
 }
 
-impl World {
+impl DecisionFixture {
     /// Node 1 asks, the journal agrees, and the ledger is empty.
     fn new() -> Self {
         let node = TestNode::new(1);
         let mut journal = Journal::empty();
-        let (device, task) = rows(&node, NOW);
-        journal.devices.push(device);
+        let (machine, task) = journal_rows(&node, NOW);
+        journal.machines.push(machine);
         journal.tasks.push(task);
         Self {
             file_of: node.node_id.clone(),
@@ -45,7 +45,7 @@ impl World {
             issuer_ends: None,
             admission: Admission::Operator,
             reserved: Vec::new(),
-            limits: Limits { new_nodes: 30, certificates: 1000 },
+            limits: HourlyLimits { new_nodes: 30, certificates: 1000 },
             times: (NOW, NOW),
         }
     }
@@ -53,7 +53,7 @@ impl World {
     /// The ledger has node 1.
     fn admitted() -> Self {
         let mut world = Self::new();
-        world.entries.push(Entry::Admitted { node: names(&world.request), by: By::Operator });
+        world.entries.push(Entry::Admitted { node: node_names(&world.request), by: AuthorizedBy::Operator });
         world
     }
 
@@ -76,9 +76,9 @@ impl World {
     /// The ledger has node 1 as n9, with a certificate; it is managed, and the journal renames it to n1.
     fn renamed() -> Self {
         let mut world = Self::with_leaf(secs(3600));
-        let node = NodeNames { hostname: "n9".parse().unwrap(), ..names(&world.request) };
+        let node = NodeNames { hostname: "n9".parse().unwrap(), ..node_names(&world.request) };
         world.entries.truncate(1);
-        world.entries.push(Entry::Admitted { node: node.clone(), by: By::Operator });
+        world.entries.push(Entry::Admitted { node: node.clone(), by: AuthorizedBy::Operator });
         let not_after = NOW.minus(secs(3600)).plus(LEAF_LIFETIME);
         world.entries.push(Entry::Issued { node, serial: "7f".to_owned(), not_after, address: None });
         let (mut n9, issued_at) = (TestNode::new(1), NOW.minus(secs(3600)));
@@ -87,9 +87,9 @@ impl World {
         let answer = ca.answer(&n9, issued_at);
         (receipt.csr_sha256, receipt.certificate_pem) = (n9.csr_sha256(), answer.certificate_pem.clone());
         receipt.answer = ca.sign_answer(&answer);
-        let (device, task) = (&mut world.journal.devices[0], &mut world.journal.tasks[0]);
-        (device.phase, task.phase) = (DevicePhase::Managed, TaskPhase::Managed);
-        device.former_hostname = Some("n9".parse().unwrap());
+        let (machine, task) = (&mut world.journal.machines[0], &mut world.journal.tasks[0]);
+        (machine.phase, task.phase) = (MachinePhase::Managed, TaskPhase::Managed);
+        machine.former_hostname = Some("n9".parse().unwrap());
         world
     }
 
@@ -97,18 +97,18 @@ impl World {
         let mut records = Records::default();
         self.entries.iter().for_each(|entry| records.apply_in_test(self.times.0, entry));
         let own = Settings { controller_user: NameOrId::Id(0), group: NameOrId::Id(0), ..Settings::default() };
-        let reserved = Reserved::new(&self.reserved, None, &["db-*".to_owned()], false).unwrap();
+        let reserved = ReservedNames::new(&self.reserved, None, &["db-*".to_owned()], false).unwrap();
         let (admission, limits) = (Some(self.admission), self.limits);
         let config = Config { admission, limits, reserved, ..own.resolve().unwrap() };
-        let facts = Facts {
-            file_of: &self.file_of,
+        let context = IssueContext {
+            file_node_id: &self.file_of,
             journal: &self.journal,
             records: &records,
             receipt: self.receipt.as_ref(),
             config: &config,
-            issuer_ends: self.issuer_ends,
+            issuer_not_after: self.issuer_ends,
         };
-        decide(&self.request, &facts, self.times.1)
+        decide(&self.request, &context, self.times.1)
     }
 
     fn outcome(&self) -> String {
@@ -125,11 +125,11 @@ impl World {
             Decision::AwaitOwner => "await owner".to_owned(),
             Decision::AwaitReplacement { owner } => format!("await replacement of {owner}"),
             Decision::AwaitRename { from } => format!("await rename from {from}"),
-            Decision::AwaitRoom(limit) => format!("await room: {}", limit.key),
+            Decision::RateLimited(limit) => format!("await room: {}", limit.key),
             Decision::Refuse(Refusal::Journal(why)) => format!("{} Journal", why.field),
             // The field that the message begins with, and the variant.
             Decision::Refuse(refusal) => {
-                let text = crate::chain(&refusal);
+                let text = crate::error_chain(&refusal);
                 format!("{} {refusal:?}", text.split(':').next().unwrap_or_default())
             }
         }
@@ -141,10 +141,10 @@ fn other_names(number: u8) -> NodeNames {
     NodeNames { node_id: node.node_id, fingerprint: node.fingerprint, hostname: node.hostname }
 }
 
-type Change = fn(&mut World);
+type Change = fn(&mut DecisionFixture);
 
 #[track_caller]
-fn table(start: fn() -> World, cases: &[(&str, Change)]) {
+fn assert_outcomes(start: fn() -> DecisionFixture, cases: &[(&str, Change)]) {
     for (number, (want, change)) in cases.iter().enumerate() {
         let mut world = start();
         change(&mut world);
@@ -155,16 +155,16 @@ fn table(start: fn() -> World, cases: &[(&str, Change)]) {
 
 // spec: WK-20
 #[test]
-fn a_new_node_needs_what_the_settings_say() {
-    table(
-        World::new,
+fn new_node_follows_the_admission_setting() {
+    assert_outcomes(
+        DecisionFixture::new,
         &[
             ("await", |_| {}),
             ("await owner", |w| w.admission = Admission::Owner),
             ("issue admit", |w| w.admission = Admission::Journal),
-            ("issue", |w| w.entries = World::admitted().entries),
+            ("issue", |w| w.entries = DecisionFixture::admitted().entries),
             ("issue", |w| {
-                w.entries = World::admitted().entries;
+                w.entries = DecisionFixture::admitted().entries;
                 w.admission = Admission::Journal;
             }),
         ],
@@ -173,9 +173,9 @@ fn a_new_node_needs_what_the_settings_say() {
 
 // spec: QU-10
 #[test]
-fn q6_a_request_that_the_journal_does_not_agree_with_is_refused_by_field() {
-    table(
-        World::admitted,
+fn q6_request_disagreeing_with_journal_is_refused_by_field() {
+    assert_outcomes(
+        DecisionFixture::admitted,
         &[
             ("issue", |_| {}),
             ("expiresAt Expired", |w| w.request.expires_at = NOW),
@@ -187,16 +187,16 @@ fn q6_a_request_that_the_journal_does_not_agree_with_is_refused_by_field() {
             ("nodeId Ids", |w| w.request.node_id = TestNode::new(2).node_id),
             ("nodeId Ids", |w| w.request.public_key_fingerprint = TestNode::new(2).fingerprint),
             ("taskId Journal", |w| w.request.task_id = TestNode::new(2).task_id),
-            ("nodeId Journal", |w| w.journal.devices.clear()),
+            ("nodeId Journal", |w| w.journal.machines.clear()),
             ("taskId Journal", |w| w.journal.tasks.clear()),
             ("hostname Journal", |w| w.journal.tasks[0].hostname = TestNode::new(2).hostname),
-            ("hostname Journal", |w| w.journal.devices[0].hostname = None),
+            ("hostname Journal", |w| w.journal.machines[0].hostname = None),
             ("publicKeyFingerprint Journal", |w| {
                 w.journal.tasks[0].fingerprint = TestNode::new(2).fingerprint;
             }),
-            ("phase Journal", |w| w.journal.devices[0].phase = DevicePhase::Installing),
+            ("phase Journal", |w| w.journal.machines[0].phase = MachinePhase::Installing),
             ("phase Journal", |w| w.journal.tasks[0].phase = TaskPhase::Failed),
-            ("inventoryRevision Journal", |w| w.journal.devices[0].inventory_revision = 2),
+            ("inventoryRevision Journal", |w| w.journal.machines[0].inventory_revision = 2),
             ("grant Journal", |w| w.journal.tasks[0].grant = None),
             ("progressExpiresAt Journal", |w| {
                 w.journal.tasks[0].grant.as_mut().unwrap().progress_expires_at = NOW.minus(secs(1));
@@ -207,25 +207,25 @@ fn q6_a_request_that_the_journal_does_not_agree_with_is_refused_by_field() {
 
 // spec: WK-21
 #[test]
-fn the_ledger_has_the_last_word() {
-    table(
-        World::admitted,
+fn ledger_overrides_the_journal() {
+    assert_outcomes(
+        DecisionFixture::admitted,
         &[
             ("hostname OtherName", |w| {
-                *w = World::renamed();
+                *w = DecisionFixture::renamed();
                 // The journal has moved past n9, and the request uses its former name, which the ledger never had.
-                (w.journal.devices[0].former_hostname, w.journal.devices[0].hostname) =
+                (w.journal.machines[0].former_hostname, w.journal.machines[0].hostname) =
                     (Some("n1".parse().unwrap()), Some("n5".parse().unwrap()));
                 w.journal.tasks[0].hostname = "n5".parse().unwrap();
             }),
             ("hostname NameTaken", |w| {
                 let node = NodeNames { hostname: w.request.hostname.clone(), ..other_names(2) };
                 w.entries.truncate(1);
-                w.entries.push(Entry::Admitted { node, by: By::Operator });
+                w.entries.push(Entry::Admitted { node, by: AuthorizedBy::Operator });
             }),
-            ("nodeId Removed", |w| w.entries.push(Entry::Removed { node: names(&w.request) })),
+            ("nodeId Removed", |w| w.entries.push(Entry::Removed { node: node_names(&w.request) })),
             ("nodeId Removed", |w| {
-                w.entries.push(Entry::Removed { node: names(&w.request) });
+                w.entries.push(Entry::Removed { node: node_names(&w.request) });
                 w.admission = Admission::Journal;
             }),
         ],
@@ -234,14 +234,14 @@ fn the_ledger_has_the_last_word() {
 
 // spec: QU-11
 #[test]
-fn c7_reserved_and_taken_names_are_refused_even_when_the_journal_agrees() {
+fn c7_reserved_and_taken_names_are_always_refused() {
     for name in ["controller", "ca", "ldap", "step-ca", "worker", "directory", "lucia", "nas"] {
         for admission in [Admission::Operator, Admission::Journal] {
             let mut node = TestNode::new(1);
             node.hostname = name.parse().unwrap();
-            let mut world = World::new();
-            let (device, task) = rows(&node, NOW);
-            (world.journal.devices, world.journal.tasks) = (vec![device], vec![task]);
+            let mut world = DecisionFixture::new();
+            let (machine, task) = journal_rows(&node, NOW);
+            (world.journal.machines, world.journal.tasks) = (vec![machine], vec![task]);
             world.request = request(&node, NOW.plus(secs(600)));
             (world.admission, world.reserved) = (admission, vec!["NAS".to_owned()]);
             assert!(world.outcome().starts_with("hostname Reserved"), "{name}: {}", world.outcome());
@@ -249,11 +249,11 @@ fn c7_reserved_and_taken_names_are_refused_even_when_the_journal_agrees() {
     }
     // `localhost` is not a valid hostname; a removed node keeps its name.
     assert!("localhost".parse::<Hostname>().is_err());
-    table(
-        World::new,
+    assert_outcomes(
+        DecisionFixture::new,
         &[("hostname NameTaken", |w| {
             let node = NodeNames { hostname: w.request.hostname.clone(), ..other_names(2) };
-            w.entries.push(Entry::Admitted { node: node.clone(), by: By::Operator });
+            w.entries.push(Entry::Admitted { node: node.clone(), by: AuthorizedBy::Operator });
             w.entries.push(Entry::Removed { node });
             w.admission = Admission::Journal;
         })],
@@ -262,24 +262,24 @@ fn c7_reserved_and_taken_names_are_refused_even_when_the_journal_agrees() {
 
 // spec: WK-22
 #[test]
-fn a_leaf_is_used_again_until_under_six_days_remain() {
+fn leaf_is_reused_until_under_six_days_remain() {
     for (age, want) in [
         (secs(0), "issue live"),
         (secs(24 * 3600), "issue live"),
         (secs(24 * 3600 + 1), "issue"),
         (secs(8 * 24 * 3600), "issue"),
     ] {
-        assert_eq!(World::with_leaf(age).outcome(), want, "{age:?}");
+        assert_eq!(DecisionFixture::with_leaf(age).outcome(), want, "{age:?}");
     }
     // Another CSR for the same key, as a broken random source in the signature would produce.
-    let mut world = World::with_leaf(secs(0));
+    let mut world = DecisionFixture::with_leaf(secs(0));
     world.receipt.as_mut().unwrap().csr_sha256 = lucia_proto::base::digest::Digest::ZERO;
     assert_eq!(world.outcome(), "csrPem OtherCsr");
-    let mut world = World::with_leaf(secs(24 * 3600 + 1));
+    let mut world = DecisionFixture::with_leaf(secs(24 * 3600 + 1));
     world.receipt.as_mut().unwrap().csr_sha256 = lucia_proto::base::digest::Digest::ZERO;
     assert_eq!(world.outcome(), "issue");
     // A receipt with another node's certificate is never delivered.
-    let mut world = World::with_leaf(secs(0));
+    let mut world = DecisionFixture::with_leaf(secs(0));
     let other = TestCa::new(NOW).issue(&TestNode::new(2), NOW);
     world.receipt.as_mut().unwrap().certificate_pem = other;
     assert_eq!(world.outcome(), "issue");
@@ -287,7 +287,7 @@ fn a_leaf_is_used_again_until_under_six_days_remain() {
 
 // spec: CE-200
 #[test]
-fn the_last_leaf_of_an_issuing_ca_is_used_to_its_end() {
+fn last_leaf_of_issuing_ca_is_reused_until_expiry() {
     let age = secs(5 * 24 * 3600);
     let ends = NOW.minus(age).plus(LEAF_LIFETIME);
     let second = secs(1);
@@ -297,11 +297,19 @@ fn the_last_leaf_of_an_issuing_ca_is_used_to_its_end() {
         (Some(ends.plus(second)), "issue"),
         (Some(ends.minus(second)), "issue"),
     ] {
-        assert_eq!(World { issuer_ends, ..World::with_leaf(age) }.outcome(), want, "{issuer_ends:?}");
+        assert_eq!(
+            DecisionFixture { issuer_ends, ..DecisionFixture::with_leaf(age) }.outcome(),
+            want,
+            "{issuer_ends:?}"
+        );
     }
     let over = secs(7 * 24 * 3600 + 1);
     let issuer_ends = Some(NOW.minus(over).plus(LEAF_LIFETIME));
-    assert_eq!(World { issuer_ends, ..World::with_leaf(over) }.outcome(), "issue", "an expired leaf is not handed out");
+    assert_eq!(
+        DecisionFixture { issuer_ends, ..DecisionFixture::with_leaf(over) }.outcome(),
+        "issue",
+        "an expired leaf is not handed out"
+    );
 }
 
 // spec: EN-40
@@ -313,7 +321,7 @@ fn every_hostile_csr_is_refused_naming_the_field() {
     for case in hostile {
         // Text that does not fit the request's type never gets here; the whole file is refused instead.
         let Ok(csr_pem) = PemText::try_from(case.pem) else { continue };
-        let mut world = World::admitted();
+        let mut world = DecisionFixture::admitted();
         world.request.csr_pem = csr_pem;
         match world.decide() {
             Decision::Refuse(Refusal::Csr(error)) => assert_eq!(error.field(), case.field, "{}", case.name),
@@ -324,26 +332,26 @@ fn every_hostile_csr_is_refused_naming_the_field() {
 
 // spec: NN-4
 #[test]
-fn a_known_key_under_another_name_waits_for_a_person_or_the_journal_is_enough() {
-    let suspended = |w: &mut World| {
-        let node = NodeNames { hostname: "n9".parse().unwrap(), ..names(&w.request) };
-        w.entries.push(Entry::Suspended { node, held: false });
+fn rename_needs_confirmation_unless_journal_admits() {
+    let suspended = |w: &mut DecisionFixture| {
+        let node = NodeNames { hostname: "n9".parse().unwrap(), ..node_names(&w.request) };
+        w.entries.push(Entry::Suspended { node, needs_confirmation: false });
     };
-    let mut world = World::renamed();
+    let mut world = DecisionFixture::renamed();
     suspended(&mut world);
     assert!(world.outcome().starts_with("nodeId Suspended"), "{}", world.outcome());
-    table(
-        World::renamed,
+    assert_outcomes(
+        DecisionFixture::renamed,
         &[
             ("await rename from n9", |_| {}),
             ("await rename from n9", |w| w.admission = Admission::Owner),
             ("issue rename from n9", |w| w.admission = Admission::Journal),
             ("await room: new-nodes-per-hour", |w| {
                 (w.admission, w.limits.new_nodes) = (Admission::Journal, 1);
-                w.entries.push(Entry::Admitted { node: other_names(5), by: By::Journal });
+                w.entries.push(Entry::Admitted { node: other_names(5), by: AuthorizedBy::Journal });
             }),
             ("nodeId Removed", |w| {
-                let node = NodeNames { hostname: "n9".parse().unwrap(), ..names(&w.request) };
+                let node = NodeNames { hostname: "n9".parse().unwrap(), ..node_names(&w.request) };
                 w.entries.push(Entry::Removed { node });
             }),
             ("nodeId Lapsed", |w| {
@@ -352,31 +360,31 @@ fn a_known_key_under_another_name_waits_for_a_person_or_the_journal_is_enough() 
             }),
             ("hostname Reserved", |w| w.reserved = vec!["n1".to_owned()]),
             ("hostname NameTaken", |w| {
-                (w.admission, w.journal.devices[0].former_hostname) = (Admission::Journal, None);
+                (w.admission, w.journal.machines[0].former_hostname) = (Admission::Journal, None);
                 let node = NodeNames { hostname: w.request.hostname.clone(), ..other_names(2) };
-                w.entries.push(Entry::Admitted { node, by: By::Operator });
+                w.entries.push(Entry::Admitted { node, by: AuthorizedBy::Operator });
             }),
             // Another node was renamed from n1, and its certificate for that name has not expired.
-            ("hostname NameHeld", |w| {
+            ("hostname NameStillCertified", |w| {
                 w.admission = Admission::Journal;
                 let node = NodeNames { hostname: w.request.hostname.clone(), ..other_names(2) };
-                w.entries.push(Entry::Admitted { node: node.clone(), by: By::Operator });
+                w.entries.push(Entry::Admitted { node: node.clone(), by: AuthorizedBy::Operator });
                 let (serial, not_after) = ("8f".to_owned(), NOW.plus(secs(1)));
                 w.entries.push(Entry::Issued { node: node.clone(), serial, not_after, address: None });
-                w.entries.push(Entry::Renamed { node, new: "n2".parse().unwrap(), by: By::Operator });
+                w.entries.push(Entry::Renamed { node, new: "n2".parse().unwrap(), by: AuthorizedBy::Operator });
             }),
             ("issue rename from n9", |w| {
                 w.admission = Admission::Journal;
                 let node = NodeNames { hostname: w.request.hostname.clone(), ..other_names(2) };
-                w.entries.push(Entry::Admitted { node: node.clone(), by: By::Operator });
+                w.entries.push(Entry::Admitted { node: node.clone(), by: AuthorizedBy::Operator });
                 let (serial, not_after) = ("8f".to_owned(), NOW.minus(secs(1)));
                 w.entries.push(Entry::Issued { node: node.clone(), serial, not_after, address: None });
-                w.entries.push(Entry::Renamed { node, new: "n2".parse().unwrap(), by: By::Operator });
+                w.entries.push(Entry::Renamed { node, new: "n2".parse().unwrap(), by: AuthorizedBy::Operator });
             }),
             // Once a person has confirmed, a live certificate for the old name does not delay the new one.
             ("issue", |w| {
-                let node = NodeNames { hostname: "n9".parse().unwrap(), ..names(&w.request) };
-                w.entries.push(Entry::Renamed { node, new: "n1".parse().unwrap(), by: By::Operator });
+                let node = NodeNames { hostname: "n9".parse().unwrap(), ..node_names(&w.request) };
+                w.entries.push(Entry::Renamed { node, new: "n1".parse().unwrap(), by: AuthorizedBy::Operator });
             }),
         ],
     );
@@ -384,14 +392,18 @@ fn a_known_key_under_another_name_waits_for_a_person_or_the_journal_is_enough() 
 
 // spec: NN-5
 #[test]
-fn until_it_is_renamed_here_a_node_keeps_its_certificate_under_the_name_it_has() {
-    let mut world = World::renamed();
+fn node_keeps_its_certificate_until_rename_is_confirmed() {
+    let mut world = DecisionFixture::renamed();
     let mut n9 = TestNode::new(1);
     n9.hostname = "n9".parse().unwrap();
     world.request = request(&n9, NOW.plus(secs(600)));
     assert_eq!(world.outcome(), "issue live");
     // After the rename, the former name is refused: the node must use the new one.
-    world.entries.push(Entry::Renamed { node: names(&world.request), new: "n1".parse().unwrap(), by: By::Operator });
+    world.entries.push(Entry::Renamed {
+        node: node_names(&world.request),
+        new: "n1".parse().unwrap(),
+        by: AuthorizedBy::Operator,
+    });
     let refused = world.decide();
     let is_it = matches!(&refused, Decision::Refuse(Refusal::OtherName { name }) if name.as_str() == "n1");
     assert!(is_it, "{refused:?}");

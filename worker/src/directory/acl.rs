@@ -11,7 +11,7 @@ const MARK: &str = "uid=node-";
 
 /// The change that a database's rules need.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum AclPlan {
     /// Both rules are already in place.
     Nothing,
     /// Both are missing: insert them at this position, shifting the later rules down.
@@ -20,10 +20,10 @@ pub enum Plan {
 
 /// The rules are not in a state that this program expects.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Drift {
+pub enum AclDrift {
     /// A value has no position.
     #[error("the rule {rule:?} has no position prefix; this cn=config database is not supported")]
-    NoPlace { rule: String },
+    NoPosition { rule: String },
     /// A rule about readers is not ours or is in the wrong position.
     #[error(
         "rule {{{place}}} applies to node readers but is not the expected rule: {rule:?}; nothing was changed. \
@@ -34,11 +34,11 @@ pub enum Drift {
 
 /// Returns the reader rules for this base, in order and without positions.
 #[must_use]
-pub fn rules(base: &Dn) -> [String; 2] {
-    [denial("userPassword", base), format!("to * by {} read by * break", readers(base))]
+pub fn reader_rules(base: &Dn) -> [String; 2] {
+    [deny_rule("userPassword", base), format!("to * by {} read by * break", reader_pattern(base))]
 }
 
-fn readers(base: &Dn) -> String {
+fn reader_pattern(base: &Dn) -> String {
     // The dot is the only regex metacharacter that a base can contain.
     let base = base.as_str().to_ascii_lowercase().replace('.', "[.]");
     format!("dn.regex=\"^uid=node-[0-9a-f]{{32}},ou=services,{base}$\"")
@@ -47,13 +47,13 @@ fn readers(base: &Dn) -> String {
 /// Sorts the values of `olcAccess` by position.
 ///
 /// # Errors
-/// [`Drift::NoPlace`].
-pub fn in_order(values: &[String]) -> Result<Vec<String>, Drift> {
+/// [`AclDrift::NoPosition`].
+pub fn sort_by_position(values: &[String]) -> Result<Vec<String>, AclDrift> {
     let mut rules = Vec::with_capacity(values.len());
     for value in values {
         let parts = value.strip_prefix('{').and_then(|rest| rest.split_once('}'));
         let read = parts.and_then(|(place, rule)| place.parse::<usize>().ok().map(|place| (place, rule.to_owned())));
-        rules.push(read.ok_or_else(|| Drift::NoPlace { rule: value.clone() })?);
+        rules.push(read.ok_or_else(|| AclDrift::NoPosition { rule: value.clone() })?);
     }
     rules.sort_by_key(|(place, _)| *place);
     Ok(rules.into_iter().map(|(_, rule)| rule).collect())
@@ -61,17 +61,17 @@ pub fn in_order(values: &[String]) -> Result<Vec<String>, Drift> {
 
 /// Builds a rule that hides more attributes from readers and affects no one else. A site may put such rules first.
 #[must_use]
-pub fn denial(attributes: &str, base: &Dn) -> String {
-    format!("to attrs={attributes} by {} none by * break", readers(base))
+pub fn deny_rule(attributes: &str, base: &Dn) -> String {
+    format!("to attrs={attributes} by {} none by * break", reader_pattern(base))
 }
 
 /// Returns the attributes that the site's leading rules hide from readers, one list per rule.
 #[must_use]
-pub fn denied<'a>(found: &'a [String], base: &Dn) -> Vec<&'a str> {
-    let [ours, _] = rules(base);
+pub fn denied_attributes<'a>(found: &'a [String], base: &Dn) -> Vec<&'a str> {
+    let [ours, _] = reader_rules(base);
     let attributes = |rule: &'a String| {
         let list = rule.split_whitespace().nth(1)?.strip_prefix("attrs=")?;
-        (same(rule, &denial(list, base)) && !same(rule, &ours)).then_some(list)
+        (rules_equal(rule, &deny_rule(list, base)) && !rules_equal(rule, &ours)).then_some(list)
     };
     found.iter().map_while(attributes).collect()
 }
@@ -79,22 +79,22 @@ pub fn denied<'a>(found: &'a [String], base: &Dn) -> Vec<&'a str> {
 /// Plans the change for these ordered rules.
 ///
 /// # Errors
-/// [`Drift::Other`].
-pub fn plan(found: &[String], base: &Dn) -> Result<Plan, Drift> {
-    let (ours, before) = (rules(base), denied(found, base).len());
+/// [`AclDrift::Other`].
+pub fn plan(found: &[String], base: &Dn) -> Result<AclPlan, AclDrift> {
+    let (ours, before) = (reader_rules(base), denied_attributes(found, base).len());
     let rest = found.get(before..).unwrap_or_default();
-    let leads = rest.len() >= ours.len() && rest.iter().zip(&ours).all(|(found, ours)| same(found, ours));
+    let leads = rest.len() >= ours.len() && rest.iter().zip(&ours).all(|(found, ours)| rules_equal(found, ours));
     let skipped = before + if leads { ours.len() } else { 0 };
     let strange = found.iter().enumerate().skip(skipped).find(|(_, rule)| rule.to_ascii_lowercase().contains(MARK));
     if let Some((place, rule)) = strange {
-        return Err(Drift::Other { place, rule: rule.clone() });
+        return Err(AclDrift::Other { place, rule: rule.clone() });
     }
-    Ok(if leads { Plan::Nothing } else { Plan::Add(before, ours) })
+    Ok(if leads { AclPlan::Nothing } else { AclPlan::Add(before, ours) })
 }
 
 /// Compares two rules, ignoring whitespace that slapd may have changed.
 #[must_use]
-pub fn same(one: &str, other: &str) -> bool {
+pub fn rules_equal(one: &str, other: &str) -> bool {
     one.split_whitespace().eq(other.split_whitespace())
 }
 
@@ -113,44 +113,44 @@ mod tests {
     // spec: LD-10
     #[test]
     fn two_rules_lead_and_are_added_once() {
-        let [deny, read] = rules(&base());
+        let [deny, read] = reader_rules(&base());
         assert_eq!(
             deny,
             "to attrs=userPassword by dn.regex=\"^uid=node-[0-9a-f]{32},ou=services,dc=lucia,dc=home,dc=arpa$\" none by * break"
         );
         let site = texts(&["to attrs=userPassword by anonymous auth by * none", "to * by users read"]);
-        assert_eq!(plan(&site, &base()), Ok(Plan::Add(0, [deny.clone(), read.clone()])));
+        assert_eq!(plan(&site, &base()), Ok(AclPlan::Add(0, [deny.clone(), read.clone()])));
         let after = [vec![deny, read.replace(" by ", "  by ")], site].concat();
-        assert_eq!(plan(&after, &base()), Ok(Plan::Nothing));
-        assert!(matches!(plan(&[], &base()), Ok(Plan::Add(0, _))));
-        assert!(rules(&"dc=a.b".parse().unwrap())[0].contains("dc=a[.]b"));
+        assert_eq!(plan(&after, &base()), Ok(AclPlan::Nothing));
+        assert!(matches!(plan(&[], &base()), Ok(AclPlan::Add(0, _))));
+        assert!(reader_rules(&"dc=a.b".parse().unwrap())[0].contains("dc=a[.]b"));
     }
 
     // spec: LD-27
     #[test]
-    fn a_site_may_lead_with_more_that_readers_do_not_read() {
-        let [deny, read] = rules(&base());
-        let more = [denial("sambaNTPassword,krbPrincipalKey", &base()), denial("pwdHistory", &base())];
+    fn site_may_prepend_extra_deny_rules() {
+        let [deny, read] = reader_rules(&base());
+        let more = [deny_rule("sambaNTPassword,krbPrincipalKey", &base()), deny_rule("pwdHistory", &base())];
         let site = texts(&["to * by users read"]);
         let before = [more.to_vec(), site.clone()].concat();
-        assert_eq!(denied(&before, &base()), ["sambaNTPassword,krbPrincipalKey", "pwdHistory"]);
-        assert_eq!(plan(&before, &base()), Ok(Plan::Add(2, [deny.clone(), read.clone()])));
+        assert_eq!(denied_attributes(&before, &base()), ["sambaNTPassword,krbPrincipalKey", "pwdHistory"]);
+        assert_eq!(plan(&before, &base()), Ok(AclPlan::Add(2, [deny.clone(), read.clone()])));
         let after = [more.to_vec(), vec![deny.clone(), read.clone()], site].concat();
-        assert_eq!(plan(&after, &base()), Ok(Plan::Nothing));
-        assert!(denied(&[deny.clone(), read.clone()], &base()).is_empty());
+        assert_eq!(plan(&after, &base()), Ok(AclPlan::Nothing));
+        assert!(denied_attributes(&[deny.clone(), read.clone()], &base()).is_empty());
         // After the rule that lets readers read, a denial hides nothing.
         let [first, _] = more;
         let behind = [deny, read, first.clone()];
-        assert!(matches!(plan(&behind, &base()), Err(Drift::Other { place: 2, .. })));
+        assert!(matches!(plan(&behind, &base()), Err(AclDrift::Other { place: 2, .. })));
         for weak in [first.replace(" none ", " read "), first.replace(" break", " stop"), first.replace("{32}", "*")] {
-            assert!(matches!(plan(&[weak], &base()), Err(Drift::Other { place: 0, .. })));
+            assert!(matches!(plan(&[weak], &base()), Err(AclDrift::Other { place: 0, .. })));
         }
     }
 
     // spec: LD-11
     #[test]
-    fn a_rule_about_readers_that_is_not_ours_is_drift() {
-        let [deny, read] = rules(&base());
+    fn foreign_rule_about_readers_is_drift() {
+        let [deny, read] = reader_rules(&base());
         let weak = read.replace(" read ", " write ");
         for (name, found, place) in [
             ("the other way round", vec![read.clone(), deny.clone()], 0),
@@ -160,16 +160,16 @@ mod tests {
             ("a third one", vec![deny.clone(), read.clone(), weak], 2),
             ("of another base", texts(&["to * by dn.regex=\"^UID=node-.*\" write"]), 0),
         ] {
-            assert!(matches!(plan(&found, &base()), Err(Drift::Other { place: at, .. }) if at == place), "{name}");
+            assert!(matches!(plan(&found, &base()), Err(AclDrift::Other { place: at, .. }) if at == place), "{name}");
         }
     }
 
     #[test]
     fn rules_are_read_in_their_order() {
-        let found = in_order(&texts(&["{10}c", "{2}b", "{0}a"])).unwrap();
+        let found = sort_by_position(&texts(&["{10}c", "{2}b", "{0}a"])).unwrap();
         assert_eq!(found, ["a", "b", "c"]);
         for bad in ["to *", "{x}to *", "{1to *"] {
-            assert!(in_order(&texts(&[bad])).is_err(), "{bad}");
+            assert!(sort_by_position(&texts(&[bad])).is_err(), "{bad}");
         }
     }
 }

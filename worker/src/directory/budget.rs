@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 /// How long new queries may be started for answers to nodes.
-pub const ANSWERS: Duration = Duration::from_secs(4);
+pub const ANSWER_SHARE: Duration = Duration::from_secs(4);
 /// How long new queries may be started for the reader scan.
-pub const LOOK: Duration = Duration::from_secs(2);
+pub const SCAN_SHARE: Duration = Duration::from_secs(2);
 /// A query that takes this long is reported as slow.
 pub const SLOW: Duration = Duration::from_secs(1);
 
@@ -22,39 +22,39 @@ pub struct Budget {
     stopwatch: Stopwatch,
     share: Duration,
     spent: Duration,
-    questions: u32,
+    queries: u32,
 }
 
 impl Budget {
     /// Creates a full budget.
     #[must_use]
     pub fn new(stopwatch: Stopwatch) -> Self {
-        Self { stopwatch, share: ANSWERS, spent: Duration::ZERO, questions: 0 }
+        Self { stopwatch, share: ANSWER_SHARE, spent: Duration::ZERO, queries: 0 }
     }
 
     /// Starts a new share.
     pub fn begin(&mut self, share: Duration) {
-        (self.share, self.spent, self.questions) = (share, Duration::ZERO, 0);
+        (self.share, self.spent, self.queries) = (share, Duration::ZERO, 0);
     }
 
     /// Returns whether another query may start; the first always may.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_time(&self) -> bool {
         self.spent < self.share
     }
 
     /// Returns whether a few slow queries used it up, rather than many fast ones.
     #[must_use]
     pub fn is_slow(&self) -> bool {
-        !self.has_room() && self.spent >= SLOW * self.questions
+        !self.has_time() && self.spent >= SLOW * self.queries
     }
 
     /// Runs a query and charges its time.
-    pub fn spend<T>(&mut self, question: impl FnOnce() -> T) -> T {
+    pub fn spend<T>(&mut self, query: impl FnOnce() -> T) -> T {
         let from = (self.stopwatch)();
-        let answer = question();
+        let answer = query();
         self.spent += (self.stopwatch)().saturating_sub(from);
-        self.questions += 1;
+        self.queries += 1;
         answer
     }
 }
@@ -67,19 +67,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_share_that_few_questions_used_up_is_slow() {
+    fn budget_is_slow_only_when_few_queries_exhaust_it() {
         for (millis, questions, slow) in [(10, 400, false), (500, 8, false), (1000, 4, true), (6000, 1, true)] {
             let clock = Arc::new(AtomicU64::new(7));
             let seen = Arc::clone(&clock);
             let mut budget = Budget::new(Box::new(move || Duration::from_millis(seen.load(Ordering::Relaxed))));
-            let mut asked = 0;
-            while budget.has_room() && asked < 1000 {
+            let mut count = 0;
+            while budget.has_time() && count < 1000 {
                 budget.spend(|| clock.fetch_add(millis, Ordering::Relaxed));
-                asked += 1;
+                count += 1;
             }
-            assert_eq!((asked, budget.is_slow()), (questions, slow), "{millis}");
-            budget.begin(LOOK);
-            assert!(budget.has_room() && !budget.is_slow());
+            assert_eq!((count, budget.is_slow()), (questions, slow), "{millis}");
+            budget.begin(SCAN_SHARE);
+            assert!(budget.has_time() && !budget.is_slow());
         }
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use lucia_proto::base::ids::NodeId;
 
 use super::error::DirectoryError;
-use super::password::Stored;
+use super::password::PasswordHash;
 use crate::config::DirectoryConfig;
 
 /// The readers found, with their stored passwords.
-pub type Found = BTreeMap<NodeId, Vec<String>>;
+pub type ReaderPasswords = BTreeMap<NodeId, Vec<String>>;
 
 /// A directory with readers. Each call is atomic: it either succeeds, or fails and may be retried.
 pub trait Directory: Send {
@@ -20,7 +20,7 @@ pub trait Directory: Send {
     ///
     /// # Errors
     /// The directory is unreachable or refuses.
-    fn set_reader(&self, node_id: &NodeId, passwords: &[&Stored]) -> Result<(), DirectoryError>;
+    fn set_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError>;
 
     /// Deletes the reader's entry, if it exists.
     ///
@@ -32,5 +32,5 @@ pub trait Directory: Send {
     ///
     /// # Errors
     /// As [`Directory::set_reader`]. An omitted reader does not exist: a list truncated by a limit is an error.
-    fn readers(&self, nodes: &[NodeId]) -> Result<Found, DirectoryError>;
+    fn readers(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError>;
 }

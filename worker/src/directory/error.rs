@@ -60,7 +60,7 @@ pub enum DirectoryError {
     Referral { what: &'static str },
     /// The parent entry for readers is missing.
     #[error("the directory has no {dn}; run `lucia-enrollment-worker prepare-directory`")]
-    NoPlace { dn: String },
+    MissingEntry { dn: String },
     /// Random bytes are unavailable.
     #[error("cannot read random bytes from the system")]
     Random,
@@ -69,10 +69,10 @@ pub enum DirectoryError {
     Seal(#[source] SealedError),
     /// It failed recently.
     #[error("retrying the directory at {at}; {before}")]
-    Waits { at: UnixTime, before: String },
+    BackingOff { at: UnixTime, before: String },
     /// This turn's time budget is used up.
     #[error("the directory used up its time for this turn; the rest follows in the next turn")]
-    NextTurn,
+    BudgetExhausted,
     /// The connection's runtime could not be created.
     #[error("cannot start a connection to the directory")]
     Runtime(#[source] std::io::Error),

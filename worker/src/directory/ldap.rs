@@ -1,6 +1,6 @@
 //! OpenLDAP, over ldaps only. The certificate must chain to the fleet's root, as nodes also require, and match the name
 //! in the URI exactly. Referrals and StartTLS are not supported. The one exception is slapd's local socket, through
-//! which root changes the access rules ([`Link::socket`]).
+//! which root changes the access rules ([`LdapConnector::socket`]).
 //!
 //! Each query uses its own connection and has a timeout, so a restarted, moved or replaced directory leaves no stale
 //! state.
@@ -14,11 +14,11 @@ use std::time::Duration;
 use ldap3::{
     LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Mod, Scope, SearchEntry, SearchOptions, StdStream,
 };
-use lucia_daemon::reach::{Reach, Unreached};
+use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::tls;
 use lucia_durable::{DirRules, FileRules, PrivateDir};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::node::directory::{Dn, LdapUri, SERVICES, reader_dn};
 use lucia_proto::pki::chain::Root;
 use nix::unistd::{Gid, Uid, getegid, geteuid, setegid, seteuid};
@@ -26,21 +26,21 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
-use super::contract::{Directory, Found};
+use super::contract::{Directory, ReaderPasswords};
 use super::error::DirectoryError;
-use super::password::Stored;
+use super::password::PasswordHash;
 use crate::config::{Config, DirectoryConfig};
 use crate::files::file;
-use crate::remote::within;
+use crate::remote::block_on_with_timeout;
 
 /// The bind password, in the worker's own directory.
 pub const PASSWORD_FILE: &str = "directory.password";
 /// Maximum length of the worker's own passwords, in bytes.
 const PASSWORD_MAX: u64 = 1024;
 /// For TCP and TLS setup.
-const CONNECT: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a whole query; see [`budget`](super::budget) for the effect on a turn.
-pub(super) const WHOLE: Duration = Duration::from_secs(6);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
 
 const TIME_LIMIT: u32 = 3;
 const SIZE_LIMIT: u32 = 4;
@@ -53,20 +53,20 @@ const REFERRAL: u32 = 10;
 /// An OpenLDAP server.
 pub struct Ldap {
     site: DirectoryConfig,
-    link: Link,
+    link: LdapConnector,
     home: PrivateDir,
 }
 
 /// How the server is reached.
 #[derive(Clone)]
-pub struct Link {
+pub struct LdapConnector {
     /// For messages and for the LDAP library.
     pub(super) uri: String,
-    way: Way,
+    transport: Transport,
 }
 
 #[derive(Clone)]
-enum Way {
+enum Transport {
     /// TLS that trusts only the fleet's root.
     Tls { tls: Arc<ClientConfig>, host: String, port: u16 },
     /// A local socket, authenticated by the connecting user.
@@ -74,13 +74,13 @@ enum Way {
 }
 
 /// An entry returned by a search.
-pub struct Entry {
+pub struct LdapEntry {
     /// Its name.
     pub dn: String,
     attributes: BTreeMap<String, Vec<String>>,
 }
 
-impl Entry {
+impl LdapEntry {
     /// Values of an attribute, in the server's order.
     #[must_use]
     pub fn values(&self, name: &str) -> &[String] {
@@ -96,7 +96,7 @@ impl Ldap {
     /// The root or the worker's own directory cannot be used.
     pub fn open(config: &Config, site: DirectoryConfig, root: &Root) -> Result<Self, DirectoryError> {
         let home = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(DirectoryError::Dir)?;
-        Ok(Self { link: Link::new(&site.uri, root)?, site, home })
+        Ok(Self { link: LdapConnector::new(&site.uri, root)?, site, home })
     }
 
     /// Connects, binds, and checks that the readers' parent entry exists.
@@ -104,15 +104,15 @@ impl Ldap {
     /// # Errors
     /// The first check that failed.
     pub fn check(&self) -> Result<(), DirectoryError> {
-        let services = self.services()?;
-        let found =
-            self.with(async |ldap| ldap.find(services.as_str(), Scope::Base, "(objectClass=*)", &["ou"]).await)?;
-        if found.is_empty() { Err(DirectoryError::NoPlace { dn: services.to_string() }) } else { Ok(()) }
+        let services = self.services_dn()?;
+        let found = self
+            .with_session(async |ldap| ldap.search(services.as_str(), Scope::Base, "(objectClass=*)", &["ou"]).await)?;
+        if found.is_empty() { Err(DirectoryError::MissingEntry { dn: services.to_string() }) } else { Ok(()) }
     }
 
     /// Returns the link, for queries under another identity than the worker's.
     #[must_use]
-    pub fn link(&self) -> &Link {
+    pub fn link(&self) -> &LdapConnector {
         &self.link
     }
 
@@ -120,33 +120,33 @@ impl Ldap {
     ///
     /// # Errors
     /// The base leaves no room for it.
-    pub fn services(&self) -> Result<Dn, DirectoryError> {
-        self.site.base_dn.below(SERVICES).ok_or_else(|| self.no_place(SERVICES))
+    pub fn services_dn(&self) -> Result<Dn, DirectoryError> {
+        self.site.base_dn.child(SERVICES).ok_or_else(|| self.missing_entry(SERVICES))
     }
 
-    fn no_place(&self, part: &str) -> DirectoryError {
-        DirectoryError::NoPlace { dn: format!("{part},{}", self.site.base_dn) }
+    fn missing_entry(&self, part: &str) -> DirectoryError {
+        DirectoryError::MissingEntry { dn: format!("{part},{}", self.site.base_dn) }
     }
 
-    fn reader(&self, node_id: &NodeId) -> Result<Dn, DirectoryError> {
-        reader_dn(node_id, &self.site.base_dn).ok_or_else(|| self.no_place(SERVICES))
+    fn reader_entry_dn(&self, node_id: &NodeId) -> Result<Dn, DirectoryError> {
+        reader_dn(node_id, &self.site.base_dn).ok_or_else(|| self.missing_entry(SERVICES))
     }
 
     /// Runs a query bound as the worker.
     ///
     /// # Errors
     /// The password is unreadable, the server is unreachable, or the query fails.
-    pub fn with<T>(
+    pub fn with_session<T>(
         &self,
-        question: impl AsyncFnOnce(&mut Asking) -> Result<T, DirectoryError>,
+        operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
-        let password = password(&self.home, PASSWORD_FILE)?;
-        self.link.ask(Some((&self.site.bind_dn, &password)), question)
+        let password = read_password(&self.home, PASSWORD_FILE)?;
+        self.link.query(Some((&self.site.bind_dn, &password)), operation)
     }
 }
 
 /// Reads one of the worker's passwords from a file that only it can read.
-pub(super) fn password(home: &PrivateDir, name: &str) -> Result<Zeroizing<String>, DirectoryError> {
+pub(super) fn read_password(home: &PrivateDir, name: &str) -> Result<Zeroizing<String>, DirectoryError> {
     let name = file(name);
     let none = || DirectoryError::Password { path: home.path_of(&name) };
     let read = home.read(&name, PASSWORD_MAX, FileRules::private()).map_err(DirectoryError::Read)?;
@@ -160,78 +160,80 @@ pub(super) fn password(home: &PrivateDir, name: &str) -> Result<Zeroizing<String
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-impl Link {
+impl LdapConnector {
     /// Creates a link that trusts only the fleet's root.
     ///
     /// # Errors
     /// [`DirectoryError::Tls`].
     pub fn new(uri: &LdapUri, root: &Root) -> Result<Self, DirectoryError> {
-        let tls = tls::trusting(root).map(Arc::new).map_err(DirectoryError::Tls)?;
-        let way = Way::Tls { tls, host: uri.host().to_owned(), port: uri.port() };
-        Ok(Self { uri: uri.to_string(), way })
+        let tls = tls::client_config(root).map(Arc::new).map_err(DirectoryError::Tls)?;
+        let way = Transport::Tls { tls, host: uri.host().to_owned(), port: uri.port() };
+        Ok(Self { uri: uri.to_string(), transport: way })
     }
 
     /// Creates a link to slapd's local socket. SASL EXTERNAL authenticates the connecting user, which is root if this
     /// process can become root. Debian's slapd lets only root change cn=config this way.
     #[must_use]
     pub fn socket(path: &Path) -> Self {
-        Self { uri: format!("ldapi://{}", path.display()), way: Way::Socket(path.to_owned()) }
+        Self { uri: format!("ldapi://{}", path.display()), transport: Transport::Socket(path.to_owned()) }
     }
 
     /// Connects, binds (anonymously without credentials) and runs a query.
     ///
     /// # Errors
     /// The server is unreachable or rejects the password, or the query fails.
-    pub fn ask<T>(
+    pub fn query<T>(
         &self,
-        who: Option<(&Dn, &Zeroizing<String>)>,
-        question: impl AsyncFnOnce(&mut Asking) -> Result<T, DirectoryError>,
+        credentials: Option<(&Dn, &Zeroizing<String>)>,
+        operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         let whole = async {
             let (connection, ldap) = self.connect().await?;
             // The task ends with the runtime; its errors surface in the response.
             let _driver = tokio::spawn(connection.drive());
-            let mut asking = Asking { ldap, link: self.clone() };
-            match (who, &self.way) {
-                (Some((dn, password)), _) => asking.bind(dn, password).await?,
-                (None, Way::Socket(_)) => {
-                    let result = asking.ldap.sasl_external_bind().await.map_err(|e| self.lost(e))?;
-                    done("bind as the current user", &result)?;
+            let mut session = LdapSession { ldap, link: self.clone() };
+            match (credentials, &self.transport) {
+                (Some((dn, password)), _) => session.bind(dn, password).await?,
+                (None, Transport::Socket(_)) => {
+                    let result = session.ldap.sasl_external_bind().await.map_err(|e| self.connection_error(e))?;
+                    check_result("bind as the current user", &result)?;
                 }
-                (None, Way::Tls { .. }) => {}
+                (None, Transport::Tls { .. }) => {}
             }
-            question(&mut asking).await
+            operation(&mut session).await
         };
-        let answer = within(WHOLE, whole).map_err(DirectoryError::Runtime)?;
+        let answer = block_on_with_timeout(QUERY_TIMEOUT, whole).map_err(DirectoryError::Runtime)?;
         answer.unwrap_or_else(|| Err(DirectoryError::Slow { uri: self.uri.clone() }))
     }
 
     /// Give the library an open stream; it would try addresses sequentially.
     async fn connect(&self) -> Result<(LdapConnAsync, ldap3::Ldap), DirectoryError> {
-        let settings = LdapConnSettings::new().set_conn_timeout(CONNECT);
-        match &self.way {
-            Way::Socket(path) => {
-                let settings = settings.set_std_stream(StdStream::Unix(self.socket_at(path)?));
-                LdapConnAsync::with_settings(settings, "ldapi:///").await.map_err(|e| self.lost(e))
+        let settings = LdapConnSettings::new().set_conn_timeout(CONNECT_TIMEOUT);
+        match &self.transport {
+            Transport::Socket(path) => {
+                let settings = settings.set_std_stream(StdStream::Unix(self.connect_socket(path)?));
+                LdapConnAsync::with_settings(settings, "ldapi:///").await.map_err(|e| self.connection_error(e))
             }
-            Way::Tls { tls, host, port } => {
+            Transport::Tls { tls, host, port } => {
                 let secured = async |_, tcp: TcpStream| {
                     let settings = settings.clone().set_config(Arc::clone(tls));
                     let settings = settings.set_std_stream(StdStream::Tcp(tcp.into_std()?));
                     LdapConnAsync::with_settings(settings, &self.uri).await
                 };
-                let connected = Reach::new(host, *port).connect(CONNECT, secured).await;
+                let connected = Dialer::new(host, *port).connect(CONNECT_TIMEOUT, secured).await;
                 connected.map_err(|failure| match failure {
-                    Unreached::Late => DirectoryError::Slow { uri: self.uri.clone() },
-                    Unreached::Name(source) | Unreached::Closed { source, .. } => self.lost(LdapError::Io { source }),
-                    Unreached::Unusable { error, .. } => self.lost(error),
+                    ConnectError::TimedOut => DirectoryError::Slow { uri: self.uri.clone() },
+                    ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => {
+                        self.connection_error(LdapError::Io { source })
+                    }
+                    ConnectError::Unusable { error, .. } => self.connection_error(error),
                 })
             }
         }
     }
 
     /// Connects to the socket, as root if this process started as root. Everything else runs as the worker's user.
-    fn socket_at(&self, path: &Path) -> Result<UnixStream, DirectoryError> {
+    fn connect_socket(&self, path: &Path) -> Result<UnixStream, DirectoryError> {
         let (user, group) = (geteuid(), getegid());
         // slapd identifies root by both uid and gid.
         let (root, roots) = (Uid::from_raw(0), Gid::from_raw(0));
@@ -245,89 +247,96 @@ impl Link {
         connected.map_err(|source| DirectoryError::Socket { uri: self.uri.clone(), source })
     }
 
-    fn lost(&self, error: LdapError) -> DirectoryError {
+    fn connection_error(&self, error: LdapError) -> DirectoryError {
         let uri = self.uri.clone();
         match error {
             LdapError::Timeout { .. } => DirectoryError::Slow { uri },
-            LdapError::Io { source } if matches!(self.way, Way::Socket(_)) => DirectoryError::Socket { uri, source },
+            LdapError::Io { source } if matches!(self.transport, Transport::Socket(_)) => {
+                DirectoryError::Socket { uri, source }
+            }
             error => DirectoryError::Unreachable { uri, source: Box::new(error) },
         }
     }
 }
 
 /// A connection for running queries.
-pub struct Asking {
+pub struct LdapSession {
     ldap: ldap3::Ldap,
-    link: Link,
+    link: LdapConnector,
 }
 
-impl Asking {
+impl LdapSession {
     async fn bind(&mut self, dn: &Dn, password: &str) -> Result<(), DirectoryError> {
-        let result = self.ldap.simple_bind(dn.as_str(), password).await.map_err(|e| self.link.lost(e))?;
+        let result = self.ldap.simple_bind(dn.as_str(), password).await.map_err(|e| self.link.connection_error(e))?;
         if result.rc == INVALID_CREDENTIALS {
             return Err(DirectoryError::Bind { dn: dn.to_string() });
         }
-        done("bind", &result)
+        check_result("bind", &result)
     }
 
     /// Searches at or below a DN; empty if the DN itself does not exist.
     ///
     /// # Errors
     /// The directory refused, or the connection was lost.
-    pub async fn find(
+    pub async fn search(
         &mut self,
         base: &str,
         scope: Scope,
         filter: &str,
         attributes: &[&str],
-    ) -> Result<Vec<Entry>, DirectoryError> {
-        let found = self.ldap.search(base, scope, filter, attributes.to_vec()).await.map_err(|e| self.link.lost(e))?;
+    ) -> Result<Vec<LdapEntry>, DirectoryError> {
+        let found = self
+            .ldap
+            .search(base, scope, filter, attributes.to_vec())
+            .await
+            .map_err(|e| self.link.connection_error(e))?;
         let ldap3::SearchResult(entries, result) = found;
         if result.rc == NO_SUCH_OBJECT {
             return Ok(Vec::new());
         }
-        done("search", &result)?;
+        check_result("search", &result)?;
         if entries.iter().any(ldap3::ResultEntry::is_ref) {
             return Err(DirectoryError::Referral { what: "search" });
         }
         let entries = entries.into_iter().map(SearchEntry::construct);
-        Ok(entries.map(|entry| Entry { dn: entry.dn, attributes: entry.attrs.into_iter().collect() }).collect())
+        Ok(entries.map(|entry| LdapEntry { dn: entry.dn, attributes: entry.attrs.into_iter().collect() }).collect())
     }
 
     /// Returns whether a matching entry exists at or below a DN. Requests only one, so slapd's limits do not matter.
     ///
     /// # Errors
-    /// As [`Asking::find`].
-    pub async fn any(&mut self, base: &str, scope: Scope, filter: &str) -> Result<bool, DirectoryError> {
+    /// As [`LdapSession::search`].
+    pub async fn has_match(&mut self, base: &str, scope: Scope, filter: &str) -> Result<bool, DirectoryError> {
         let one = SearchOptions::new().sizelimit(1);
         let search = self.ldap.with_search_options(one).search(base, scope, filter, vec!["1.1"]);
-        let ldap3::SearchResult(entries, result) = search.await.map_err(|e| self.link.lost(e))?;
+        let ldap3::SearchResult(entries, result) = search.await.map_err(|e| self.link.connection_error(e))?;
         match result.rc {
             NO_SUCH_OBJECT => Ok(false),
             SIZE_LIMIT => Ok(true),
-            _ => done("search", &result).map(|()| entries.iter().any(|entry| !entry.is_ref())),
+            _ => check_result("search", &result).map(|()| entries.iter().any(|entry| !entry.is_ref())),
         }
     }
 
     /// Adds an entry and returns whether it is new.
     ///
     /// # Errors
-    /// As [`Asking::find`].
+    /// As [`LdapSession::search`].
     pub async fn add(&mut self, dn: &Dn, attributes: &[(&str, Vec<&str>)]) -> Result<bool, DirectoryError> {
         let attributes = attributes.iter().map(|(name, values)| (*name, values.iter().copied().collect()));
-        let result = self.ldap.add(dn.as_str(), attributes.collect()).await.map_err(|e| self.link.lost(e))?;
+        let result =
+            self.ldap.add(dn.as_str(), attributes.collect()).await.map_err(|e| self.link.connection_error(e))?;
         match result.rc {
             ALREADY_EXISTS => Ok(false),
             NO_SUCH_OBJECT => {
                 let parent = dn.as_str().split_once(',').map_or("", |(_, parent)| parent);
-                Err(DirectoryError::NoPlace { dn: parent.to_owned() })
+                Err(DirectoryError::MissingEntry { dn: parent.to_owned() })
             }
-            _ => done("add an entry", &result).map(|()| true),
+            _ => check_result("add an entry", &result).map(|()| true),
         }
     }
 
     /// Sets an attribute to exactly these values and returns whether the entry exists.
-    async fn set(&mut self, dn: &Dn, name: &str, values: &[&str]) -> Result<bool, DirectoryError> {
+    async fn replace_values(&mut self, dn: &Dn, name: &str, values: &[&str]) -> Result<bool, DirectoryError> {
         self.modify(dn.as_str(), vec![Mod::Replace(name, values.iter().copied().collect())]).await
     }
 
@@ -335,35 +344,40 @@ impl Asking {
     ///
     /// # Errors
     /// The directory refused, or the connection was lost.
-    pub async fn add_values(&mut self, dn: &str, name: &str, values: &[String]) -> Result<bool, DirectoryError> {
+    pub async fn add_values_if_entry_exists(
+        &mut self,
+        dn: &str,
+        name: &str,
+        values: &[String],
+    ) -> Result<bool, DirectoryError> {
         // One change per value: a set is unordered, and each rule's position shifts the others.
         self.modify(dn, values.iter().map(|value| Mod::Add(name, [value.as_str()].into())).collect()).await
     }
 
     async fn modify(&mut self, dn: &str, changes: Vec<Mod<&str>>) -> Result<bool, DirectoryError> {
-        let result = self.ldap.modify(dn, changes).await.map_err(|e| self.link.lost(e))?;
+        let result = self.ldap.modify(dn, changes).await.map_err(|e| self.link.connection_error(e))?;
         if result.rc == NO_SUCH_OBJECT {
             return Ok(false);
         }
-        done("change an entry", &result).map(|()| true)
+        check_result("change an entry", &result).map(|()| true)
     }
 
     /// Deletes an entry, if it exists.
     ///
     /// # Errors
-    /// As [`Asking::find`].
+    /// As [`LdapSession::search`].
     pub async fn delete(&mut self, dn: &Dn) -> Result<(), DirectoryError> {
-        let result = self.ldap.delete(dn.as_str()).await.map_err(|e| self.link.lost(e))?;
-        if result.rc == NO_SUCH_OBJECT { Ok(()) } else { done("delete an entry", &result) }
+        let result = self.ldap.delete(dn.as_str()).await.map_err(|e| self.link.connection_error(e))?;
+        if result.rc == NO_SUCH_OBJECT { Ok(()) } else { check_result("delete an entry", &result) }
     }
 }
 
-fn done(what: &'static str, result: &LdapResult) -> Result<(), DirectoryError> {
+fn check_result(what: &'static str, result: &LdapResult) -> Result<(), DirectoryError> {
     match result.rc {
         code if code == REFERRAL || !result.refs.is_empty() => Err(DirectoryError::Referral { what }),
         0 => Ok(()),
         code @ (TIME_LIMIT | SIZE_LIMIT | ADMIN_LIMIT) => Err(DirectoryError::Limit { code }),
-        code => Err(DirectoryError::Refused { what, code, text: shown(&result.text).chars().take(256).collect() }),
+        code => Err(DirectoryError::Refused { what, code, text: escape(&result.text).chars().take(256).collect() }),
     }
 }
 
@@ -372,12 +386,12 @@ impl Directory for Ldap {
         Some(&self.site)
     }
 
-    fn set_reader(&self, node_id: &NodeId, passwords: &[&Stored]) -> Result<(), DirectoryError> {
-        let dn = self.reader(node_id)?;
+    fn set_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError> {
+        let dn = self.reader_entry_dn(node_id)?;
         let uid = format!("node-{node_id}");
         let values: Vec<&str> = passwords.iter().map(|stored| stored.as_str()).collect();
-        self.with(async |ldap| {
-            if ldap.set(&dn, "userPassword", &values).await? {
+        self.with_session(async |ldap| {
+            if ldap.replace_values(&dn, "userPassword", &values).await? {
                 return Ok(());
             }
             let attributes = [
@@ -386,26 +400,26 @@ impl Directory for Ldap {
                 ("userPassword", values.clone()),
             ];
             // If it was created concurrently, the update finds it.
-            if !ldap.add(&dn, &attributes).await? && !ldap.set(&dn, "userPassword", &values).await? {
-                return Err(DirectoryError::NoPlace { dn: dn.to_string() });
+            if !ldap.add(&dn, &attributes).await? && !ldap.replace_values(&dn, "userPassword", &values).await? {
+                return Err(DirectoryError::MissingEntry { dn: dn.to_string() });
             }
             Ok(())
         })
     }
 
     fn delete_reader(&self, node_id: &NodeId) -> Result<(), DirectoryError> {
-        let dn = self.reader(node_id)?;
-        self.with(async |ldap| ldap.delete(&dn).await)
+        let dn = self.reader_entry_dn(node_id)?;
+        self.with_session(async |ldap| ldap.delete(&dn).await)
     }
 
-    fn readers(&self, nodes: &[NodeId]) -> Result<Found, DirectoryError> {
-        let names = nodes.iter().map(|node_id| Ok((node_id, self.reader(node_id)?)));
+    fn readers(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
+        let names = nodes.iter().map(|node_id| Ok((node_id, self.reader_entry_dn(node_id)?)));
         let names = names.collect::<Result<Vec<_>, DirectoryError>>()?;
-        self.with(async |ldap| {
-            let mut found = Found::new();
+        self.with_session(async |ldap| {
+            let mut found = ReaderPasswords::new();
             for (node_id, dn) in names {
                 // Look up by DN: slapd returns at most 500 entries to anyone but its rootdn, and this needs one.
-                let entries = ldap.find(dn.as_str(), Scope::Base, "(objectClass=*)", &["userPassword"]).await?;
+                let entries = ldap.search(dn.as_str(), Scope::Base, "(objectClass=*)", &["userPassword"]).await?;
                 let values = entries.first().map(|entry| entry.values("userPassword").to_vec());
                 found.extend(values.map(|values| (node_id.clone(), values)));
             }

@@ -24,12 +24,12 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::pki::chain::Root;
 
 use crate::config::{Config, DirectoryConfig};
-pub use contract::{Directory, Found};
+pub use contract::{Directory, ReaderPasswords};
 pub use error::DirectoryError;
 
 use budget::{SLOW, Stopwatch};
 use ldap::Ldap;
-use password::Stored;
+use password::PasswordHash;
 use readers::Readers;
 
 /// Opens the readers of the configured directory, without connecting.
@@ -48,7 +48,7 @@ pub fn open(config: &Config, root: &Root) -> Result<Readers, DirectoryError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     /// Its address and that it responds.
-    pub said: String,
+    pub summary: String,
     /// A warning if it responds slowly.
     pub slow: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct Health {
 /// # Errors
 /// The first check that failed.
 pub fn health(config: &Config, root: &Root, stopwatch: &Stopwatch) -> Result<Health, DirectoryError> {
-    let Some(site) = &config.directory else { return Ok(Health { said: "none".to_owned(), slow: None }) };
+    let Some(site) = &config.directory else { return Ok(Health { summary: "none".to_owned(), slow: None }) };
     let ldap = Ldap::open(config, site.clone(), root)?;
     let from = stopwatch();
     ldap.check()?;
@@ -71,7 +71,7 @@ pub fn health(config: &Config, root: &Root, stopwatch: &Stopwatch) -> Result<Hea
             site.uri
         )
     });
-    Ok(Health { said: format!("{}, reachable", site.uri), slow })
+    Ok(Health { summary: format!("{}, reachable", site.uri), slow })
 }
 
 /// No directory: nodes have only local accounts.
@@ -83,7 +83,7 @@ impl Directory for NoDirectory {
         None
     }
 
-    fn set_reader(&self, _: &NodeId, _: &[&Stored]) -> Result<(), DirectoryError> {
+    fn set_reader(&self, _: &NodeId, _: &[&PasswordHash]) -> Result<(), DirectoryError> {
         Ok(())
     }
 
@@ -91,7 +91,7 @@ impl Directory for NoDirectory {
         Ok(())
     }
 
-    fn readers(&self, _: &[NodeId]) -> Result<Found, DirectoryError> {
-        Ok(Found::new())
+    fn readers(&self, _: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
+        Ok(ReaderPasswords::new())
     }
 }

@@ -20,31 +20,31 @@ const SHA1_LEN: usize = 20;
 /// The stored form: `{SSHA}` and the base64 of SHA-1 and salt. Redacted in Debug output.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Stored(String);
+pub struct PasswordHash(String);
 
 /// The text is not a stored password of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a stored password: {{SSHA}} and the base64 of {} bytes", SHA1_LEN + SALT_LEN)]
-pub struct BadStored;
+pub struct InvalidPasswordHash;
 
 /// A new password, in plaintext only until it is sealed.
-pub struct New {
+pub struct NewPassword {
     /// What the node gets.
     pub clear: Zeroizing<String>,
     /// What the directory gets.
-    pub stored: Stored,
+    pub stored: PasswordHash,
 }
 
-impl New {
+impl NewPassword {
     /// Generates a password.
     ///
     /// # Errors
     /// [`DirectoryError::Random`].
-    pub fn draw() -> Result<Self, DirectoryError> {
+    pub fn generate() -> Result<Self, DirectoryError> {
         let secret = random::<32>()?;
         let clear = Zeroizing::new(URL_SAFE_NO_PAD.encode(secret.as_slice()));
         let salt = random::<SALT_LEN>()?;
-        let stored = Stored::of(&clear, &salt);
+        let stored = PasswordHash::compute(&clear, &salt);
         Ok(Self { clear, stored })
     }
 }
@@ -59,8 +59,8 @@ pub fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, DirectoryError> {
     Ok(bytes)
 }
 
-impl Stored {
-    fn of(clear: &str, salt: &[u8; SALT_LEN]) -> Self {
+impl PasswordHash {
+    fn compute(clear: &str, salt: &[u8; SALT_LEN]) -> Self {
         let mut sha1 = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
         sha1.update(clear.as_bytes());
         sha1.update(salt);
@@ -75,18 +75,22 @@ impl Stored {
     }
 }
 
-impl fmt::Debug for Stored {
+impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Stored(..)")
     }
 }
 
-impl TryFrom<String> for Stored {
-    type Error = BadStored;
+impl TryFrom<String> for PasswordHash {
+    type Error = InvalidPasswordHash;
 
-    fn try_from(text: String) -> Result<Self, BadStored> {
+    fn try_from(text: String) -> Result<Self, InvalidPasswordHash> {
         let both = text.strip_prefix(SCHEME).and_then(|rest| STANDARD.decode(rest).ok());
-        if both.is_some_and(|both| both.len() == SHA1_LEN + SALT_LEN) { Ok(Self(text)) } else { Err(BadStored) }
+        if both.is_some_and(|both| both.len() == SHA1_LEN + SALT_LEN) {
+            Ok(Self(text))
+        } else {
+            Err(InvalidPasswordHash)
+        }
     }
 }
 
@@ -96,24 +100,24 @@ mod tests {
 
     // spec: LD-2
     #[test]
-    fn a_password_needs_no_quoting_and_is_shown_nowhere() {
-        let (one, two) = (New::draw().unwrap(), New::draw().unwrap());
+    fn password_needs_no_quoting_and_is_redacted() {
+        let (one, two) = (NewPassword::generate().unwrap(), NewPassword::generate().unwrap());
         assert_ne!(*one.clear, *two.clear);
         assert_ne!(one.stored, two.stored);
         assert_eq!(one.clear.len(), 43);
         assert!(one.clear.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'));
         assert_eq!(format!("{:?}", one.stored), "Stored(..)");
         assert!(!one.stored.as_str().contains(one.clear.as_str()));
-        assert_eq!(Stored::try_from(one.stored.as_str().to_owned()), Ok(one.stored));
+        assert_eq!(PasswordHash::try_from(one.stored.as_str().to_owned()), Ok(one.stored));
     }
 
     #[test]
     fn a_stored_password_has_one_form() {
         // SHA-1 of secret and salt, then the salt, in base64: computed by Python's hashlib.
-        let known = Stored::of("secret", b"0123456789abcdef");
+        let known = PasswordHash::compute("secret", b"0123456789abcdef");
         assert_eq!(known.as_str(), "{SSHA}FTtLy4UHGF6CE6rK0obse+lIYuYwMTIzNDU2Nzg5YWJjZGVm");
         for bad in ["", "{SSHA}", "secret", "{SSHA}AAAA", "{CRYPT}x"] {
-            assert_eq!(Stored::try_from(bad.to_owned()), Err(BadStored));
+            assert_eq!(PasswordHash::try_from(bad.to_owned()), Err(InvalidPasswordHash));
         }
     }
 }

@@ -7,16 +7,16 @@ use std::path::PathBuf;
 
 use ldap3::Scope;
 use lucia_durable::{PrivateDir, WriteError};
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::Dn;
 use serde::Serialize;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::acl::{self, Drift, Plan};
+use super::acl::{self, AclDrift, AclPlan};
 use super::error::DirectoryError;
-use super::ldap::{Asking, Entry, Ldap, Link, password};
+use super::ldap::{Ldap, LdapConnector, LdapEntry, LdapSession, read_password};
 use super::secrets;
 use crate::config::DirectoryConfig;
 use crate::files::file;
@@ -37,34 +37,37 @@ pub enum Admin {
     Socket(PathBuf),
 }
 
-struct Config {
-    link: Link,
+struct ConfigClient {
+    link: LdapConnector,
     who: Option<(Dn, Zeroizing<String>)>,
 }
 
-impl Config {
+impl ConfigClient {
     fn open(ldap: &Ldap, home: &PrivateDir, admin: &Admin) -> Result<Self, DirectoryError> {
         Ok(match admin {
             Admin::Password(dn) => {
-                Self { link: ldap.link().clone(), who: Some((dn.clone(), password(home, CONFIG_PASSWORD_FILE)?)) }
+                Self { link: ldap.link().clone(), who: Some((dn.clone(), read_password(home, CONFIG_PASSWORD_FILE)?)) }
             }
-            Admin::Socket(path) => Self { link: Link::socket(path), who: None },
+            Admin::Socket(path) => Self { link: LdapConnector::socket(path), who: None },
         })
     }
 
-    fn ask<T>(&self, question: impl AsyncFnOnce(&mut Asking) -> Result<T, DirectoryError>) -> Result<T, PrepareError> {
+    fn query<T>(
+        &self,
+        operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
+    ) -> Result<T, PrepareError> {
         let who = self.who.as_ref().map(|(dn, secret)| (dn, secret));
-        self.link.ask(who, question).map_err(PrepareError::Directory)
+        self.link.query(who, operation).map_err(PrepareError::Directory)
     }
 
     /// The database of this base.
     fn database(&self, base: &Dn) -> Result<Database, PrepareError> {
-        let found = self.ask(async |asking| databases(asking, base).await)?;
+        let found = self.query(async |session| databases(session, base).await)?;
         let who = || self.who.as_ref().map_or_else(|| "the current user".to_owned(), |(dn, _)| dn.to_string());
         // Missing permission and a missing cn=config both give result code 32.
         let found = found.ok_or_else(|| PrepareError::NoConfig { uri: self.link.uri.clone(), who: who() })?;
         match found.as_slice() {
-            [entry] => Ok(Database { dn: entry.dn.clone(), rules: acl::in_order(entry.values("olcAccess"))? }),
+            [entry] => Ok(Database { dn: entry.dn.clone(), rules: acl::sort_by_position(entry.values("olcAccess"))? }),
             _ => Err(PrepareError::Databases { count: found.len(), base: base.to_string() }),
         }
     }
@@ -76,7 +79,8 @@ pub struct Report {
     /// Whether the directory is prepared now.
     pub prepared: bool,
     /// The sentences, in order.
-    pub said: Vec<String>,
+    #[serde(rename = "said")]
+    pub messages: Vec<String>,
 }
 
 /// Why the directory was not prepared.
@@ -100,7 +104,7 @@ pub enum PrepareError {
     Databases { count: usize, base: String },
     /// The rules are not in a state that this program expects.
     #[error("the directory's access rules were not changed")]
-    Drift(#[from] Drift),
+    Drift(#[from] AclDrift),
     /// The existing rules could not be backed up.
     #[error("cannot back up the current access rules beside the ledger; nothing was changed")]
     Backup(#[source] WriteError),
@@ -121,9 +125,10 @@ pub enum PrepareError {
 /// The backup of the rules.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct StoredSecret<'a> {
+struct AclBackup<'a> {
     database: &'a str,
-    kept_at: UnixTime,
+    #[serde(rename = "keptAt")]
+    saved_at: UnixTime,
     olc_access: &'a [String],
 }
 
@@ -145,109 +150,116 @@ pub fn prepare(
     check: bool,
     now: UnixTime,
 ) -> Result<Report, PrepareError> {
-    let config = Config::open(ldap, home, admin)?;
+    let config = ConfigClient::open(ldap, home, admin)?;
     let base = &site.base_dn;
     let before = config.database(base)?;
     let mut report = Report { prepared: true, ..Report::default() };
     match acl::plan(&before.rules, base)? {
-        Plan::Nothing => report.say(format!("the two rules are already first in {}", before.dn)),
-        Plan::Add(at, rules) if check => {
+        AclPlan::Nothing => report.note(format!("the two rules are already first in {}", before.dn)),
+        AclPlan::Add(at, rules) if check => {
             report.prepared = false;
-            report.say(format!("{} lacks the two leading rules; would add:", before.dn));
-            placed(at, &rules).iter().for_each(|rule| report.say(format!("  olcAccess: {rule}")));
+            report.note(format!("{} lacks the two leading rules; would add:", before.dn));
+            with_positions(at, &rules).iter().for_each(|rule| report.note(format!("  olcAccess: {rule}")));
         }
-        Plan::Add(at, rules) => {
-            let name = keep(home, &before, now)?;
-            report.say(format!("backed up the rules of {} to {name}", before.dn));
-            let values = placed(at, &rules);
-            let add = async |asking: &mut Asking| asking.add_values(&before.dn, "olcAccess", &values).await;
-            if !config.ask(add)? {
+        AclPlan::Add(at, rules) => {
+            let name = back_up_rules(home, &before, now)?;
+            report.note(format!("backed up the rules of {} to {name}", before.dn));
+            let values = with_positions(at, &rules);
+            let add = async |session: &mut LdapSession| {
+                session.add_values_if_entry_exists(&before.dn, "olcAccess", &values).await
+            };
+            if !config.query(add)? {
                 return Err(PrepareError::Gone { database: before.dn });
             }
             let after = config.database(base)?;
             let mut rest = after.rules.clone();
             rest.drain(at.min(rest.len())..(at + rules.len()).min(rest.len()));
-            let is_kept =
-                rest.len() == before.rules.len() && rest.iter().zip(&before.rules).all(|(a, b)| acl::same(a, b));
-            if !is_kept || acl::plan(&after.rules, base) != Ok(Plan::Nothing) {
+            let is_preserved =
+                rest.len() == before.rules.len() && rest.iter().zip(&before.rules).all(|(a, b)| acl::rules_equal(a, b));
+            if !is_preserved || acl::plan(&after.rules, base) != Ok(AclPlan::Nothing) {
                 return Err(PrepareError::Changed { database: before.dn });
             }
-            report.say(format!("added two rules before those of {}", before.dn));
+            report.note(format!("added two rules before those of {}", before.dn));
         }
     }
-    place(ldap, site, check, &mut report)?;
-    report.said.extend(secrets::told(ldap, base, &acl::denied(&before.rules, base))?);
+    ensure_services_entry(ldap, site, check, &mut report)?;
+    report.messages.extend(secrets::exposure_warning(ldap, base, &acl::denied_attributes(&before.rules, base))?);
     Ok(report)
 }
 
 /// Prefixes each rule with its position, as cn=config expects.
-fn placed(at: usize, rules: &[String]) -> Vec<String> {
+fn with_positions(at: usize, rules: &[String]) -> Vec<String> {
     rules.iter().zip(at..).map(|(rule, place)| format!("{{{place}}}{rule}")).collect()
 }
 
 /// Returns the databases of a base, or `None` if cn=config is not visible.
-async fn databases(asking: &mut Asking, base: &Dn) -> Result<Option<Vec<Entry>>, DirectoryError> {
-    if !asking.any("cn=config", Scope::Base, "(objectClass=*)").await? {
+async fn databases(session: &mut LdapSession, base: &Dn) -> Result<Option<Vec<LdapEntry>>, DirectoryError> {
+    if !session.has_match("cn=config", Scope::Base, "(objectClass=*)").await? {
         return Ok(None);
     }
-    let mut found = asking.find("cn=config", Scope::Subtree, "(olcSuffix=*)", &["olcSuffix", "olcAccess"]).await?;
+    let mut found = session.search("cn=config", Scope::Subtree, "(olcSuffix=*)", &["olcSuffix", "olcAccess"]).await?;
     found.retain(|entry| entry.values("olcSuffix").iter().any(|suffix| suffix.eq_ignore_ascii_case(base.as_str())));
     Ok(Some(found))
 }
 
 /// Backs up the rules under a timestamped name, keeping earlier backups.
-fn keep(home: &PrivateDir, before: &Database, now: UnixTime) -> Result<String, PrepareError> {
+fn back_up_rules(home: &PrivateDir, before: &Database, now: UnixTime) -> Result<String, PrepareError> {
     let name = format!("directory-acl-{}.json", now.secs());
-    let kept = StoredSecret { database: &before.dn, kept_at: now, olc_access: &before.rules };
-    let text = serde_json::to_string_pretty(&kept).unwrap_or_default();
+    let backup = AclBackup { database: &before.dn, saved_at: now, olc_access: &before.rules };
+    let text = serde_json::to_string_pretty(&backup).unwrap_or_default();
     home.replace(&file(&name), text.as_bytes(), 0o600).map_err(PrepareError::Backup)?;
     Ok(home.path_of(&file(&name)).display().to_string())
 }
 
 /// Creates the readers' parent entry, and runs two checks on the site's own setup.
-fn place(ldap: &Ldap, site: &DirectoryConfig, check: bool, report: &mut Report) -> Result<(), DirectoryError> {
-    let services = ldap.services()?;
-    let (is_there, has_group) = ldap.with(async |asking| {
+fn ensure_services_entry(
+    ldap: &Ldap,
+    site: &DirectoryConfig,
+    check: bool,
+    report: &mut Report,
+) -> Result<(), DirectoryError> {
+    let services = ldap.services_dn()?;
+    let (exists, has_group) = ldap.with_session(async |session| {
         let mut has = async |dn: &str| {
-            let found = asking.find(dn, Scope::Base, "(objectClass=*)", &["objectClass"]).await;
+            let found = session.search(dn, Scope::Base, "(objectClass=*)", &["objectClass"]).await;
             found.map(|found| !found.is_empty())
         };
         Ok((has(services.as_str()).await?, has(site.owner_group.as_str()).await?))
     })?;
-    if is_there {
-        report.say(format!("{services} exists"));
+    if exists {
+        report.note(format!("{services} exists"));
     } else if check {
         report.prepared = false;
-        report.say(format!("{services} is missing; would add it"));
+        report.note(format!("{services} is missing; would add it"));
     } else {
-        ldap.with(async |asking| {
+        ldap.with_session(async |session| {
             let attributes = [("objectClass", vec!["organizationalUnit"]), ("ou", vec!["Services"])];
-            asking.add(&services, &attributes).await
+            session.add(&services, &attributes).await
         })?;
-        report.say(format!("{services} was added"));
+        report.note(format!("{services} was added"));
     }
     if !has_group {
-        report.say(format!("note: {} is missing; nodes wait for it before their first heartbeat", site.owner_group));
+        report.note(format!("note: {} is missing; nodes wait for it before their first heartbeat", site.owner_group));
     }
-    let seen = ldap.link().ask(None, async |asking| {
-        asking.any(site.base_dn.as_str(), Scope::Subtree, "(objectClass=posixAccount)").await
+    let seen = ldap.link().query(None, async |session| {
+        session.has_match(site.base_dn.as_str(), Scope::Subtree, "(objectClass=posixAccount)").await
     });
     // A client that slapd refuses outright sees nothing.
     if seen.unwrap_or(false) {
-        report.say("note: this directory allows anonymous reads of accounts; that rule was left unchanged".to_owned());
+        report.note("note: this directory allows anonymous reads of accounts; that rule was left unchanged".to_owned());
     }
     Ok(())
 }
 
 impl Report {
-    fn say(&mut self, sentence: String) {
-        self.said.push(sentence);
+    fn note(&mut self, sentence: String) {
+        self.messages.push(sentence);
     }
 
     /// Formats the report for people.
     #[must_use]
     pub fn text(&self) -> String {
-        let lines = self.said.iter().map(|line| format!("{}\n", shown(line)));
+        let lines = self.messages.iter().map(|line| format!("{}\n", escape(line)));
         let last = if self.prepared {
             "the directory is prepared\n"
         } else {

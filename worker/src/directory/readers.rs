@@ -12,14 +12,14 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::{DirectoryAccess, reader_dn};
 use lucia_proto::pki::key::NodePublicKey;
-use lucia_proto::pki::sealed::Sealed;
+use lucia_proto::pki::sealed::SealedSecret;
 use serde::{Deserialize, Serialize};
 
-use super::budget::{ANSWERS, Budget, LOOK, Stopwatch};
-use super::contract::{Directory, Found};
+use super::budget::{ANSWER_SHARE, Budget, SCAN_SHARE, Stopwatch};
+use super::contract::{Directory, ReaderPasswords};
 use super::error::DirectoryError;
-use super::password::{self, Stored};
-use crate::chain;
+use super::password::{self, PasswordHash};
+use crate::error_chain;
 
 /// First pause after a failure; doubled up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_secs(5);
@@ -28,17 +28,17 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Interval between reader scans when nothing happened.
 const SWEEP_EVERY: Duration = Duration::from_secs(600);
 /// Readers fetched per query.
-const AT_ONCE: usize = 16;
+const BATCH_MAX: usize = 16;
 
 /// The passwords of a node's reader, in its receipt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ReaderRecord {
     /// The one in the node's newest answer.
-    pub current: Stored,
+    pub current: PasswordHash,
     /// The previous one, which the node uses until it has that answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub former: Option<Stored>,
+    pub former: Option<PasswordHash>,
 }
 
 /// What a node's answer says of the directory, and what its receipt keeps.
@@ -52,7 +52,7 @@ pub struct Reader {
 
 /// The recipient of a password.
 #[derive(Clone, Copy, Debug)]
-pub struct For<'a> {
+pub struct ReaderSubject<'a> {
     /// The node.
     pub node_id: &'a NodeId,
     /// Its key.
@@ -63,11 +63,11 @@ pub struct For<'a> {
 
 /// The desired state of a node's reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WantedReaders {
+pub enum DesiredReader {
     /// It has these passwords.
-    There(NodeId, ReaderRecord),
+    Present(NodeId, ReaderRecord),
     /// It does not exist.
-    Gone(NodeId),
+    Absent(NodeId),
 }
 
 /// The readers of a fleet.
@@ -79,16 +79,16 @@ pub struct Readers {
     /// Whether a slow directory deferred work to the next turn.
     is_late: bool,
     /// The scan in progress.
-    look: Option<Look>,
+    scan: Option<ReaderScan>,
     /// The last completed scan.
-    looked: Option<ScanResult>,
-    at_once: usize,
+    last_scan: Option<ScanResult>,
+    batch_size: usize,
 }
 
 /// A scan of all readers, which may take several turns.
-struct Look {
+struct ReaderScan {
     /// The last reader scanned.
-    after: Option<ReaderPlace>,
+    after: Option<ScanPosition>,
     /// Number of barred nodes when it began.
     barred: usize,
     /// Whether it skipped entries that the directory refused.
@@ -104,15 +104,15 @@ struct ScanResult {
 
 /// A reader's position in the scan order; readers to delete come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReaderPlace {
+pub struct ScanPosition {
     /// Whether it should exist.
-    pub is_there: bool,
+    pub should_exist: bool,
     /// Its node.
     pub node_id: NodeId,
 }
 
 impl ReaderRecord {
-    fn values(&self) -> Vec<&Stored> {
+    fn values(&self) -> Vec<&PasswordHash> {
         std::iter::once(&self.current).chain(&self.former).collect()
     }
 }
@@ -122,24 +122,24 @@ impl Readers {
     #[must_use]
     pub fn new(directory: Box<dyn Directory>, stopwatch: Stopwatch) -> Self {
         let budget = Budget::new(stopwatch);
-        Self { directory, failed: None, budget, is_late: false, look: None, looked: None, at_once: AT_ONCE }
+        Self { directory, failed: None, budget, is_late: false, scan: None, last_scan: None, batch_size: BATCH_MAX }
     }
 
     /// Starts a turn with a fresh time budget.
-    pub fn turn(&mut self) {
-        self.budget.begin(ANSWERS);
+    pub fn start_cycle(&mut self) {
+        self.budget.begin(ANSWER_SHARE);
         self.is_late = false;
     }
 
     /// Returns the current problem with the directory, if any.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
+    pub fn outage(&self) -> Option<&str> {
         self.failed.as_ref().map(|(_, _, why)| why.as_str())
     }
 
     /// Returns a warning if a slow directory deferred work to the next turn.
     #[must_use]
-    pub fn late(&self) -> Option<String> {
+    pub fn slow_warning(&self) -> Option<String> {
         let site = self.directory.site().filter(|_| self.is_late)?;
         Some(format!(
             "{} is too slow to finish in one turn, so the rest follows in later turns; check that slapd is healthy",
@@ -150,33 +150,33 @@ impl Readers {
     /// Checks whether the directory may be queried for a node now. Always passes without a directory.
     ///
     /// # Errors
-    /// [`DirectoryError::Waits`]: it failed a short while ago. [`DirectoryError::NextTurn`]: it had its time of this turn.
-    pub fn may(&mut self, now: UnixTime) -> Result<(), DirectoryError> {
+    /// [`DirectoryError::BackingOff`]: it failed a short while ago. [`DirectoryError::BudgetExhausted`]: it had its time of this turn.
+    pub fn check_allowed(&mut self, now: UnixTime) -> Result<(), DirectoryError> {
         if self.directory.site().is_none() {
             return Ok(());
         }
-        self.waits(now)?;
-        if self.has_room() { Ok(()) } else { Err(DirectoryError::NextTurn) }
+        self.check_backoff(now)?;
+        if self.has_time() { Ok(()) } else { Err(DirectoryError::BudgetExhausted) }
     }
 
     /// Puts the reader of a node that is about to be answered into the directory and returns it; `None` without a
     /// directory.
     ///
-    /// `before` is the reader in the node's last answer. It is reused if `again` is set and it still names this
+    /// `before` is the reader in the node's last answer. It is reused if `reuse` is set and it still names this
     /// directory. Otherwise a new password is generated, and the one in `before` keeps working.
     ///
     /// # Errors
     /// The directory failed, now or recently; the request must wait.
-    pub fn of(
+    pub fn provision(
         &mut self,
-        who: &For<'_>,
+        subject: &ReaderSubject<'_>,
         before: Option<Reader>,
-        again: bool,
+        reuse: bool,
         now: UnixTime,
     ) -> Result<Option<Reader>, DirectoryError> {
         let Some(site) = self.directory.site() else { return Ok(None) };
-        let Some(bind_dn) = reader_dn(who.node_id, &site.base_dn) else {
-            return Err(DirectoryError::NoPlace { dn: site.base_dn.to_string() });
+        let Some(bind_dn) = reader_dn(subject.node_id, &site.base_dn) else {
+            return Err(DirectoryError::MissingEntry { dn: site.base_dn.to_string() });
         };
         let names = |access: &DirectoryAccess| {
             access.uri == site.uri
@@ -185,12 +185,18 @@ impl Readers {
                 && access.owner_group == site.owner_group
         };
         let reader = match before {
-            Some(before) if again && names(&before.access) => before,
+            Some(before) if reuse && names(&before.access) => before,
             before => {
-                let new = password::New::draw()?;
+                let new = password::NewPassword::generate()?;
                 let ephemeral = password::random::<32>()?;
-                let sealed = Sealed::seal(new.clear.as_bytes(), who.key, who.node_id, who.csr_sha256, &ephemeral)
-                    .map_err(DirectoryError::Seal)?;
+                let sealed = SealedSecret::seal(
+                    new.clear.as_bytes(),
+                    subject.key,
+                    subject.node_id,
+                    subject.csr_sha256,
+                    &ephemeral,
+                )
+                .map_err(DirectoryError::Seal)?;
                 let access = DirectoryAccess {
                     uri: site.uri.clone(),
                     base_dn: site.base_dn.clone(),
@@ -202,8 +208,8 @@ impl Readers {
                 Reader { access, record: ReaderRecord { current: new.stored, former } }
             }
         };
-        self.may(now)?;
-        self.ask(now, |directory| directory.set_reader(who.node_id, &reader.record.values()))?;
+        self.check_allowed(now)?;
+        self.query(now, |directory| directory.set_reader(subject.node_id, &reader.record.values()))?;
         Ok(Some(reader))
     }
 
@@ -212,20 +218,20 @@ impl Readers {
     #[must_use]
     pub fn is_due(&self, barred: usize, now: UnixTime) -> bool {
         let is_due = |last: &ScanResult| last.barred != barred || now < last.at || now.since(last.at) >= last.next;
-        self.directory.site().is_some() && (self.look.is_some() || self.looked.as_ref().is_none_or(is_due))
+        self.directory.site().is_some() && (self.scan.is_some() || self.last_scan.as_ref().is_none_or(is_due))
     }
 
     /// Returns where the current scan resumes. It restarts if a node was barred since it began, because those come
     /// first.
-    pub fn goes_on_after(&mut self, barred: usize) -> Option<&ReaderPlace> {
-        if self.look.as_ref().is_some_and(|look| look.barred != barred) {
-            self.look = None;
+    pub fn resume_position(&mut self, barred: usize) -> Option<&ScanPosition> {
+        if self.scan.as_ref().is_some_and(|scan| scan.barred != barred) {
+            self.scan = None;
         }
-        self.look.as_ref().and_then(|look| look.after.as_ref())
+        self.scan.as_ref().and_then(|scan| scan.after.as_ref())
     }
 
     /// Deletes the readers of barred nodes, recreates those that the directory lost (F-16), and returns the number of
-    /// entries changed. Takes the readers after [`Readers::goes_on_after`] in [`WantedReaders::place`] order, and
+    /// entries changed. Takes the readers after [`Readers::resume_position`] in `DesiredReader::position` order, and
     /// defers what does not fit in this turn. Entries of unknown nodes are left alone, since another fleet may share
     /// the directory.
     ///
@@ -233,138 +239,138 @@ impl Readers {
     /// The directory failed. The scan resumes when it recovers; a refused entry is left for the next scan.
     pub fn sweep(
         &mut self,
-        wanted: impl IntoIterator<Item = WantedReaders>,
+        wanted: impl IntoIterator<Item = DesiredReader>,
         barred: usize,
         now: UnixTime,
     ) -> Result<usize, DirectoryError> {
-        self.budget.begin(LOOK);
-        let mut look = self.look.take().unwrap_or(Look { after: None, barred, has_failed: false });
+        self.budget.begin(SCAN_SHARE);
+        let mut scan = self.scan.take().unwrap_or(ReaderScan { after: None, barred, has_failed: false });
         let (mut wanted, mut changed) = (wanted.into_iter(), 0);
         loop {
-            let some: Vec<WantedReaders> = wanted.by_ref().take(self.at_once).collect();
-            if some.is_empty() {
-                let next = if look.has_failed { PAUSE_MAX } else { SWEEP_EVERY };
-                self.looked = Some(ScanResult { at: now, barred: look.barred, next });
+            let batch: Vec<DesiredReader> = wanted.by_ref().take(self.batch_size).collect();
+            if batch.is_empty() {
+                let next = if scan.has_failed { PAUSE_MAX } else { SWEEP_EVERY };
+                self.last_scan = Some(ScanResult { at: now, barred: scan.barred, next });
                 return Ok(changed);
             }
-            let goes_on = self.put_right(&some, &mut look, &mut changed, now);
+            let goes_on = self.reconcile_batch(&batch, &mut scan, &mut changed, now);
             if !matches!(goes_on, Ok(true)) {
-                self.look = Some(look);
+                self.scan = Some(scan);
                 return goes_on.map(|_| changed);
             }
         }
     }
 
     /// Reconciles a batch of readers, advances the scan, and returns whether there is time for more.
-    fn put_right(
+    fn reconcile_batch(
         &mut self,
-        some: &[WantedReaders],
-        look: &mut Look,
+        batch: &[DesiredReader],
+        scan: &mut ReaderScan,
         changed: &mut usize,
         now: UnixTime,
     ) -> Result<bool, DirectoryError> {
-        let nodes: Vec<NodeId> = some.iter().map(|wanted| wanted.node_id().clone()).collect();
-        if !self.has_room() {
+        let nodes: Vec<NodeId> = batch.iter().map(|wanted| wanted.node_id().clone()).collect();
+        if !self.has_time() {
             return Ok(false);
         }
-        self.may(now)?;
-        let found = self.ask(now, |directory| directory.readers(&nodes)).inspect_err(|error| match error {
+        self.check_allowed(now)?;
+        let found = self.query(now, |directory| directory.readers(&nodes)).inspect_err(|error| match error {
             // A smaller batch may be quicker.
-            DirectoryError::Slow { .. } => self.at_once = (self.at_once / 2).max(1),
+            DirectoryError::Slow { .. } => self.batch_size = (self.batch_size / 2).max(1),
             // Skip them, or the scan would never get past them.
-            error if is_of_entry(error) => look.leave(some.last()),
+            error if is_entry_error(error) => scan.skip_past(batch.last()),
             _ => {}
         })?;
-        if self.budget.has_room() {
-            self.at_once = (self.at_once * 2).min(AT_ONCE);
+        if self.budget.has_time() {
+            self.batch_size = (self.batch_size * 2).min(BATCH_MAX);
         }
         let mut is_first = true;
-        for wanted in some {
-            if !is_so(wanted, &found) {
+        for wanted in batch {
+            if !is_in_sync(wanted, &found) {
                 // Always make the first change, or reading alone could use up every turn.
-                if !is_first && !self.has_room() {
+                if !is_first && !self.has_time() {
                     return Ok(false);
                 }
                 is_first = false;
-                let done = self.ask(now, |directory| match wanted {
-                    WantedReaders::There(node_id, record) => directory.set_reader(node_id, &record.values()),
-                    WantedReaders::Gone(node_id) => directory.delete_reader(node_id),
+                let done = self.query(now, |directory| match wanted {
+                    DesiredReader::Present(node_id, record) => directory.set_reader(node_id, &record.values()),
+                    DesiredReader::Absent(node_id) => directory.delete_reader(node_id),
                 });
-                if done.as_ref().is_err_and(is_of_entry) {
-                    look.leave(Some(wanted));
+                if done.as_ref().is_err_and(is_entry_error) {
+                    scan.skip_past(Some(wanted));
                 }
                 done?;
                 *changed += 1;
             }
-            look.after = Some(wanted.place());
+            scan.after = Some(wanted.position());
         }
         Ok(true)
     }
 
     /// Returns whether the turn has time for another query, and records the deferral if the directory is slow.
-    fn has_room(&mut self) -> bool {
-        let has_room = self.budget.has_room();
+    fn has_time(&mut self) -> bool {
+        let has_room = self.budget.has_time();
         self.is_late |= !has_room && self.budget.is_slow();
         has_room
     }
 
     /// Queries the directory unless it failed recently, so that an outage costs a turn only one timeout.
-    fn ask<T>(
+    fn query<T>(
         &mut self,
         now: UnixTime,
-        question: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
+        operation: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
-        self.waits(now)?;
+        self.check_backoff(now)?;
         let pause = self.failed.as_ref().map_or(PAUSE, |(_, pause, _)| (*pause * 2).min(PAUSE_MAX));
         let Self { directory, budget, .. } = self;
-        let answer = budget.spend(|| question(directory.as_ref()));
-        self.failed = answer.as_ref().err().map(|error| (now.plus(pause), pause, chain(error)));
+        let answer = budget.spend(|| operation(directory.as_ref()));
+        self.failed = answer.as_ref().err().map(|error| (now.plus(pause), pause, error_chain(error)));
         answer
     }
 
-    fn waits(&self, now: UnixTime) -> Result<(), DirectoryError> {
+    fn check_backoff(&self, now: UnixTime) -> Result<(), DirectoryError> {
         match &self.failed {
             // Setting the clock back must not extend the wait.
             Some((at, pause, before)) if now < *at && at.since(now) <= *pause => {
-                Err(DirectoryError::Waits { at: *at, before: before.clone() })
+                Err(DirectoryError::BackingOff { at: *at, before: before.clone() })
             }
             _ => Ok(()),
         }
     }
 }
 
-impl WantedReaders {
+impl DesiredReader {
     /// Returns the reader's node.
     #[must_use]
     pub fn node_id(&self) -> &NodeId {
-        let (Self::There(node_id, _) | Self::Gone(node_id)) = self;
+        let (Self::Present(node_id, _) | Self::Absent(node_id)) = self;
         node_id
     }
 
-    fn place(&self) -> ReaderPlace {
-        ReaderPlace { is_there: matches!(self, Self::There(..)), node_id: self.node_id().clone() }
+    fn position(&self) -> ScanPosition {
+        ScanPosition { should_exist: matches!(self, Self::Present(..)), node_id: self.node_id().clone() }
     }
 }
 
-impl Look {
+impl ReaderScan {
     /// Skips past an entry that the directory refuses.
-    fn leave(&mut self, last: Option<&WantedReaders>) {
-        self.after = last.map(WantedReaders::place);
+    fn skip_past(&mut self, last: Option<&DesiredReader>) {
+        self.after = last.map(DesiredReader::position);
         self.has_failed = true;
     }
 }
 
 /// Returns whether the directory responded but refused these entries, in which case others may be fine.
-fn is_of_entry(error: &DirectoryError) -> bool {
+fn is_entry_error(error: &DirectoryError) -> bool {
     matches!(error, DirectoryError::Refused { .. } | DirectoryError::Limit { .. })
 }
 
-fn is_so(wanted: &WantedReaders, found: &Found) -> bool {
+fn is_in_sync(wanted: &DesiredReader, found: &ReaderPasswords) -> bool {
     match wanted {
-        WantedReaders::Gone(node_id) => !found.contains_key(node_id),
-        WantedReaders::There(node_id, record) => found.get(node_id).is_some_and(|there| {
+        DesiredReader::Absent(node_id) => !found.contains_key(node_id),
+        DesiredReader::Present(node_id, record) => found.get(node_id).is_some_and(|stored| {
             let values = record.values();
-            there.len() == values.len() && values.iter().all(|value| there.iter().any(|text| text == value.as_str()))
+            stored.len() == values.len() && values.iter().all(|value| stored.iter().any(|text| text == value.as_str()))
         }),
     }
 }

@@ -6,7 +6,7 @@ use lucia_proto::node::directory::Dn;
 
 use super::acl;
 use super::error::DirectoryError;
-use super::ldap::{Asking, Ldap};
+use super::ldap::{Ldap, LdapSession};
 
 /// Samba, MIT Kerberos, Heimdal, FreeIPA, and OpenLDAP's own overlays for former passwords and one-time passwords.
 const SECRETS: [&str; 9] = [
@@ -27,11 +27,11 @@ const SCHEMA: &str = "cn=Subschema";
 ///
 /// # Errors
 /// The directory cannot be queried.
-pub(super) fn told(ldap: &Ldap, base: &Dn, denied: &[&str]) -> Result<Option<String>, DirectoryError> {
+pub(super) fn exposure_warning(ldap: &Ldap, base: &Dn, denied: &[&str]) -> Result<Option<String>, DirectoryError> {
     let is_denied =
         |name: &str| denied.iter().flat_map(|list| list.split(',')).any(|own| own.eq_ignore_ascii_case(name));
     let open: Vec<&str> = SECRETS.into_iter().filter(|name| !is_denied(name)).collect();
-    let found = ldap.with(async |asking| found(asking, base, &open).await)?;
+    let found = ldap.with_session(async |session| find_secret_attributes(session, base, &open).await)?;
     if found.is_empty() {
         return Ok(None);
     }
@@ -39,18 +39,22 @@ pub(super) fn told(ldap: &Ldap, base: &Dn, denied: &[&str]) -> Result<Option<Str
         "note: node readers can read {} in this directory. To deny only them, add this before all other rules and \
          run this again: olcAccess: {{0}}{}",
         found.join(", "),
-        acl::denial(&found.join(","), base)
+        acl::deny_rule(&found.join(","), base)
     )))
 }
 
-async fn found<'a>(asking: &mut Asking, base: &Dn, names: &[&'a str]) -> Result<Vec<&'a str>, DirectoryError> {
-    let schema = asking.find(SCHEMA, Scope::Base, "(objectClass=subschema)", &["attributeTypes"]).await?;
+async fn find_secret_attributes<'a>(
+    session: &mut LdapSession,
+    base: &Dn,
+    names: &[&'a str],
+) -> Result<Vec<&'a str>, DirectoryError> {
+    let schema = session.search(SCHEMA, Scope::Base, "(objectClass=subschema)", &["attributeTypes"]).await?;
     let types = schema.first().map(|entry| entry.values("attributeTypes")).unwrap_or_default();
     let mut found = Vec::new();
     for name in names {
         // Search the entries even if the schema is hidden; a filter that slapd does not know matches nothing.
-        if types.iter().any(|text| names_it(text, name))
-            || asking.any(base.as_str(), Scope::Subtree, &format!("({name}=*)")).await?
+        if types.iter().any(|text| defines_name(text, name))
+            || session.has_match(base.as_str(), Scope::Subtree, &format!("({name}=*)")).await?
         {
             found.push(*name);
         }
@@ -59,7 +63,7 @@ async fn found<'a>(asking: &mut Asking, base: &Dn, names: &[&'a str]) -> Result<
 }
 
 /// Returns whether an attribute description (RFC 4512, section 4.1.2) includes this name.
-fn names_it(text: &str, name: &str) -> bool {
+fn defines_name(text: &str, name: &str) -> bool {
     let names = text.split_once("NAME").map(|(_, rest)| rest.trim_start()).unwrap_or_default();
     let names = match names.strip_prefix('(') {
         Some(several) => several.split(')').next().unwrap_or_default(),
@@ -76,9 +80,13 @@ mod tests {
     fn names_are_read_from_descriptions() {
         let one =
             "( 1.3.6.1.4.1.7165.2.1.25 NAME 'sambaNTPassword' DESC 'MD4 of krbMKey' EQUALITY caseIgnoreIA5Match )";
-        assert!(names_it(one, "sambantpassword") && !names_it(one, "krbMKey") && !names_it(one, "sambaLMPassword"));
+        assert!(
+            defines_name(one, "sambantpassword")
+                && !defines_name(one, "krbMKey")
+                && !defines_name(one, "sambaLMPassword")
+        );
         let several = "( 2.5.4.4 NAME ( 'sn' 'surname' ) DESC 'a ( name' SUP name )";
-        assert!(names_it(several, "surname") && names_it(several, "sn") && !names_it(several, "name"));
-        assert!(!names_it("( 2.5.4.4 )", "sn") && !names_it("", "sn"));
+        assert!(defines_name(several, "surname") && defines_name(several, "sn") && !defines_name(several, "name"));
+        assert!(!defines_name("( 2.5.4.4 )", "sn") && !defines_name("", "sn"));
     }
 }

@@ -1,6 +1,6 @@
 //! Ledger entries, one per action, and their encoding as lines.
 //!
-//! The [`entries`] table lists each kind's members and their places in the [`Line`]. Reading and writing are generated
+//! The `entries!` table lists each kind's members and their places in the [`Line`]. Reading and writing are generated
 //! from it.
 
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// Who authorized admitting or barring a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum By {
+pub enum AuthorizedBy {
     /// An operator with a shell on this host.
     Operator,
     /// The controller's journal, because the settings allow that.
@@ -35,7 +35,7 @@ pub enum By {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderedBy {
     /// The order.
-    pub intent: OrderId,
+    pub order_id: OrderId,
     /// The owners who signed it.
     pub signers: Vec<OwnerId>,
 }
@@ -72,7 +72,7 @@ pub struct NodeNames {
 
 /// A position in the controller's journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct JournalMark {
     /// Its generation.
     pub generation: u64,
     /// Number of its last event.
@@ -82,21 +82,21 @@ pub struct Mark {
 }
 
 /// A part of an entry that spans several members of its line.
-trait Members: Sized {
+trait LineFields: Sized {
     fn put(&self, line: &mut Line);
     fn take(line: &Line) -> Option<Self>;
 }
 
 /// The line as JSON, with members in this order. `kind` determines which are present.
 macro_rules! line {
-    ($($member:ident: $ty:ty,)*) => {
+    ($($(#[$attribute:meta])* $member:ident: $ty:ty,)*) => {
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(deny_unknown_fields, rename_all = "camelCase")]
         pub(super) struct Line {
             seq: u64,
             at: UnixTime,
             kind: Kind,
-            $(#[serde(default, skip_serializing_if = "Option::is_none")] $member: Option<$ty>,)*
+            $(#[serde(default, skip_serializing_if = "Option::is_none")] $(#[$attribute])* $member: Option<$ty>,)*
             prev: Digest,
         }
 
@@ -112,8 +112,9 @@ line! {
     node_id: NodeId,
     fingerprint: Fingerprint,
     hostname: Hostname,
-    by: By,
-    held: bool,
+    by: AuthorizedBy,
+    #[serde(rename = "held")]
+    needs_confirmation: bool,
     successor: NodeId,
     new_hostname: Hostname,
     serial: String,
@@ -130,15 +131,16 @@ line! {
     role: Role,
     roster_version: u64,
     roster_sha256: Digest,
-    intent: OrderId,
+    #[serde(rename = "intent")]
+    order_id: OrderId,
     signers: Vec<OwnerId>,
-    act: ActWord,
+    act: EffectKind,
     replaces: NodeId,
     audit: AuditChain,
 }
 
 /// The table of entries. `member: Type as place` is one member of the line, `as optional place` is one that may be
-/// missing, and a [`Members`] type has its own places.
+/// missing, and a [`LineFields`] type has its own places.
 macro_rules! entries {
     ($(
         $(#[$doc:meta])*
@@ -181,7 +183,7 @@ macro_rules! entries {
     (@put $line:ident $member:ident) => { $member.put($line) };
     (@put $line:ident $member:ident optional $place:ident) => { $line.$place.clone_from($member) };
     (@put $line:ident $member:ident $place:ident) => { $line.$place = Some($member.clone()) };
-    (@take $line:ident) => { Members::take($line)? };
+    (@take $line:ident) => { LineFields::take($line)? };
     (@take $line:ident optional $place:ident) => { $line.$place.clone() };
     (@take $line:ident $place:ident) => { $line.$place.clone()? };
 }
@@ -197,7 +199,7 @@ entries! {
         /// The node.
         node: NodeNames,
         /// By whom.
-        by: By as by,
+        by: AuthorizedBy as by,
     };
     /// A certificate was signed for a node.
     Issued {
@@ -241,7 +243,7 @@ entries! {
         node: NodeNames,
         /// Whether barring its key needs an owner's order or `confirm-removals`, because there is an owner or the
         /// hourly limit of automatic removals was reached.
-        held: bool as held,
+        needs_confirmation: bool as needs_confirmation,
     };
     /// An operator resumed a suspended node.
     Resumed {
@@ -253,7 +255,7 @@ entries! {
         /// The node.
         node: NodeNames,
         /// By whom.
-        by: By as by,
+        by: AuthorizedBy as by,
     };
     /// A barred node's receipt and answer were deleted; only the ledger remembers it.
     Removed {
@@ -267,7 +269,7 @@ entries! {
         /// Its new name.
         new: Hostname as new_hostname,
         /// By whom.
-        by: By as by,
+        by: AuthorizedBy as by,
     };
     /// An operator moved a node's name to another key; the old key is barred.
     Replaced {
@@ -342,9 +344,9 @@ entries! {
         act: OrderEffect,
     };
     /// The journal was read.
-    JournalSeen(whole: Mark);
+    JournalSeen(whole: JournalMark);
     /// An operator accepted the journal as it is.
-    JournalAccepted(whole: Mark);
+    JournalAccepted(whole: JournalMark);
     /// The head of the controller's audit log, which cannot be truncated or rewritten before this point undetected.
     AuditAnchored(whole: AuditChain);
     /// An operator accepted the controller's audit log as it is.
@@ -356,7 +358,7 @@ entries! {
     };
 }
 
-impl Members for NodeNames {
+impl LineFields for NodeNames {
     fn put(&self, line: &mut Line) {
         line.node_id = Some(self.node_id.clone());
         line.fingerprint = Some(self.fingerprint);
@@ -369,7 +371,7 @@ impl Members for NodeNames {
     }
 }
 
-impl Members for Mark {
+impl LineFields for JournalMark {
     fn put(&self, line: &mut Line) {
         line.generation = Some(self.generation);
         line.last_event_id = Some(self.last_event_id);
@@ -382,7 +384,7 @@ impl Members for Mark {
     }
 }
 
-impl Members for RosterMark {
+impl LineFields for RosterMark {
     fn put(&self, line: &mut Line) {
         (line.roster_version, line.roster_sha256) = (Some(self.version), Some(self.sha256));
     }
@@ -392,7 +394,7 @@ impl Members for RosterMark {
     }
 }
 
-impl Members for AuditChain {
+impl LineFields for AuditChain {
     fn put(&self, line: &mut Line) {
         line.audit = Some(*self);
     }
@@ -402,48 +404,48 @@ impl Members for AuditChain {
     }
 }
 
-impl Members for OrderedBy {
+impl LineFields for OrderedBy {
     fn put(&self, line: &mut Line) {
-        (line.intent, line.signers) = (Some(self.intent), Some(self.signers.clone()));
+        (line.order_id, line.signers) = (Some(self.order_id), Some(self.signers.clone()));
     }
 
     fn take(line: &Line) -> Option<Self> {
-        Some(Self { intent: line.intent?, signers: line.signers.clone()? })
+        Some(Self { order_id: line.order_id?, signers: line.signers.clone()? })
     }
 }
 
 /// [`OrderEffect`] without its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum ActWord {
+enum EffectKind {
     Admit,
     Release,
     Bar,
     Note,
 }
 
-impl Members for OrderEffect {
+impl LineFields for OrderEffect {
     fn put(&self, line: &mut Line) {
         line.act = Some(match self {
             Self::Admit { replaces } => {
                 line.replaces.clone_from(replaces);
-                ActWord::Admit
+                EffectKind::Admit
             }
             Self::Release { serial } => {
                 line.serial = Some(serial.clone());
-                ActWord::Release
+                EffectKind::Release
             }
-            Self::Bar => ActWord::Bar,
-            Self::Note => ActWord::Note,
+            Self::Bar => EffectKind::Bar,
+            Self::Note => EffectKind::Note,
         });
     }
 
     fn take(line: &Line) -> Option<Self> {
         Some(match line.act? {
-            ActWord::Admit => Self::Admit { replaces: line.replaces.clone() },
-            ActWord::Release => Self::Release { serial: line.serial.clone()? },
-            ActWord::Bar => Self::Bar,
-            ActWord::Note => Self::Note,
+            EffectKind::Admit => Self::Admit { replaces: line.replaces.clone() },
+            EffectKind::Release => Self::Release { serial: line.serial.clone()? },
+            EffectKind::Bar => Self::Bar,
+            EffectKind::Note => Self::Note,
         })
     }
 }
@@ -455,17 +457,17 @@ impl Line {
 
     /// Serializes the line, including its newline.
     pub(super) fn write(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Result<String, JsonError> {
-        json::to_string(&Self::of(seq, at, entry, prev)).map(|text| text + "\n")
+        json::to_string(&Self::from_entry(seq, at, entry, prev)).map(|text| text + "\n")
     }
 
-    fn of(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Self {
+    fn from_entry(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Self {
         let mut line = Self::empty(seq, at, entry.kind(), prev);
         entry.put(&mut line);
         line
     }
 
     /// Returns the entry if the line follows `head` and has exactly the fields of its kind.
-    pub(super) fn follows(self, number: u64, head: Digest) -> Result<(UnixTime, Entry), &'static str> {
+    pub(super) fn into_entry(self, number: u64, head: Digest) -> Result<(UnixTime, Entry), &'static str> {
         if self.seq != number {
             return Err("its number is out of sequence");
         }
@@ -473,7 +475,7 @@ impl Line {
             return Err("it does not contain the hash of the previous line");
         }
         // Extra fields are lost in the entry, so the line rebuilt from it would differ.
-        let entry = Entry::take(&self).filter(|entry| Self::of(self.seq, self.at, entry, self.prev) == self);
+        let entry = Entry::take(&self).filter(|entry| Self::from_entry(self.seq, self.at, entry, self.prev) == self);
         entry.map(|entry| (self.at, entry)).ok_or("its fields do not match its kind")
     }
 }

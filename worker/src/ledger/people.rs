@@ -9,30 +9,30 @@ use lucia_proto::pki::key::Fingerprint;
 use super::error::Applied;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct People {
+pub(super) struct RosterHistory {
     roster: Option<RosterMark>,
-    here: BTreeMap<OwnerId, (Role, BTreeSet<Fingerprint>)>,
+    members: BTreeMap<OwnerId, (Role, BTreeSet<Fingerprint>)>,
     /// Revoked keys and keys of removed people; they can never return.
-    left: BTreeSet<Fingerprint>,
+    revoked_keys: BTreeSet<Fingerprint>,
 }
 
-impl People {
+impl RosterHistory {
     pub(super) const fn roster(&self) -> Option<&RosterMark> {
         self.roster.as_ref()
     }
 
     /// Returns whether anyone in the roster may sign orders.
     pub(super) fn has_owner(&self) -> bool {
-        self.here.values().any(|(role, _)| *role == Role::Owner)
+        self.members.values().any(|(role, _)| *role == Role::Owner)
     }
 
     /// Returns whether this key was removed from the roster.
-    pub(super) fn has_left(&self, key: &Fingerprint) -> bool {
-        self.left.contains(key)
+    pub(super) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
+        self.revoked_keys.contains(key)
     }
 
     /// Records a new roster, regardless of its members.
-    pub(super) fn change(&mut self, roster: &RosterMark) -> Applied {
+    pub(super) fn set_roster(&mut self, roster: &RosterMark) -> Applied {
         if self.roster.as_ref().is_some_and(|known| roster.version <= known.version) {
             return Err("the roster version does not increase");
         }
@@ -40,47 +40,47 @@ impl People {
         Ok(())
     }
 
-    pub(super) fn enter(&mut self, owner: &OwnerId, role: Role, key: Fingerprint, roster: &RosterMark) -> Applied {
-        self.change(roster)?;
-        self.here.insert(owner.clone(), (role, BTreeSet::from([key])));
+    pub(super) fn add_member(&mut self, owner: &OwnerId, role: Role, key: Fingerprint, roster: &RosterMark) -> Applied {
+        self.set_roster(roster)?;
+        self.members.insert(owner.clone(), (role, BTreeSet::from([key])));
         Ok(())
     }
 
     /// Removes a person with all their keys.
-    pub(super) fn leave(&mut self, owner: &OwnerId, roster: &RosterMark) -> Applied {
-        if !self.here.contains_key(owner) {
+    pub(super) fn remove_member(&mut self, owner: &OwnerId, roster: &RosterMark) -> Applied {
+        if !self.members.contains_key(owner) {
             return Err("a removed person is not in the roster");
         }
-        self.change(roster)?;
-        self.left.extend(self.here.remove(owner).into_iter().flat_map(|(_, keys)| keys));
+        self.set_roster(roster)?;
+        self.revoked_keys.extend(self.members.remove(owner).into_iter().flat_map(|(_, keys)| keys));
         Ok(())
     }
 
     pub(super) fn add_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
-        if self.left.contains(&key) || self.here.values().any(|(_, keys)| keys.contains(&key)) {
+        if self.revoked_keys.contains(&key) || self.members.values().any(|(_, keys)| keys.contains(&key)) {
             return Err("a key is reused");
         }
-        if !self.here.contains_key(owner) {
+        if !self.members.contains_key(owner) {
             return Err("a key is added for a person who is not in the roster");
         }
-        self.change(roster)?;
-        if let Some((_, keys)) = self.here.get_mut(owner) {
+        self.set_roster(roster)?;
+        if let Some((_, keys)) = self.members.get_mut(owner) {
             keys.insert(key);
         }
         Ok(())
     }
 
     /// Removes one of a person's keys, but never the last.
-    pub(super) fn drop_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
+    pub(super) fn revoke_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
         let has = |(_, keys): &(Role, BTreeSet<Fingerprint>)| keys.contains(&key) && keys.len() > 1;
-        if !self.here.get(owner).is_some_and(has) {
+        if !self.members.get(owner).is_some_and(has) {
             return Err("a revoked key is unknown, or is a person's only key");
         }
-        self.change(roster)?;
-        if let Some((_, keys)) = self.here.get_mut(owner) {
+        self.set_roster(roster)?;
+        if let Some((_, keys)) = self.members.get_mut(owner) {
             keys.remove(&key);
         }
-        self.left.insert(key);
+        self.revoked_keys.insert(key);
         Ok(())
     }
 }

@@ -11,9 +11,9 @@ use crate::config::HOURLY_MAX;
 const HOUR: Duration = Duration::from_secs(3600);
 /// The times of recent events, as many as any configured limit needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recent(VecDeque<UnixTime>);
+pub struct HourlyWindow(VecDeque<UnixTime>);
 
-impl Recent {
+impl HourlyWindow {
     pub(super) fn push(&mut self, at: UnixTime) {
         if self.0.len() >= HOURLY_MAX {
             self.0.pop_front();
@@ -44,9 +44,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_hour_is_an_hour_and_the_future_does_not_count() {
+    fn window_spans_one_hour_and_ignores_future_events() {
         let at = |secs: u64| UnixTime::from_secs(1_000_000 + secs);
-        let mut recent = Recent::default();
+        let mut recent = HourlyWindow::default();
         assert_eq!((recent.count(at(0)), recent.frees_at(at(0))), (0, None));
         [0, 10, 400_000_000].into_iter().for_each(|secs| recent.push(at(secs)));
         for (now, count, frees) in

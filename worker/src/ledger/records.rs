@@ -14,13 +14,13 @@ use lucia_proto::orders::OrderId;
 use lucia_proto::orders::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
-use super::audited::Anchors;
+use super::audit_anchors::AuditAnchors;
 use super::error::Applied;
-use super::people::People;
-use super::{By, Entry, Mark, NodeNames, OrderEffect, OrderedBy, Recent};
+use super::people::RosterHistory;
+use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffect, OrderedBy};
 
 /// A node released from its lapse must renew within this time, or be released again.
-const RELEASE_LASTS: Duration = Duration::from_secs(24 * 3600);
+const RELEASE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The record of a node that was ever admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub struct NodeRecord {
     /// When it was admitted.
     pub admitted_at: UnixTime,
     /// By whom.
-    pub by: By,
+    pub by: AuthorizedBy,
     /// When it was suspended, and whether barring its key waits for `confirm-removals`.
     pub suspended: Option<(UnixTime, bool)>,
     /// When its key was barred.
-    pub barred_at: Option<UnixTime>,
+    pub revoked_at: Option<UnixTime>,
     /// When everything but this record was deleted.
     pub removed_at: Option<UnixTime>,
     /// The node chosen to inherit its name.
@@ -55,15 +55,15 @@ pub struct NodeRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Nodes admitted or renamed by the journal alone.
-    pub admissions: Recent,
+    pub admissions: HourlyWindow,
     /// Node certificates signed.
-    pub leaves: Recent,
+    pub leaves: HourlyWindow,
     /// Keys barred by the journal alone.
-    pub barrings: Recent,
+    pub revocations: HourlyWindow,
     /// Certificates signed for the endpoint.
-    pub endpoint: Recent,
+    pub endpoint: HourlyWindow,
     /// Marks of the journal.
-    pub marks: Recent,
+    pub marks: HourlyWindow,
 }
 
 /// The ledger's current state.
@@ -79,11 +79,11 @@ pub struct Records {
     orphans: BTreeMap<NodeId, (String, UnixTime)>,
     endpoint: Option<(String, UnixTime)>,
     directory: Option<UnixTime>,
-    mark: Option<Mark>,
+    mark: Option<JournalMark>,
     acceptances: u64,
     torn: Option<(u64, UnixTime)>,
-    people: People,
-    anchors: Anchors,
+    people: RosterHistory,
+    anchors: AuditAnchors,
     /// Orders that were carried out, and when.
     orders: BTreeMap<OrderId, UnixTime>,
     rates: Rates,
@@ -94,7 +94,7 @@ impl NodeRecord {
     #[must_use]
     pub fn is_released(&self, now: UnixTime) -> bool {
         self.released.as_ref().is_some_and(|(at, released)| {
-            now.since(*at) <= RELEASE_LASTS && self.leaf.as_ref().is_some_and(|(serial, _)| serial == released)
+            now.since(*at) <= RELEASE_LIFETIME && self.leaf.as_ref().is_some_and(|(serial, _)| serial == released)
         })
     }
 
@@ -144,7 +144,7 @@ impl Records {
 
     /// Looks up a node by a typed id or name. A renamed node also matches its former name.
     #[must_use]
-    pub fn called(&self, text: &str) -> Option<&NodeRecord> {
+    pub fn find_by_name_or_id(&self, text: &str) -> Option<&NodeRecord> {
         let name = text.parse::<Hostname>().ok();
         let named = name.as_ref().and_then(|name| self.names.get(name).or_else(|| Some(&self.former.get(name)?.0)));
         let id = text.parse::<NodeId>().ok();
@@ -178,14 +178,14 @@ impl Records {
 
     /// Counts the undelivered certificates that are still valid.
     #[must_use]
-    pub fn orphans(&self, now: UnixTime) -> usize {
+    pub fn orphan_count(&self, now: UnixTime) -> usize {
         self.orphans.values().filter(|(_, not_after)| *not_after >= now).count()
     }
 
     /// Returns whether a key was ever barred, under any id or name.
     #[must_use]
-    pub fn is_barred(&self, fingerprint: &Fingerprint) -> bool {
-        self.node(&fingerprint.node_id()).is_some_and(|node| node.barred_at.is_some())
+    pub fn is_revoked(&self, fingerprint: &Fingerprint) -> bool {
+        self.node(&fingerprint.node_id()).is_some_and(|node| node.revoked_at.is_some())
     }
 
     /// Returns whether no further node can be admitted: the signed lists have no room for its key, so it could never be
@@ -196,20 +196,20 @@ impl Records {
     }
 
     /// Returns the nodes in this journal whose keys are barred.
-    pub fn barred_of<'a>(&'a self, journal: &'a Journal) -> impl Iterator<Item = &'a NodeRecord> {
-        let known = journal.devices.iter().filter_map(|device| self.node(&device.device_id));
-        known.filter(|record| record.barred_at.is_some())
+    pub fn revoked_in<'a>(&'a self, journal: &'a Journal) -> impl Iterator<Item = &'a NodeRecord> {
+        let known = journal.machines.iter().filter_map(|machine| self.node(&machine.machine_id));
+        known.filter(|record| record.revoked_at.is_some())
     }
 
     /// Returns the journal's position when it was last seen or accepted.
     #[must_use]
-    pub fn mark(&self) -> Option<&Mark> {
+    pub fn journal_mark(&self) -> Option<&JournalMark> {
         self.mark.as_ref()
     }
 
     /// Returns the anchors of the controller's audit log.
     #[must_use]
-    pub fn anchors(&self) -> &Anchors {
+    pub fn anchors(&self) -> &AuditAnchors {
         &self.anchors
     }
 
@@ -221,7 +221,7 @@ impl Records {
 
     /// How many torn last lines were dropped, and when the last of them.
     #[must_use]
-    pub fn torn(&self) -> Option<(u64, UnixTime)> {
+    pub fn torn_lines(&self) -> Option<(u64, UnixTime)> {
         self.torn
     }
 
@@ -239,14 +239,14 @@ impl Records {
 
     /// Returns whether this key was removed from the roster.
     #[must_use]
-    pub fn has_left(&self, key: &Fingerprint) -> bool {
-        self.people.has_left(key)
+    pub fn is_owner_key_revoked(&self, key: &Fingerprint) -> bool {
+        self.people.is_key_revoked(key)
     }
 
     /// When an owner's order was carried out here, if it was.
     #[must_use]
-    pub fn ordered_at(&self, intent: &OrderId) -> Option<UnixTime> {
-        self.orders.get(intent).copied()
+    pub fn ordered_at(&self, order_id: &OrderId) -> Option<UnixTime> {
+        self.orders.get(order_id).copied()
     }
 
     /// Recent counts of rate-limited events.
@@ -264,7 +264,7 @@ impl Records {
             Entry::Initialised { root } => self.root = Some(*root),
             Entry::Admitted { node, by } => self.admit(at, node, *by)?,
             Entry::Issued { node, serial, not_after, address } => {
-                let record = self.not_barred(node)?;
+                let record = self.unrevoked_mut(node)?;
                 if record.suspended.is_some() {
                     return Err("a certificate for a suspended node");
                 }
@@ -285,41 +285,43 @@ impl Records {
                 self.rates.endpoint.push(at);
             }
             Entry::DirectoryIssued { not_after, .. } => self.directory = Some(*not_after),
-            Entry::Suspended { node, held } => {
-                let record = self.not_barred(node)?;
+            Entry::Suspended { node, needs_confirmation } => {
+                let record = self.unrevoked_mut(node)?;
                 if record.suspended.is_some() {
                     return Err("a node is suspended twice");
                 }
-                record.suspended = Some((at, *held));
+                record.suspended = Some((at, *needs_confirmation));
             }
             Entry::Resumed { node } => {
-                let record = self.not_barred(node)?;
+                let record = self.unrevoked_mut(node)?;
                 record.suspended.take().ok_or("a resumed node was not suspended")?;
                 record.acted_at = Some(at);
             }
             Entry::Barred { node, by } => {
-                self.not_barred(node)?.barred_at = Some(at);
-                if *by == By::Journal {
-                    self.rates.barrings.push(at);
+                self.unrevoked_mut(node)?.revoked_at = Some(at);
+                if *by == AuthorizedBy::Journal {
+                    self.rates.revocations.push(at);
                 }
             }
             Entry::Removed { node } => {
-                let record = self.known(node)?;
+                let record = self.record_mut(node)?;
                 if record.removed_at.replace(at).is_some() {
                     return Err("a node is removed twice");
                 }
                 // Older ledgers have no separate line for barring; this one meant both.
-                record.barred_at.get_or_insert(at);
+                record.revoked_at.get_or_insert(at);
             }
             Entry::Renamed { node, new, by } => self.rename(at, node, new, *by)?,
             Entry::Replaced { node, successor } => self.replace(at, node, successor)?,
             Entry::LapseReleased { node, serial } => self.release(at, node, serial)?,
-            Entry::OwnerApproved { owner, role, key, roster, .. } => self.people.enter(owner, *role, *key, roster)?,
-            Entry::OwnerRemoved { owner, roster, .. } => self.people.leave(owner, roster)?,
+            Entry::OwnerApproved { owner, role, key, roster, .. } => {
+                self.people.add_member(owner, *role, *key, roster)?
+            }
+            Entry::OwnerRemoved { owner, roster, .. } => self.people.remove_member(owner, roster)?,
             Entry::OwnerKeyAdded { owner, key, roster, .. } => self.people.add_key(owner, *key, roster)?,
-            Entry::OwnerKeyRemoved { owner, key, roster, .. } => self.people.drop_key(owner, *key, roster)?,
-            Entry::RosterChanged { roster } => self.people.change(roster)?,
-            Entry::Ordered { node, by, act } => self.order(at, node, by, act)?,
+            Entry::OwnerKeyRemoved { owner, key, roster, .. } => self.people.revoke_key(owner, *key, roster)?,
+            Entry::RosterChanged { roster } => self.people.set_roster(roster)?,
+            Entry::Ordered { node, by, act: effect } => self.apply_order(at, node, by, effect)?,
             Entry::JournalSeen(mark) => {
                 if self.mark.is_some_and(|known| mark.generation < known.generation) {
                     return Err("the journal went back");
@@ -331,7 +333,7 @@ impl Records {
                 self.mark = Some(*mark);
                 self.acceptances += 1;
             }
-            Entry::AuditAnchored(chain) => self.anchors.see(at, *chain)?,
+            Entry::AuditAnchored(chain) => self.anchors.append(at, *chain)?,
             Entry::AuditAccepted(chain) => self.anchors.accept(at, *chain),
             Entry::TornLineDropped { .. } => self.torn = Some((self.torn.map_or(0, |(count, _)| count) + 1, at)),
         }
@@ -340,33 +342,33 @@ impl Records {
         Ok(())
     }
 
-    fn order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, act: &OrderEffect) -> Applied {
-        if self.orders.contains_key(&by.intent) {
+    fn apply_order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, effect: &OrderEffect) -> Applied {
+        if self.orders.contains_key(&by.order_id) {
             return Err("an order is carried out twice");
         }
-        match act {
-            OrderEffect::Admit { replaces: None } => self.admit(at, node, By::Owner)?,
+        match effect {
+            OrderEffect::Admit { replaces: None } => self.admit(at, node, AuthorizedBy::Owner)?,
             OrderEffect::Admit { replaces: Some(id) } => {
                 // Validate the new node first, so that a line is applied entirely or not at all.
-                self.is_new(at, node)?;
+                self.check_admissible(at, node)?;
                 let before = self.nodes.get(id).map(|record| record.names.clone());
                 let before = before.filter(|before| before.hostname == node.hostname);
                 self.replace(at, &before.ok_or("a name is taken from a node that does not have it")?, &node.node_id)?;
-                self.admit(at, node, By::Owner)?;
+                self.admit(at, node, AuthorizedBy::Owner)?;
             }
             OrderEffect::Release { serial } => self.release(at, node, serial)?,
             OrderEffect::Bar => {
-                let record = self.not_barred(node)?;
-                (record.barred_at, record.acted_at) = (Some(at), Some(at));
+                let record = self.unrevoked_mut(node)?;
+                (record.revoked_at, record.acted_at) = (Some(at), Some(at));
             }
-            OrderEffect::Note => drop(self.known(node)?),
+            OrderEffect::Note => drop(self.record_mut(node)?),
         }
-        self.orders.insert(by.intent, at);
+        self.orders.insert(by.order_id, at);
         Ok(())
     }
 
     fn release(&mut self, at: UnixTime, node: &NodeNames, serial: &str) -> Applied {
-        let record = self.not_barred(node)?;
+        let record = self.unrevoked_mut(node)?;
         if record.leaf.as_ref().is_none_or(|(newest, _)| newest != serial) {
             return Err("a released lapse is not for the newest certificate");
         }
@@ -375,7 +377,7 @@ impl Records {
     }
 
     /// Checks that a node can be admitted, except for who has its name.
-    fn is_new(&self, at: UnixTime, names: &NodeNames) -> Applied {
+    fn check_admissible(&self, at: UnixTime, names: &NodeNames) -> Applied {
         if names.fingerprint.node_id() != names.node_id {
             return Err("a node id does not match its key");
         }
@@ -388,14 +390,14 @@ impl Records {
         Ok(())
     }
 
-    fn admit(&mut self, at: UnixTime, names: &NodeNames, by: By) -> Applied {
-        self.is_new(at, names)?;
+    fn admit(&mut self, at: UnixTime, names: &NodeNames, by: AuthorizedBy) -> Applied {
+        self.check_admissible(at, names)?;
         if self.owner_of(&names.hostname).is_some_and(|owner| owner.successor.as_ref() != Some(&names.node_id)) {
             return Err("a name is given twice");
         }
         self.former.remove(&names.hostname);
         self.names.insert(names.hostname.clone(), names.node_id.clone());
-        if by == By::Journal {
+        if by == AuthorizedBy::Journal {
             self.rates.admissions.push(at);
         }
         let record = NodeRecord {
@@ -403,42 +405,42 @@ impl Records {
             admitted_at: at,
             by,
             suspended: None,
-            barred_at: None,
+            revoked_at: None,
             removed_at: None,
             successor: None,
             leaf: None,
             address: None,
             issued: 0,
             released: None,
-            acted_at: (by != By::Journal).then_some(at),
+            acted_at: (by != AuthorizedBy::Journal).then_some(at),
         };
         self.nodes.insert(names.node_id.clone(), record);
         Ok(())
     }
 
-    fn rename(&mut self, at: UnixTime, node: &NodeNames, new: &Hostname, by: By) -> Applied {
+    fn rename(&mut self, at: UnixTime, node: &NodeNames, new: &Hostname, by: AuthorizedBy) -> Applied {
         if self.owner_of(new).is_some() {
             return Err("a name is given twice");
         }
         if self.former_owner_of(new, at).is_some_and(|(owner, _)| *owner != node.node_id) {
             return Err("another node has a certificate for this name");
         }
-        let record = self.not_barred(node)?;
+        let record = self.unrevoked_mut(node)?;
         if record.suspended.is_some() {
             return Err("a suspended node is renamed");
         }
         let until = record.leaf.as_ref().map(|(_, not_after)| *not_after);
         record.names.hostname = new.clone();
-        record.acted_at = if by == By::Operator { Some(at) } else { record.acted_at };
+        record.acted_at = if by == AuthorizedBy::Operator { Some(at) } else { record.acted_at };
         self.names.remove(&node.hostname);
         self.names.insert(new.clone(), node.node_id.clone());
         self.former.retain(|_, (_, until)| at <= *until);
         if let Some(until) = until {
             // It may have had this name before, with a certificate that expires later.
-            let held = self.former.entry(node.hostname.clone()).or_insert_with(|| (node.node_id.clone(), until));
-            held.1 = held.1.max(until);
+            let reservation = self.former.entry(node.hostname.clone()).or_insert_with(|| (node.node_id.clone(), until));
+            reservation.1 = reservation.1.max(until);
         }
-        if by == By::Journal {
+        if by == AuthorizedBy::Journal {
             self.rates.admissions.push(at);
         }
         Ok(())
@@ -451,21 +453,21 @@ impl Records {
         if self.names.get(&node.hostname) != Some(&node.node_id) {
             return Err("a node gives up a name that it does not have");
         }
-        let record = self.known(node)?;
-        record.barred_at.get_or_insert(at);
+        let record = self.record_mut(node)?;
+        record.revoked_at.get_or_insert(at);
         record.successor = Some(successor.clone());
         Ok(())
     }
 
-    fn not_barred(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
-        let record = self.known(names)?;
-        if record.barred_at.is_some() {
+    fn unrevoked_mut(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
+        let record = self.record_mut(names)?;
+        if record.revoked_at.is_some() {
             return Err("the node's key is barred");
         }
         Ok(record)
     }
 
-    fn known(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
+    fn record_mut(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
         match self.nodes.get_mut(&names.node_id) {
             Some(record) if record.names == *names => Ok(record),
             Some(_) => Err("a node changes its key or name"),

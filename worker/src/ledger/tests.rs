@@ -28,7 +28,7 @@ fn issued(number: u8) -> Entry {
     Entry::Issued { node: names(number), serial: "7f".to_owned(), not_after: NOW, address: None }
 }
 
-fn new() -> (Scratch, PrivateDir) {
+fn new_ledger() -> (Scratch, PrivateDir) {
     let scratch = Scratch::new();
     let dir = PrivateDir::open(scratch.path(), DirRules::private()).unwrap();
     Ledger::create(&dir, Digest::ZERO, NOW).unwrap();
@@ -36,7 +36,7 @@ fn new() -> (Scratch, PrivateDir) {
 }
 
 fn add(ledger: &mut Ledger, dir: &PrivateDir, entries: &[Entry]) -> Result<(), LedgerError> {
-    let mut transaction = ledger.begin(dir, Ledger::hold(dir)?)?;
+    let mut transaction = ledger.begin(dir, Ledger::try_lock(dir)?)?;
     for entry in entries {
         transaction.add(NOW, entry.clone())?;
     }
@@ -46,7 +46,7 @@ fn add(ledger: &mut Ledger, dir: &PrivateDir, entries: &[Entry]) -> Result<(), L
 // spec: WK-30
 #[test]
 fn lines_survive_and_add_up() {
-    let (_scratch, dir) = new();
+    let (_scratch, dir) = new_ledger();
     let mut ledger = Ledger::load(&dir).unwrap();
     let endpoint = Entry::EndpointIssued { serial: "01".to_owned(), not_after: NOW };
     add(&mut ledger, &dir, &[admitted(1), issued(1), admitted(2), endpoint]).unwrap();
@@ -56,30 +56,30 @@ fn lines_survive_and_add_up() {
     assert_eq!(read.head(), ledger.head());
     assert_eq!(read.records().lines(), 6);
     assert_eq!(read.records().node(&names(1).node_id).unwrap().issued, 1);
-    assert!(read.records().is_barred(&names(2).fingerprint));
-    assert!(!read.records().is_barred(&names(1).fingerprint));
+    assert!(read.records().is_revoked(&names(2).fingerprint));
+    assert!(!read.records().is_revoked(&names(1).fingerprint));
     assert_eq!(read.records().owner_of(&names(2).hostname).unwrap().names, names(2));
 }
 
 // spec: WK-31
 #[test]
 fn two_processes_add_without_losing_a_line() {
-    let (_scratch, dir) = new();
+    let (_scratch, dir) = new_ledger();
     let (mut one, mut two) = (Ledger::load(&dir).unwrap(), Ledger::load(&dir).unwrap());
     add(&mut one, &dir, &[admitted(1)]).unwrap();
     add(&mut two, &dir, &[admitted(2)]).unwrap();
     add(&mut one, &dir, &[admitted(3)]).unwrap();
     assert_eq!(Ledger::load(&dir).unwrap().records().nodes().count(), 3);
-    let held = Ledger::hold(&dir).unwrap();
-    assert!(matches!(Ledger::hold(&dir), Err(LedgerError::Busy)));
-    drop(held);
-    Ledger::hold(&dir).unwrap();
+    let guard = Ledger::try_lock(&dir).unwrap();
+    assert!(matches!(Ledger::try_lock(&dir), Err(LedgerError::Busy)));
+    drop(guard);
+    Ledger::try_lock(&dir).unwrap();
 }
 
 // spec: WK-32
 #[test]
 fn an_entry_that_contradicts_the_ledger_is_never_written() {
-    let (_scratch, dir) = new();
+    let (_scratch, dir) = new_ledger();
     let mut ledger = Ledger::load(&dir).unwrap();
     add(&mut ledger, &dir, &[admitted(1), admitted(2), Entry::Removed { node: names(2) }]).unwrap();
     let same_name = NodeNames { hostname: names(1).hostname, ..names(3) };
@@ -109,7 +109,7 @@ fn an_entry_that_contradicts_the_ledger_is_never_written() {
 
 // spec: WK-33
 #[test]
-fn a_damaged_ledger_stops_the_worker_and_says_what_to_do() {
+fn damaged_ledger_stops_the_worker_with_advice() {
     type Damage = fn(&mut Vec<String>);
     let cases: [(&str, Damage); 11] = [
         // Answers depended on both lines; one is truncated and the other is missing.
@@ -126,7 +126,7 @@ fn a_damaged_ledger_stops_the_worker_and_says_what_to_do() {
         ("Lost", |lines| lines.clear()),
     ];
     for (want, damage) in cases {
-        let (_scratch, dir) = new();
+        let (_scratch, dir) = new_ledger();
         let mut ledger = Ledger::load(&dir).unwrap();
         add(&mut ledger, &dir, &[admitted(1), issued(1)]).unwrap();
         let path = dir.path().join(NAME);
@@ -147,7 +147,7 @@ fn a_damaged_ledger_stops_the_worker_and_says_what_to_do() {
 // spec: WK-34
 #[test]
 fn a_ledger_that_became_shorter_is_noticed() {
-    let (_scratch, dir) = new();
+    let (_scratch, dir) = new_ledger();
     let mut ledger = Ledger::load(&dir).unwrap();
     let path = dir.path().join(NAME);
     let before = std::fs::read(&path).unwrap();
@@ -158,8 +158,8 @@ fn a_ledger_that_became_shorter_is_noticed() {
 
 // spec: WK-35
 #[test]
-fn a_last_line_that_a_crash_cut_off_is_dropped_and_said() {
-    let (_scratch, dir) = new();
+fn torn_last_line_is_dropped_and_recorded() {
+    let (_scratch, dir) = new_ledger();
     let mut ledger = Ledger::load(&dir).unwrap();
     add(&mut ledger, &dir, &[admitted(1)]).unwrap();
     let path = dir.path().join(NAME);
@@ -176,7 +176,7 @@ fn a_last_line_that_a_crash_cut_off_is_dropped_and_said() {
         add(&mut found, &dir, &[issued(1)]).unwrap();
         let read = Ledger::load(&dir).unwrap();
         assert_eq!((read.records(), read.head()), (found.records(), found.head()));
-        assert_eq!((read.records().lines(), read.records().torn().unwrap().0), (4, 1));
+        assert_eq!((read.records().lines(), read.records().torn_lines().unwrap().0), (4, 1));
         assert_eq!(read.records().node(&names(1).node_id).unwrap().issued, 1);
         std::fs::write(&path, &whole).unwrap();
         Anchor::NONE.write(&dir).unwrap();
@@ -185,8 +185,8 @@ fn a_last_line_that_a_crash_cut_off_is_dropped_and_said() {
 
 // spec: WK-33
 #[test]
-fn a_head_that_is_invalid_stops_and_an_old_ledger_has_none() {
-    let (_scratch, dir) = new();
+fn invalid_head_fails_and_missing_head_is_accepted() {
+    let (_scratch, dir) = new_ledger();
     std::fs::write(dir.path().join(ANCHOR), "{}").unwrap();
     let why = Ledger::load(&dir).unwrap_err();
     assert!(matches!(why, LedgerError::AnchorBad { .. }) && why.to_string().contains("ledger.head"), "{why:?}");
@@ -206,8 +206,8 @@ fn servers() -> EndpointNames {
 
 // spec: WK-30
 #[test]
-fn every_kind_of_line_is_read_as_it_was_written() {
-    let mark = Mark { generation: 7, last_event_id: 5, chain_head: Digest::of(b"x") };
+fn every_kind_of_line_round_trips() {
+    let mark = JournalMark { generation: 7, last_event_id: 5, chain_head: Digest::of(b"x") };
     let (node, serial) = (names(1), || "7f".to_owned());
     let address = Some("192.0.2.7".parse().unwrap());
     for entry in [
@@ -218,9 +218,9 @@ fn every_kind_of_line_is_read_as_it_was_written() {
         Entry::Orphaned { node: node.clone(), serial: serial(), not_after: NOW },
         Entry::EndpointIssued { serial: serial(), not_after: NOW },
         Entry::DirectoryIssued { serial: serial(), not_after: NOW, names: servers() },
-        Entry::Suspended { node: node.clone(), held: true },
+        Entry::Suspended { node: node.clone(), needs_confirmation: true },
         Entry::Resumed { node: node.clone() },
-        Entry::Barred { node: node.clone(), by: By::Operator },
+        Entry::Barred { node: node.clone(), by: AuthorizedBy::Operator },
         Entry::Removed { node: node.clone() },
         Entry::Replaced { node: node.clone(), successor: names(2).node_id },
         Entry::LapseReleased { node: node.clone(), serial: serial() },
@@ -247,7 +247,7 @@ fn every_kind_of_line_is_read_as_it_was_written() {
         Entry::TornLineDropped { bytes: 7 },
     ] {
         let text = Line::write(3, NOW, &entry, Digest::ZERO).unwrap();
-        let read = |text: &str| Line::read(text.as_bytes(), LINE_MAX).map(|line| line.follows(3, Digest::ZERO));
+        let read = |text: &str| Line::read(text.as_bytes(), LINE_MAX).map(|line| line.into_entry(3, Digest::ZERO));
         assert_eq!(read(&text).unwrap(), Ok((NOW, entry.clone())), "{text}");
         // A field from another kind, or a missing field.
         let more = if text.contains("\"bytes\"") { "\"held\":true" } else { "\"bytes\":1" };
@@ -259,7 +259,7 @@ fn every_kind_of_line_is_read_as_it_was_written() {
 }
 
 fn owner(number: u8) -> OwnerId {
-    OwnerId::of(&key(number).public().fingerprint())
+    OwnerId::from_first_key(&key(number).public().fingerprint())
 }
 
 fn name() -> OwnerName {
@@ -271,12 +271,12 @@ fn roster(version: u64) -> RosterMark {
 }
 
 fn ordered(number: u8, order: u8, act: OrderEffect) -> Entry {
-    let by = OrderedBy { intent: OrderId::of(&order.to_string()), signers: vec![owner(7), owner(8)] };
+    let by = OrderedBy { order_id: OrderId::from_head_json(&order.to_string()), signers: vec![owner(7), owner(8)] };
     Entry::Ordered { node: names(number), by, act }
 }
 
 /// Applies the entries for nodes 1 to 3 in order, or returns why the last is invalid.
-fn told(entries: &[Entry]) -> Result<Records, &'static str> {
+fn replay(entries: &[Entry]) -> Result<Records, &'static str> {
     let mut records = Records::default();
     records.apply(NOW, &Entry::Initialised { root: Digest::ZERO }).unwrap();
     entries.iter().try_for_each(|entry| records.apply(NOW, entry)).map(|()| records)
@@ -284,14 +284,15 @@ fn told(entries: &[Entry]) -> Result<Records, &'static str> {
 
 // spec: WK-61
 #[test]
-fn a_name_moves_only_by_a_line_that_names_the_heir() {
+fn name_moves_only_to_the_recorded_successor() {
     let heir = |number, name_of| NodeNames { hostname: names(name_of).hostname, ..names(number) };
-    let admit = |node| Entry::Admitted { node, by: By::Operator };
+    let admit = |node| Entry::Admitted { node, by: AuthorizedBy::Operator };
     let replaced = |successor| Entry::Replaced { node: names(1), successor: names(successor).node_id };
-    let (barred, removed) = (Entry::Barred { node: names(1), by: By::Journal }, Entry::Removed { node: names(1) });
-    let moved = told(&[admitted(1), issued(1), replaced(2), admit(heir(2, 1))]).unwrap();
+    let (barred, removed) =
+        (Entry::Barred { node: names(1), by: AuthorizedBy::Journal }, Entry::Removed { node: names(1) });
+    let moved = replay(&[admitted(1), issued(1), replaced(2), admit(heir(2, 1))]).unwrap();
     assert_eq!(moved.owner_of(&names(1).hostname).unwrap().names, heir(2, 1));
-    assert!(moved.is_barred(&names(1).fingerprint) && !moved.is_barred(&names(2).fingerprint));
+    assert!(moved.is_revoked(&names(1).fingerprint) && !moved.is_revoked(&names(2).fingerprint));
     let new = moved.node(&names(2).node_id).unwrap();
     assert_eq!((new.issued, &new.leaf), (0, &None), "nothing passes on");
     for (good, entries) in [
@@ -310,17 +311,17 @@ fn a_name_moves_only_by_a_line_that_names_the_heir() {
         (false, vec![replaced(2), barred]),
     ] {
         let all: Vec<Entry> = [admitted(1)].into_iter().chain(entries.clone()).collect();
-        assert_eq!(told(&all).is_ok(), good, "{entries:?}");
+        assert_eq!(replay(&all).is_ok(), good, "{entries:?}");
     }
 }
 
 // spec: WK-64
 #[test]
-fn suspension_barring_and_release_contradict_nothing() {
+fn contradictory_suspension_revocation_and_release_are_rejected() {
     let node = names(1);
-    let suspended = || Entry::Suspended { node: node.clone(), held: false };
+    let suspended = || Entry::Suspended { node: node.clone(), needs_confirmation: false };
     let resumed = || Entry::Resumed { node: node.clone() };
-    let barred = || Entry::Barred { node: node.clone(), by: By::Journal };
+    let barred = || Entry::Barred { node: node.clone(), by: AuthorizedBy::Journal };
     let removed = || Entry::Removed { node: node.clone() };
     let released = |serial: &str| Entry::LapseReleased { node: node.clone(), serial: serial.to_owned() };
     for (good, entries) in [
@@ -340,24 +341,25 @@ fn suspension_barring_and_release_contradict_nothing() {
         (false, vec![issued(1), barred(), released("7f")]),
     ] {
         let all: Vec<Entry> = [admitted(1)].into_iter().chain(entries.clone()).collect();
-        assert_eq!(told(&all).is_ok(), good, "{entries:?}");
+        assert_eq!(replay(&all).is_ok(), good, "{entries:?}");
     }
-    let mark = |generation| Entry::JournalSeen(Mark { generation, last_event_id: 0, chain_head: Digest::ZERO });
-    assert!(told(&[mark(2), mark(2), mark(3)]).is_ok() && told(&[mark(2), mark(1)]).is_err());
+    let mark = |generation| Entry::JournalSeen(JournalMark { generation, last_event_id: 0, chain_head: Digest::ZERO });
+    assert!(replay(&[mark(2), mark(2), mark(3)]).is_ok() && replay(&[mark(2), mark(1)]).is_err());
 }
 
 // spec: NN-6
 #[test]
-fn a_renamed_nodes_former_name_is_its_own_until_its_leaf_has_ended() {
+fn former_name_stays_reserved_until_its_leaf_expires() {
     let called = |number: u8, name: &str| NodeNames { hostname: name.parse().unwrap(), ..names(number) };
-    let rename = |node: NodeNames, new: &str| Entry::Renamed { node, new: new.parse().unwrap(), by: By::Operator };
+    let rename =
+        |node: NodeNames, new: &str| Entry::Renamed { node, new: new.parse().unwrap(), by: AuthorizedBy::Operator };
     let leaf = |node: NodeNames, ends: u64| Entry::Issued {
         node,
         serial: "7f".to_owned(),
         not_after: NOW.plus(secs(ends)),
         address: None,
     };
-    let admit = |node| Entry::Admitted { node, by: By::Operator };
+    let admit = |node| Entry::Admitted { node, by: AuthorizedBy::Operator };
     for (good, entries) in [
         (true, vec![rename(names(1), "web"), leaf(called(1, "web"), 60)]),
         (false, vec![rename(names(1), "web"), leaf(names(1), 60)]),
@@ -374,8 +376,8 @@ fn a_renamed_nodes_former_name_is_its_own_until_its_leaf_has_ended() {
         // Without a certificate for it, the old name is free immediately.
         (true, vec![rename(names(1), "web"), admit(called(2, "n1"))]),
         // A suspended node cannot be renamed.
-        (false, vec![Entry::Suspended { node: names(1), held: false }, rename(names(1), "web")]),
-        (false, vec![Entry::Barred { node: names(1), by: By::Journal }, rename(names(1), "web")]),
+        (false, vec![Entry::Suspended { node: names(1), needs_confirmation: false }, rename(names(1), "web")]),
+        (false, vec![Entry::Barred { node: names(1), by: AuthorizedBy::Journal }, rename(names(1), "web")]),
         // Its current name can be taken over, but not its former one.
         (
             true,
@@ -395,9 +397,9 @@ fn a_renamed_nodes_former_name_is_its_own_until_its_leaf_has_ended() {
         ),
     ] {
         let all: Vec<Entry> = [admitted(1)].into_iter().chain(entries.clone()).collect();
-        assert_eq!(told(&all).is_ok(), good, "{entries:?}");
+        assert_eq!(replay(&all).is_ok(), good, "{entries:?}");
     }
-    let mut records = told(&[admitted(1), leaf(names(1), 60), rename(names(1), "web")]).unwrap();
+    let mut records = replay(&[admitted(1), leaf(names(1), 60), rename(names(1), "web")]).unwrap();
     let (id, until) = (names(1).node_id, NOW.plus(secs(60)));
     assert_eq!(records.owner_of(&"web".parse().unwrap()).unwrap().names, called(1, "web"));
     assert!(records.owner_of(&names(1).hostname).is_none());
@@ -413,17 +415,17 @@ fn a_renamed_nodes_former_name_is_its_own_until_its_leaf_has_ended() {
 /// A line of every kind, as stored on disk.
 // spec: WK-440
 #[test]
-fn a_ledger_of_the_version_before_is_verified_and_goes_on() {
+fn ledger_of_previous_version_verifies_and_can_grow() {
     const BEFORE: &str = include_str!("../../../tests/vectors/state-0.1/ledger.jsonl");
-    let (_scratch, dir) = new();
+    let (_scratch, dir) = new_ledger();
     std::fs::write(dir.path().join(NAME), BEFORE).unwrap();
     std::fs::write(dir.path().join(ANCHOR), include_str!("../../../tests/vectors/state-0.1/ledger.head")).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
     assert_eq!(ledger.records().lines(), 30);
     let node = ledger.records().owner_of(&"web".parse().unwrap()).unwrap();
-    assert_eq!((&node.names.node_id, node.by), (&names(3).node_id, By::Journal));
+    assert_eq!((&node.names.node_id, node.by), (&names(3).node_id, AuthorizedBy::Journal));
     assert_eq!(ledger.records().roster(), Some(&roster(5)));
-    assert!(ledger.records().is_barred(&names(1).fingerprint) && ledger.records().is_barred(&names(2).fingerprint));
+    assert!(ledger.records().is_revoked(&names(1).fingerprint) && ledger.records().is_revoked(&names(2).fingerprint));
     add(&mut ledger, &dir, &[admitted(4)]).unwrap();
     assert_eq!(Ledger::load(&dir).unwrap().records().lines(), 31);
     assert!(

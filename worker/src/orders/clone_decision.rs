@@ -4,15 +4,15 @@
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{CloneDecision, Decision, OrderHead};
 
-use super::carry::{Acted, Carry, Facts, Obstacle, bar, known};
+use super::execute::{Execute, ExecuteError, Execution, OrderContext, revoke, target_record};
 use crate::ledger::OrderEffect;
 
-impl Carry for CloneDecision {
-    fn act(&self, head: &OrderHead, facts: &Facts<'_>, _: UnixTime) -> Result<Acted, Obstacle> {
-        let known = known(head, facts)?;
+impl Execute for CloneDecision {
+    fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, _: UnixTime) -> Result<Execution, ExecuteError> {
+        let known = target_record(head, context)?;
         Ok(match self.decision {
             Decision::Keep => (known.names.clone(), OrderEffect::Note).into(),
-            Decision::Split => bar(known),
+            Decision::Split => revoke(known),
         })
     }
 }

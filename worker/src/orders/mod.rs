@@ -1,40 +1,45 @@
-//! Owners' orders at the worker: whether to carry one out ([`judge`]), and its effect, one file per kind. Orders write
+//! Owners' orders at the worker: whether to carry one out (`verdict`), and its effect, one file per kind. Orders write
 //! the same ledger lines as the operator's commands.
 
 mod admit;
-mod carry;
 mod clone_decision;
-mod judge;
-pub mod kept;
+mod execute;
 mod release_lapse;
 mod remove_identity;
 mod rename;
+pub mod store;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, OrderHead};
 
-use self::carry::Carry as _;
-pub use carry::{Acted, Facts, Obstacle};
-pub use judge::{Judged, judge, still_ordered};
+use self::execute::Execute as _;
+pub use execute::{ExecuteError, Execution, OrderContext};
+pub use verdict::{OrderVerdict, check_still_authorized, evaluate};
 
 /// Returns an order's effect on the current ledger. This is the table of kinds.
 ///
 /// # Errors
 /// Why the order cannot be carried out.
-pub fn act(head: &OrderHead, body: &Body, facts: &Facts<'_>, now: UnixTime) -> Result<Acted, Obstacle> {
+pub fn execute_order(
+    head: &OrderHead,
+    body: &Body,
+    context: &OrderContext<'_>,
+    now: UnixTime,
+) -> Result<Execution, ExecuteError> {
     match body {
-        Body::Admit(body) => body.act(head, facts, now),
-        Body::ReleaseLapse(body) => body.act(head, facts, now),
-        Body::CloneDecision(body) => body.act(head, facts, now),
-        Body::RemoveIdentity(body) => body.act(head, facts, now),
-        Body::Rename(body) => body.act(head, facts, now),
+        Body::Admit(body) => body.execute(head, context, now),
+        Body::ReleaseLapse(body) => body.execute(head, context, now),
+        Body::CloneDecision(body) => body.execute(head, context, now),
+        Body::RemoveIdentity(body) => body.execute(head, context, now),
+        Body::Rename(body) => body.execute(head, context, now),
         Body::SshKey(_)
         | Body::Exec(_)
         | Body::ExecStop(_)
         | Body::Restart(_)
         | Body::RestartService(_)
-        | Body::InstallUpdates(_) => Err(Obstacle::Elsewhere),
+        | Body::InstallUpdates(_) => Err(ExecuteError::NotForWorker),
     }
 }

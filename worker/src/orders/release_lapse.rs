@@ -3,27 +3,27 @@
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{OrderHead, ReleaseLapse};
 
-use super::carry::{Acted, Carry, Facts, Obstacle, known};
+use super::execute::{Execute, ExecuteError, Execution, OrderContext, target_record};
 use crate::ledger::OrderEffect;
 
-impl Carry for ReleaseLapse {
+impl Execute for ReleaseLapse {
     /// An owner sees the expiry of the last certificate that the node fetched. A later one that was never fetched
     /// counts as the same lapse, provided that it had also expired when the order was issued.
-    fn act(&self, head: &OrderHead, facts: &Facts<'_>, now: UnixTime) -> Result<Acted, Obstacle> {
-        let known = known(head, facts)?;
+    fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, now: UnixTime) -> Result<Execution, ExecuteError> {
+        let known = target_record(head, context)?;
         let name = known.names.hostname.clone();
-        if known.barred_at.is_some() {
-            return Err(Obstacle::Barred { name });
+        if known.revoked_at.is_some() {
+            return Err(ExecuteError::Revoked { name });
         }
         if known.names.fingerprint != self.fingerprint {
-            return Err(Obstacle::OtherKey { name });
+            return Err(ExecuteError::OtherKey { name });
         }
-        let Some((serial, end)) = known.leaf.clone() else { return Err(Obstacle::NotLapsed { name }) };
+        let Some((serial, end)) = known.leaf.clone() else { return Err(ExecuteError::NotLapsed { name }) };
         if self.ended_at > end || end > head.issued_at {
-            return Err(Obstacle::OtherEnd { name, end });
+            return Err(ExecuteError::OtherExpiry { name, end });
         }
-        if now.since(end) <= facts.config.max_lapse {
-            return Err(Obstacle::NotLapsed { name });
+        if now.since(end) <= context.config.max_lapse {
+            return Err(ExecuteError::NotLapsed { name });
         }
         Ok((known.names.clone(), OrderEffect::Release { serial }).into())
     }

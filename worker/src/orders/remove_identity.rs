@@ -3,10 +3,10 @@
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{OrderHead, RemoveIdentity};
 
-use super::carry::{Acted, Carry, Facts, Obstacle, bar, known};
+use super::execute::{Execute, ExecuteError, Execution, OrderContext, revoke, target_record};
 
-impl Carry for RemoveIdentity {
-    fn act(&self, head: &OrderHead, facts: &Facts<'_>, _: UnixTime) -> Result<Acted, Obstacle> {
-        known(head, facts).map(bar)
+impl Execute for RemoveIdentity {
+    fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, _: UnixTime) -> Result<Execution, ExecuteError> {
+        target_record(head, context).map(revoke)
     }
 }

@@ -5,27 +5,27 @@ use std::time::Duration;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{CloneDecision, OrderKind, OrderPolicy, RemoveIdentity, Rule};
 use lucia_proto::pki::key::Fingerprint;
-use lucia_proto::test_support::{OrderWorld, TestNode, hostile_intents};
+use lucia_proto::test_support::{OrderWorld, TestNode, hostile_orders};
 
 use super::*;
-use crate::chain;
+use crate::error_chain;
 use crate::ledger::Records;
 use lucia_proto::orders::{Actor, Admit, Decision, OrderCode, ReleaseLapse, SignedOrder};
 
 use crate::config::{NameOrId, Settings};
 use crate::fixture::{draft, secs, signed};
-use crate::ledger::{By, Entry, NodeNames, OrderEffect, OrderedBy};
+use crate::ledger::{AuthorizedBy, Entry, NodeNames, OrderEffect, OrderedBy};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 const DAY: u64 = 24 * 3600;
 
-struct World {
+struct OrderFixture {
     fleet: OrderWorld,
     policy: OrderPolicy,
     entries: Vec<(UnixTime, Entry)>,
 }
 
-impl World {
+impl OrderFixture {
     /// The ledger has no nodes.
     fn new() -> Self {
         let entries = vec![(NOW, Entry::Initialised { root: Digest::ZERO })];
@@ -36,7 +36,7 @@ impl World {
     fn lapsed() -> Self {
         let mut world = Self::new();
         let node = names(&world.fleet.node);
-        world.add(Entry::Admitted { node: node.clone(), by: By::Operator });
+        world.add(Entry::Admitted { node: node.clone(), by: AuthorizedBy::Operator });
         world.add(Entry::Issued { node, serial: "7f".to_owned(), not_after: NOW.minus(secs(40 * DAY)), address: None });
         world
     }
@@ -45,38 +45,40 @@ impl World {
         self.entries.push((NOW.minus(secs(50 * DAY)), entry));
     }
 
-    fn with<T>(&self, ask: impl FnOnce(&Facts<'_>) -> T) -> T {
+    fn with_context<T>(&self, ask: impl FnOnce(&OrderContext<'_>) -> T) -> T {
         let mut records = Records::default();
         self.entries.iter().for_each(|(at, entry)| records.apply_in_test(*at, entry));
         let own = Settings { controller_user: NameOrId::Id(0), group: NameOrId::Id(0), ..Settings::default() };
-        let own = Settings { intent_policy: self.policy.clone(), denied_names: vec!["db-*".to_owned()], ..own };
+        let own = Settings { order_policy: self.policy.clone(), denied_names: vec!["db-*".to_owned()], ..own };
         let config = own.resolve().unwrap();
-        let facts = Facts {
+        let context = OrderContext {
             config: &config,
             records: &records,
             roster: &self.fleet.roster,
             bundle_version: self.fleet.bundle.bundle().version,
         };
-        ask(&facts)
+        ask(&context)
     }
 
-    fn judge(&self, order: &SignedOrder, now: UnixTime) -> Judged {
-        let intent = OrderHead::parse(&order.intent_json).unwrap_or_else(|_| self.fleet.intent(OrderKind::Admit));
-        self.with(|facts| judge(order, &intent, facts, &self.fleet.memory, now))
+    fn evaluate(&self, order: &SignedOrder, now: UnixTime) -> OrderVerdict {
+        let head = OrderHead::parse(&order.head_json).unwrap_or_else(|_| self.fleet.head(OrderKind::Admit));
+        self.with_context(|context| evaluate(order, &head, context, &self.fleet.memory, now))
     }
 
     /// Returns the effect or the refusal code, with the variant of any obstacle.
     fn outcome(&self, order: &SignedOrder) -> String {
-        match self.judge(order, NOW) {
-            Judged::Take { acted: Acted { node, effect, .. }, .. } => format!("{} {effect:?}", node.hostname),
-            Judged::Refuse { code: code @ OrderCode::NotPossible, text, .. } => {
-                let intent = OrderHead::parse(&order.intent_json).unwrap();
-                let body = Body::parse(intent.kind, &order.body).unwrap();
-                let obstacle = self.with(|facts| act(&intent, &body, facts, NOW)).unwrap_err();
-                assert_eq!(text, chain(&obstacle));
+        match self.evaluate(order, NOW) {
+            OrderVerdict::Accept { execution: Execution { node, effect, .. }, .. } => {
+                format!("{} {effect:?}", node.hostname)
+            }
+            OrderVerdict::Refuse { code: code @ OrderCode::NotPossible, text, .. } => {
+                let head = OrderHead::parse(&order.head_json).unwrap();
+                let body = Body::parse(head.kind, &order.body).unwrap();
+                let obstacle = self.with_context(|context| execute_order(&head, &body, context, NOW)).unwrap_err();
+                assert_eq!(text, error_chain(&obstacle));
                 format!("{}: {obstacle:?}", code.as_str())
             }
-            Judged::Refuse { code, .. } | Judged::Again(code, _) => code.as_str().to_owned(),
+            OrderVerdict::Refuse { code, .. } | OrderVerdict::RefusedBefore(code, _) => code.as_str().to_owned(),
         }
     }
 
@@ -92,7 +94,7 @@ fn names(node: &TestNode) -> NodeNames {
     NodeNames { node_id: node.node_id.clone(), fingerprint: node.fingerprint, hostname: node.hostname.clone() }
 }
 
-fn named(node: &TestNode, name: &str, replaces: Option<&TestNode>) -> Body {
+fn admit_as(node: &TestNode, name: &str, replaces: Option<&TestNode>) -> Body {
     let replaces = replaces.map(|node| node.node_id.clone());
     Body::Admit(Admit { fingerprint: node.fingerprint, hostname: name.parse().unwrap(), replaces })
 }
@@ -100,22 +102,22 @@ fn named(node: &TestNode, name: &str, replaces: Option<&TestNode>) -> Body {
 // spec: OA-9
 #[test]
 fn no_hostile_order_does_anything_here() {
-    let world = World::lapsed();
+    let world = OrderFixture::lapsed();
     let mut seen = 0;
-    for case in hostile_intents(&world.fleet) {
+    for case in hostile_orders(&world.fleet) {
         // An unparsable order has no node and is ignored before it is judged.
-        let Ok(intent) = OrderHead::parse(&case.signed.intent_json) else { continue };
+        let Ok(head) = OrderHead::parse(&case.signed.head_json) else { continue };
         let elsewhere = !case.kind.actors().contains(&Actor::Worker);
         let retargeted = case.code == OrderCode::NotNamed;
-        match world.judge(&case.signed, NOW) {
-            Judged::Take { .. } => panic!("{}: {:?}", case.name, intent.kind),
-            Judged::Again(code, _) => panic!("{}: {code:?}", case.name),
-            Judged::Refuse { code, text, .. } if elsewhere || retargeted => {
+        match world.evaluate(&case.signed, NOW) {
+            OrderVerdict::Accept { .. } => panic!("{}: {:?}", case.name, head.kind),
+            OrderVerdict::RefusedBefore(code, _) => panic!("{}: {code:?}", case.name),
+            OrderVerdict::Refuse { code, text, .. } if elsewhere || retargeted => {
                 // Another kind is refused immediately; for another node, the body does not match that node.
                 let known = [OrderCode::KindElsewhere, OrderCode::Malformed, OrderCode::NotPossible];
                 assert!(known.contains(&code), "{}: {text}", case.name);
             }
-            Judged::Refuse { code, text, .. } => assert_eq!(code, case.code, "{}: {text}", case.name),
+            OrderVerdict::Refuse { code, text, .. } => assert_eq!(code, case.code, "{}: {text}", case.name),
         }
         seen += 1;
     }
@@ -124,41 +126,45 @@ fn no_hostile_order_does_anything_here() {
 
 // spec: OA-10
 #[test]
-fn the_ledger_has_the_last_word_about_an_order() {
-    type Start = fn() -> World;
-    type Change = fn(&mut World) -> Body;
+fn ledger_decides_the_effect_of_an_order() {
+    type Start = fn() -> OrderFixture;
+    type Change = fn(&mut OrderFixture) -> Body;
     let cases: Vec<(&str, Start, Change)> = vec![
-        ("n7 Admit { replaces: None }", World::new, |w| w.fleet.body(OrderKind::Admit)),
-        ("not_possible: Name(Reserved", World::new, |w| named(&w.fleet.node, "controller", None)),
-        ("not_possible: Name(Reserved", World::new, |w| named(&w.fleet.node, "db-1", None)),
-        ("not_possible: Name(NameNotTheirs", World::new, |w| named(&w.fleet.node, "n7", Some(&w.fleet.other))),
+        ("n7 Admit { replaces: None }", OrderFixture::new, |w| w.fleet.body(OrderKind::Admit)),
+        ("not_possible: Name(Reserved", OrderFixture::new, |w| admit_as(&w.fleet.node, "controller", None)),
+        ("not_possible: Name(Reserved", OrderFixture::new, |w| admit_as(&w.fleet.node, "db-1", None)),
+        ("not_possible: Name(NameNotTheirs", OrderFixture::new, |w| {
+            admit_as(&w.fleet.node, "n7", Some(&w.fleet.other))
+        }),
         // The operator already admitted it.
-        ("n7 Note", World::lapsed, |w| w.fleet.body(OrderKind::Admit)),
-        ("not_possible: OtherName", World::lapsed, |w| named(&w.fleet.node, "web", None)),
-        ("not_possible: Barred", World::lapsed, |w| {
-            w.add(Entry::Barred { node: names(&w.fleet.node), by: By::Operator });
+        ("n7 Note", OrderFixture::lapsed, |w| w.fleet.body(OrderKind::Admit)),
+        ("not_possible: OtherName", OrderFixture::lapsed, |w| admit_as(&w.fleet.node, "web", None)),
+        ("not_possible: Revoked", OrderFixture::lapsed, |w| {
+            w.add(Entry::Barred { node: names(&w.fleet.node), by: AuthorizedBy::Operator });
             w.fleet.body(OrderKind::Admit)
         }),
-        ("not_possible: Suspended", World::lapsed, |w| {
-            w.add(Entry::Suspended { node: names(&w.fleet.node), held: true });
+        ("not_possible: Suspended", OrderFixture::lapsed, |w| {
+            w.add(Entry::Suspended { node: names(&w.fleet.node), needs_confirmation: true });
             w.fleet.body(OrderKind::Admit)
         }),
         // Another key can take the name only by replacing the node that has it, whatever that node's state.
-        ("not_possible: Name(NameTaken", World::lapsed, |w| named(&w.fleet.other, "n7", None)),
-        ("n7 Admit { replaces: Some(", World::lapsed, |w| named(&w.fleet.other, "n7", Some(&w.fleet.node))),
-        ("n7 Admit { replaces: Some(", World::lapsed, |w| {
-            w.add(Entry::Barred { node: names(&w.fleet.node), by: By::Journal });
-            named(&w.fleet.other, "n7", Some(&w.fleet.node))
+        ("not_possible: Name(NameTaken", OrderFixture::lapsed, |w| admit_as(&w.fleet.other, "n7", None)),
+        ("n7 Admit { replaces: Some(", OrderFixture::lapsed, |w| admit_as(&w.fleet.other, "n7", Some(&w.fleet.node))),
+        ("n7 Admit { replaces: Some(", OrderFixture::lapsed, |w| {
+            w.add(Entry::Barred { node: names(&w.fleet.node), by: AuthorizedBy::Journal });
+            admit_as(&w.fleet.other, "n7", Some(&w.fleet.node))
         }),
-        ("not_possible: Name(NameTaken", World::lapsed, |w| named(&w.fleet.other, "n7", Some(&TestNode::new(9)))),
-        ("n7 Release { serial: \"7f\" }", World::lapsed, |w| w.fleet.body(OrderKind::ReleaseLapse)),
-        ("not_possible: Unknown", World::new, |w| w.fleet.body(OrderKind::ReleaseLapse)),
-        ("not_possible: Barred", World::lapsed, |w| {
-            w.add(Entry::Barred { node: names(&w.fleet.node), by: By::Operator });
+        ("not_possible: Name(NameTaken", OrderFixture::lapsed, |w| {
+            admit_as(&w.fleet.other, "n7", Some(&TestNode::new(9)))
+        }),
+        ("n7 Release { serial: \"7f\" }", OrderFixture::lapsed, |w| w.fleet.body(OrderKind::ReleaseLapse)),
+        ("not_possible: Unknown", OrderFixture::new, |w| w.fleet.body(OrderKind::ReleaseLapse)),
+        ("not_possible: Revoked", OrderFixture::lapsed, |w| {
+            w.add(Entry::Barred { node: names(&w.fleet.node), by: AuthorizedBy::Operator });
             w.fleet.body(OrderKind::ReleaseLapse)
         }),
-        ("not_possible: OtherEnd", World::lapsed, |w| ended(w, NOW.minus(secs(40 * DAY - 1)))),
-        ("not_possible: NotLapsed", World::lapsed, |w| {
+        ("not_possible: OtherExpiry", OrderFixture::lapsed, |w| release_body(w, NOW.minus(secs(40 * DAY - 1)))),
+        ("not_possible: NotLapsed", OrderFixture::lapsed, |w| {
             let (node, not_after) = (names(&w.fleet.node), NOW.minus(secs(9 * DAY)));
             w.add(Entry::Issued { node, serial: "8f".to_owned(), not_after, address: None });
             match w.fleet.body(OrderKind::ReleaseLapse) {
@@ -166,25 +172,25 @@ fn the_ledger_has_the_last_word_about_an_order() {
                 other => other,
             }
         }),
-        ("name_differs", World::lapsed, |w| {
+        ("name_differs", OrderFixture::lapsed, |w| {
             let (node, new) = (names(&w.fleet.node), "web".parse().unwrap());
-            w.add(Entry::Renamed { node, new, by: By::Operator });
+            w.add(Entry::Renamed { node, new, by: AuthorizedBy::Operator });
             w.fleet.body(OrderKind::ReleaseLapse)
         }),
-        ("n7 Note", World::lapsed, |w| w.fleet.body(OrderKind::CloneDecision)),
-        ("not_possible: Unknown", World::new, |w| w.fleet.body(OrderKind::CloneDecision)),
-        ("n7 Bar", World::lapsed, split),
-        ("n7 Bar", World::lapsed, |w| w.fleet.body(OrderKind::RemoveIdentity)),
-        ("n7 Note", World::lapsed, |w| {
-            w.add(Entry::Barred { node: names(&w.fleet.node), by: By::Journal });
+        ("n7 Note", OrderFixture::lapsed, |w| w.fleet.body(OrderKind::CloneDecision)),
+        ("not_possible: Unknown", OrderFixture::new, |w| w.fleet.body(OrderKind::CloneDecision)),
+        ("n7 Bar", OrderFixture::lapsed, split),
+        ("n7 Bar", OrderFixture::lapsed, |w| w.fleet.body(OrderKind::RemoveIdentity)),
+        ("n7 Note", OrderFixture::lapsed, |w| {
+            w.add(Entry::Barred { node: names(&w.fleet.node), by: AuthorizedBy::Journal });
             Body::RemoveIdentity(RemoveIdentity { hostname: w.fleet.node.hostname.clone() })
         }),
-        ("not_possible: Unknown", World::new, |w| w.fleet.body(OrderKind::RemoveIdentity)),
-        ("kind_forbidden", World::lapsed, |w| {
+        ("not_possible: Unknown", OrderFixture::new, |w| w.fleet.body(OrderKind::RemoveIdentity)),
+        ("kind_forbidden", OrderFixture::lapsed, |w| {
             w.policy = OrderPolicy::allow_all().with(OrderKind::RemoveIdentity, Rule::Forbid);
             w.fleet.body(OrderKind::RemoveIdentity)
         }),
-        ("second_owner_needed", World::lapsed, |w| {
+        ("second_owner_needed", OrderFixture::lapsed, |w| {
             w.fleet.change_roster(|r| r.policy = OrderPolicy::allow_all().with(OrderKind::Admit, Rule::TwoOwners));
             w.fleet.body(OrderKind::Admit)
         }),
@@ -198,7 +204,7 @@ fn the_ledger_has_the_last_word_about_an_order() {
 }
 
 /// An order about the lapse of a certificate that expired at this time.
-fn ended(world: &mut World, ended_at: UnixTime) -> Body {
+fn release_body(world: &mut OrderFixture, ended_at: UnixTime) -> Body {
     match world.fleet.body(OrderKind::ReleaseLapse) {
         Body::ReleaseLapse(body) => Body::ReleaseLapse(ReleaseLapse { ended_at, ..body }),
         other => other,
@@ -206,51 +212,51 @@ fn ended(world: &mut World, ended_at: UnixTime) -> Body {
 }
 
 /// The worker has since signed another certificate, which may never have been fetched.
-fn signed_since(world: &mut World, not_after: UnixTime) {
+fn signed_since(world: &mut OrderFixture, not_after: UnixTime) {
     let node = names(&world.fleet.node);
     world.add(Entry::Issued { node, serial: "8f".to_owned(), not_after, address: None });
 }
 
 // spec: OA-60
 #[test]
-fn a_lapse_is_released_whether_or_not_the_last_certificate_was_ever_fetched() {
+fn lapse_is_released_even_if_last_certificate_unfetched() {
     let fetched = NOW.minus(secs(40 * DAY));
-    for (name, since, said, want) in [
+    for (name, since, claimed_expiry, want) in [
         ("never fetched", NOW.minus(secs(33 * DAY)), fetched, "n7 Release { serial: \"8f\" }"),
         ("fetched", NOW.minus(secs(33 * DAY)), NOW.minus(secs(33 * DAY)), "n7 Release { serial: \"8f\" }"),
-        ("an end that none had", NOW.minus(secs(33 * DAY)), NOW.minus(secs(32 * DAY)), "not_possible: OtherEnd"),
-        ("it has not ended", NOW.plus(secs(1)), fetched, "not_possible: OtherEnd"),
+        ("an end that none had", NOW.minus(secs(33 * DAY)), NOW.minus(secs(32 * DAY)), "not_possible: OtherExpiry"),
+        ("it has not ended", NOW.plus(secs(1)), fetched, "not_possible: OtherExpiry"),
         ("it ended just now", NOW, fetched, "not_possible: NotLapsed"),
     ] {
-        let mut world = World::lapsed();
+        let mut world = OrderFixture::lapsed();
         signed_since(&mut world, since);
-        let body = ended(&mut world, said);
+        let body = release_body(&mut world, claimed_expiry);
         let found = world.outcome(&world.order(&body));
         assert!(found.starts_with(want), "{name}: {found} instead of {want}");
     }
 }
 
-fn split(world: &mut World) -> Body {
+fn split(world: &mut OrderFixture) -> Body {
     let hostname = world.fleet.node.hostname.clone();
     Body::CloneDecision(CloneDecision { hostname, decision: Decision::Split, start_id: None })
 }
 
 // spec: OA-11
 #[test]
-fn an_order_is_remembered_for_its_time_and_two_of_one_name_are_two() {
-    let mut world = World::lapsed();
+fn order_is_remembered_until_it_expires() {
+    let mut world = OrderFixture::lapsed();
     let body = world.fleet.body(OrderKind::RemoveIdentity);
     let order = world.order(&body);
-    let Judged::Take { order: taken, memory, .. } = world.judge(&order, NOW) else {
+    let OrderVerdict::Accept { order: taken, memory, .. } = world.evaluate(&order, NOW) else {
         panic!("{}", world.outcome(&order))
     };
     assert_eq!((taken.id(), taken.signers()), (order.id(), std::slice::from_ref(&world.fleet.alice.id)));
     world.fleet.memory = memory;
     assert_eq!(world.outcome(&order), "already_done");
-    let late = world.judge(&order, NOW.plus(Duration::from_secs(3601)));
-    assert!(matches!(late, Judged::Refuse { code: OrderCode::Expired, memory: None, .. }), "{late:?}");
+    let late = world.evaluate(&order, NOW.plus(Duration::from_secs(3601)));
+    assert!(matches!(late, OrderVerdict::Refuse { code: OrderCode::Expired, memory: None, .. }), "{late:?}");
     // An order in the ledger is recognized even if the memory is lost.
-    let by = OrderedBy { intent: order.id(), signers: taken.signers().to_vec() };
+    let by = OrderedBy { order_id: order.id(), signers: taken.signers().to_vec() };
     world.add(Entry::Ordered { node: names(&world.fleet.node), by, act: OrderEffect::Bar });
     let mut records = Records::default();
     world.entries.iter().for_each(|(at, entry)| records.apply_in_test(*at, entry));

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 
 use crate::survey::{Outlook, Survey, SurveyRow};
 
@@ -21,9 +21,9 @@ pub fn pending_table(survey: &Survey) -> String {
             Outlook::AwaitsOwner => "waiting for an owner".to_owned(),
             Outlook::AwaitsReplacement => "waiting to replace the node with this name".to_owned(),
             Outlook::AwaitsRename => "waiting to be renamed".to_owned(),
-            Outlook::AwaitsRoom(why) => format!("waiting: {}", shown(why)),
+            Outlook::AwaitsRoom(why) => format!("waiting: {}", escape(why)),
             Outlook::Answered => "admitted".to_owned(),
-            Outlook::Refused(why) => format!("refused: {}", shown(why)),
+            Outlook::Refused(why) => format!("refused: {}", escape(why)),
         };
         let _ = writeln!(out, "{:<15} {:<20} {:<20} {state}", code.as_str(), hostname.as_str(), expires_at.to_string());
         if *outlook == Outlook::AwaitsOwner {
@@ -32,7 +32,7 @@ pub fn pending_table(survey: &Survey) -> String {
             let _ = writeln!(out, "  Or, as the operator of this host:");
         }
         if matches!(outlook, Outlook::AwaitsAdmission | Outlook::AwaitsOwner) {
-            let [first, second] = fingerprint.rows();
+            let [first, second] = fingerprint.display_rows();
             let _ = writeln!(out, "  Compare with the machine's own screen:\n    {first}\n    {second}\n  Then run:");
             let _ = writeln!(out, "  lucia-enrollment-worker admit {code} --fingerprint {fingerprint}");
         }
@@ -54,7 +54,7 @@ pub fn pending_table(survey: &Survey) -> String {
         }
     }
     for problem in &survey.problems {
-        let _ = writeln!(out, "\n! {}", shown(problem));
+        let _ = writeln!(out, "\n! {}", escape(problem));
     }
     out
 }
@@ -65,19 +65,19 @@ mod tests {
     use lucia_proto::test_support::TestNode;
 
     use super::*;
-    use crate::decide::names;
+    use crate::decide::node_names;
     use crate::fixture::request;
 
     // spec: WK-58
     #[test]
-    fn every_state_of_pending_stands_under_its_head() {
+    fn pending_table_matches_snapshot_and_aligns() {
         let nobody = Survey::default();
         let until = UnixTime::from_secs(1_795_982_400);
         let row = |number| {
             let request = request(&TestNode::new(number), until);
             SurveyRow {
                 code: request.public_key_fingerprint.verification_code(),
-                names: names(&request),
+                names: node_names(&request),
                 hostname: request.hostname,
                 node_id: request.node_id,
                 fingerprint: request.public_key_fingerprint,

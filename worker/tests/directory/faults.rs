@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use lucia_durable::crash_point::{Fate, ask_at, crash_at};
+use lucia_durable::crash_point::{StepFate, crash_at, decide_with};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
@@ -11,18 +11,18 @@ use lucia_proto::node::answer::AnswerPayload;
 use lucia_proto::node::directory::DirectoryAccess;
 use lucia_proto::test_support::TestNode;
 use lucia_worker::config::{Config, Settings};
+use lucia_worker::cycle::Worker;
 use lucia_worker::directory::ldap::PASSWORD_FILE;
 use lucia_worker::init::init;
-use lucia_worker::turn::Worker;
 use zeroize::Zeroizing;
 
-use crate::fixture::{Controller, Scratch, secs};
+use crate::fixture::{FakeController, Scratch, secs};
 use crate::now;
 use crate::slapd::{self, ADMIN_PASSWORD, Slapd};
 
 struct Site {
     scratch: Scratch,
-    controller: Controller,
+    controller: FakeController,
     config: Config,
     now: UnixTime,
 }
@@ -31,7 +31,7 @@ impl Site {
     /// A fleet with a directory that is prepared.
     fn start(test: &str) -> Option<(Self, Slapd)> {
         let (now, scratch) = (now(), Scratch::new());
-        let controller = Controller::new(&scratch.path().join("controller"), now);
+        let controller = FakeController::new(&scratch.path().join("controller"), now);
         let state = scratch.path().join("worker");
         let text = controller.settings(&state, "admission = \"journal\"");
         let mut config: Config = Settings::parse(&text).unwrap().resolve().unwrap();
@@ -45,10 +45,10 @@ impl Site {
         Some((Self { scratch, controller, config, now }, slapd))
     }
 
-    fn ask(&mut self, number: u8) -> TestNode {
+    fn request_certificate(&mut self, number: u8) -> TestNode {
         let node = TestNode::new(number);
         self.controller.approve(&node);
-        self.controller.ask(&node);
+        self.controller.request_certificate(&node);
         node
     }
 
@@ -78,24 +78,24 @@ fn copy(from: &Path, to: &Path) {
 
 // spec: LD-8 F-16
 #[test]
-fn a_reader_that_an_old_backup_does_not_have_is_made_again() {
+fn reader_missing_after_backup_restore_is_recreated() {
     let Some((mut site, mut slapd)) = Site::start("worker-directory-backup") else { return };
     let backup = Scratch::new();
     slapd.stop();
     copy(&slapd.database(), backup.path());
     slapd.start_again();
-    let node = site.ask(1);
+    let node = site.request_certificate(1);
     let mut worker = site.worker();
-    assert_eq!(worker.turn(site.now).unwrap().issued, 1);
+    assert_eq!(worker.run_cycle(site.now).unwrap().issued, 1);
     let (access, password) = site.access(&node);
-    slapd.binds(&access.bind_dn, &password).unwrap();
+    slapd.try_bind(&access.bind_dn, &password).unwrap();
     slapd.stop();
     copy(backup.path(), &slapd.database());
     slapd.start_again();
-    assert!(slapd.binds(&access.bind_dn, &password).is_err(), "the backup is from before the node");
+    assert!(slapd.try_bind(&access.bind_dn, &password).is_err(), "the backup is from before the node");
     // Readers are scanned every ten minutes.
-    worker.turn(site.now.plus(secs(601))).unwrap();
-    slapd.binds(&access.bind_dn, &password).unwrap();
+    worker.run_cycle(site.now.plus(secs(601))).unwrap();
+    slapd.try_bind(&access.bind_dn, &password).unwrap();
 }
 
 // spec: LD-9 F-16
@@ -114,7 +114,7 @@ fn a_full_directory_is_waited_out() {
             ("gidNumber", vec![gid.as_str()]),
             ("description", vec![filler.as_str()]),
         ];
-        match ldap.with(async |asking| asking.add(&dn, &entry).await) {
+        match ldap.with_session(async |session| session.add(&dn, &entry).await) {
             Ok(_) => made.push(dn),
             Err(_) => break,
         }
@@ -125,34 +125,34 @@ fn a_full_directory_is_waited_out() {
         let dn = format!("ou=small{number},dc=lucia,dc=home,dc=arpa").parse().unwrap();
         let name = format!("small{number}");
         let entry = [("objectClass", vec!["organizationalUnit"]), ("ou", vec![name.as_str()])];
-        if ldap.with(async |asking| asking.add(&dn, &entry).await).is_err() {
+        if ldap.with_session(async |session| session.add(&dn, &entry).await).is_err() {
             break;
         }
     }
-    let node = site.ask(1);
+    let node = site.request_certificate(1);
     let mut worker = site.worker();
-    let summary = worker.turn(site.now).unwrap();
+    let summary = worker.run_cycle(site.now).unwrap();
     assert_eq!(summary.issued, 0);
     assert!(summary.problems.iter().any(|text| text.contains("LDAP")), "{summary:?}");
     assert!(site.controller.answer(&node.node_id).is_none());
     for dn in made {
-        ldap.with(async |asking| asking.delete(&dn).await).unwrap();
+        ldap.with_session(async |session| session.delete(&dn).await).unwrap();
     }
-    assert_eq!(worker.turn(site.now.plus(secs(6))).unwrap().issued, 1);
+    assert_eq!(worker.run_cycle(site.now.plus(secs(6))).unwrap().issued, 1);
     let (access, password) = site.access(&node);
-    slapd.binds(&access.bind_dn, &password).unwrap();
+    slapd.try_bind(&access.bind_dn, &password).unwrap();
 }
 
 // spec: LD-6 F-3
 #[test]
-fn a_worker_that_dies_around_the_directory_leaves_one_reader_with_the_password_the_node_has() {
+fn crash_around_directory_write_leaves_one_working_reader() {
     let Some((mut site, slapd)) = Site::start("worker-directory-crash") else { return };
-    let node = site.ask(1);
+    let node = site.request_certificate(1);
     // Between the directory's write and the CA, after the CA, between receipt, ledger and answer.
     for nth in 0..12 {
         let mut worker = site.worker();
         let plan = crash_at(site.scratch.path(), nth);
-        let outcome = worker.turn(site.now);
+        let outcome = worker.run_cycle(site.now);
         let is_whole = outcome.is_ok();
         drop((plan, worker));
         let readers = slapd.readers();
@@ -161,9 +161,9 @@ fn a_worker_that_dies_around_the_directory_leaves_one_reader_with_the_password_t
             break;
         }
     }
-    site.worker().turn(site.now.plus(secs(5))).unwrap();
+    site.worker().run_cycle(site.now.plus(secs(5))).unwrap();
     let (access, password) = site.access(&node);
-    slapd.binds(&access.bind_dn, &password).unwrap();
+    slapd.try_bind(&access.bind_dn, &password).unwrap();
     assert_eq!(slapd.readers().len(), 1);
     let ledger = std::fs::read_to_string(site.scratch.path().join("worker/ledger.jsonl")).unwrap();
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1, "{ledger}");
@@ -171,12 +171,15 @@ fn a_worker_that_dies_around_the_directory_leaves_one_reader_with_the_password_t
 
 // spec: LD-16 F-3
 #[test]
-fn a_reader_whose_node_never_got_its_answer_goes_with_the_node() {
+fn reader_of_unanswered_node_is_deleted_on_removal() {
     let Some((mut site, slapd)) = Site::start("worker-directory-orphan") else { return };
-    let node = site.ask(1);
+    let node = site.request_certificate(1);
     // Dead right after the directory was written.
-    let plan = ask_at(site.scratch.path(), |step, _| if step == "worker/reader" { Fate::Die } else { Fate::Live });
-    site.worker().turn(site.now).unwrap_err();
+    let plan = decide_with(
+        site.scratch.path(),
+        |step, _| if step == "worker/reader" { StepFate::Die } else { StepFate::Live },
+    );
+    site.worker().run_cycle(site.now).unwrap_err();
     drop(plan);
     assert_eq!(slapd.readers().keys().collect::<Vec<_>>(), [&node.node_id]);
     assert!(site.controller.answer(&node.node_id).is_none());
@@ -185,13 +188,13 @@ fn a_reader_whose_node_never_got_its_answer_goes_with_the_node() {
     std::fs::remove_file(site.controller.dir.join(format!("nodes/enrollment-requests/{}.json", node.node_id))).unwrap();
     let mut worker = site.worker();
     for later in [5, 10] {
-        worker.turn(site.now.plus(secs(later))).unwrap();
+        worker.run_cycle(site.now.plus(secs(later))).unwrap();
     }
     assert!(slapd.readers().is_empty());
 }
 
 /// Returns the exit code of a turn, which queries a directory and so ends within a minute or never.
-fn ended(mut child: std::process::Child) -> Option<i32> {
+fn wait_for_exit(mut child: std::process::Child) -> Option<i32> {
     for _ in 0..6000 {
         if let Some(status) = child.try_wait().unwrap() {
             return status.code();
@@ -205,7 +208,7 @@ fn ended(mut child: std::process::Child) -> Option<i32> {
 // spec: LD-6 F-3
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, to be killed")]
-fn a_worker_that_is_killed_at_any_moment_leaves_one_reader_and_one_leaf() {
+fn killed_worker_leaves_one_reader_and_one_leaf() {
     let Some((mut site, slapd)) = Site::start("worker-directory-kill") else { return };
     let more = format!("admission = \"journal\"\n[directory]\nkind = \"ldap\"\nuri = {:?}", slapd.uri());
     let config = site.scratch.path().join("worker.toml");
@@ -219,7 +222,7 @@ fn a_worker_that_is_killed_at_any_moment_leaves_one_reader_and_one_leaf() {
             .spawn()
             .unwrap()
     };
-    let nodes = [site.ask(1), site.ask(2)];
+    let nodes = [site.request_certificate(1), site.request_certificate(2)];
     // From before it starts to well after it finishes.
     for delay in 0..20_u16 {
         let mut child = start();
@@ -229,11 +232,11 @@ fn a_worker_that_is_killed_at_any_moment_leaves_one_reader_and_one_leaf() {
         let readers = slapd.readers();
         assert!(readers.keys().all(|id| nodes.iter().any(|node| node.node_id == *id)), "{readers:?}");
     }
-    assert_eq!(ended(start()), Some(0));
+    assert_eq!(wait_for_exit(start()), Some(0));
     assert_eq!(slapd.readers().len(), nodes.len());
     for node in &nodes {
         let (access, password) = site.access(node);
-        slapd.binds(&access.bind_dn, &password).unwrap();
+        slapd.try_bind(&access.bind_dn, &password).unwrap();
     }
     // A certificate signed right before a crash and not stored was never seen, and is signed again. The delivered one
     // is the only one from then on.
@@ -247,7 +250,7 @@ fn a_worker_that_is_killed_at_any_moment_leaves_one_reader_and_one_leaf() {
     let before = issued();
     assert!(before.iter().all(|leaves| (1..=20).contains(leaves)), "{before:?}");
     let handed_out = nodes.each_ref().map(|node| site.controller.answer(&node.node_id));
-    assert_eq!(ended(start()), Some(0));
+    assert_eq!(wait_for_exit(start()), Some(0));
     assert_eq!(issued(), before);
     assert_eq!(nodes.each_ref().map(|node| site.controller.answer(&node.node_id)), handed_out);
 }

@@ -8,6 +8,7 @@
     reason = "this is a test, whose helpers stand outside of test functions"
 )]
 
+mod cycle;
 mod faults;
 #[allow(dead_code, reason = "shared with the unit tests, which use all of it")]
 #[path = "../../src/fixture.rs"]
@@ -15,7 +16,6 @@ mod fixture;
 mod prepare;
 mod readers;
 mod slapd;
-mod turn;
 
 use lucia_proto::base::time::UnixTime;
 

@@ -6,60 +6,60 @@ use lucia_proto::test_support::TestNode;
 use crate::now;
 use crate::slapd::{self, Slapd};
 use ldap3::Scope;
-use lucia_worker::directory::acl::Drift;
-use lucia_worker::directory::ldap::Asking;
-use lucia_worker::directory::password::New;
+use lucia_worker::directory::acl::AclDrift;
+use lucia_worker::directory::ldap::LdapSession;
+use lucia_worker::directory::password::NewPassword;
 use lucia_worker::directory::prepare::{Admin, CONFIG_DN, PrepareError, Report, prepare};
 use lucia_worker::directory::{Directory as _, DirectoryError};
-use lucia_worker::home::Home;
+use lucia_worker::state_dir::StateDir;
 
 /// Creates as much of the worker's directory as this test needs.
-fn home(slapd: &Slapd) -> Home {
+fn home(slapd: &Slapd) -> StateDir {
     for name in ["ca", "receipts"] {
         let path = slapd.worker.path().join(name);
         std::fs::create_dir(&path).unwrap();
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     }
-    Home::open(&slapd.config()).unwrap()
+    StateDir::open(&slapd.config()).unwrap()
 }
 
-fn prepare_it(slapd: &Slapd, home: &Home, check: bool) -> Result<Report, PrepareError> {
+fn run_prepare(slapd: &Slapd, home: &StateDir, check: bool) -> Result<Report, PrepareError> {
     let site = slapd.site(&slapd.uri());
     prepare(&slapd.ldap(), &site, &home.dir, &Admin::Password(CONFIG_DN.parse().unwrap()), check, now())
 }
 
-fn copies(slapd: &Slapd) -> usize {
+fn backup_count(slapd: &Slapd) -> usize {
     let names = std::fs::read_dir(slapd.worker.path()).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_string_lossy().starts_with("directory-acl-")).count()
 }
 
 /// The rules as they are, in their order.
 fn rules(slapd: &Slapd) -> Vec<String> {
-    let find = async |asking: &mut Asking| {
-        asking.find("cn=config", Scope::Subtree, "(olcSuffix=dc=lucia,dc=home,dc=arpa)", &["olcAccess"]).await
+    let find = async |session: &mut LdapSession| {
+        session.search("cn=config", Scope::Subtree, "(olcSuffix=dc=lucia,dc=home,dc=arpa)", &["olcAccess"]).await
     };
     let found = slapd.as_config(find).unwrap();
-    lucia_worker::directory::acl::in_order(found[0].values("olcAccess")).unwrap()
+    lucia_worker::directory::acl::sort_by_position(found[0].values("olcAccess")).unwrap()
 }
 
 // spec: LD-12
 #[test]
-fn it_is_prepared_once_and_a_second_run_changes_nothing() {
+fn prepare_is_idempotent() {
     let Some(slapd) = slapd::start("worker-directory-prepare", now(), None) else { return };
     let home = home(&slapd);
     let before = rules(&slapd);
-    let looked = prepare_it(&slapd, &home, true).unwrap();
-    assert!(!looked.prepared && copies(&slapd) == 0 && rules(&slapd) == before, "{looked:?}");
-    let done = prepare_it(&slapd, &home, false).unwrap();
-    assert!(done.prepared && copies(&slapd) == 1, "{done:?}");
+    let looked = run_prepare(&slapd, &home, true).unwrap();
+    assert!(!looked.prepared && backup_count(&slapd) == 0 && rules(&slapd) == before, "{looked:?}");
+    let done = run_prepare(&slapd, &home, false).unwrap();
+    assert!(done.prepared && backup_count(&slapd) == 1, "{done:?}");
     let after = rules(&slapd);
     assert_eq!(after.len(), before.len() + 2);
     assert_eq!(after[2..], before);
     for check in [true, false] {
-        let again = prepare_it(&slapd, &home, check).unwrap();
-        assert!(again.prepared && again.said.iter().all(|line| !line.contains("add")), "{again:?}");
+        let again = run_prepare(&slapd, &home, check).unwrap();
+        assert!(again.prepared && again.messages.iter().all(|line| !line.contains("add")), "{again:?}");
     }
-    assert_eq!((rules(&slapd), copies(&slapd)), (after, 1));
+    assert_eq!((rules(&slapd), backup_count(&slapd)), (after, 1));
 }
 
 // spec: LD-13
@@ -67,16 +67,16 @@ fn it_is_prepared_once_and_a_second_run_changes_nothing() {
 fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     let Some(slapd) = slapd::start("worker-directory-reader", now(), None) else { return };
     let home = home(&slapd);
-    prepare_it(&slapd, &home, false).unwrap();
-    let (node, new) = (TestNode::new(7), New::draw().unwrap());
+    run_prepare(&slapd, &home, false).unwrap();
+    let (node, new) = (TestNode::new(7), NewPassword::generate().unwrap());
     let ldap = slapd.ldap();
     ldap.set_reader(&node.node_id, &[&new.stored]).unwrap();
     let dn = reader_dn(&node.node_id, &"dc=lucia,dc=home,dc=arpa".parse().unwrap()).unwrap();
     let who = Some((&dn, &new.clear));
-    let find = async |asking: &mut Asking| {
-        asking.find("dc=lucia,dc=home,dc=arpa", Scope::Subtree, "(|(uid=*)(gidNumber=*))", &["*"]).await
+    let find = async |session: &mut LdapSession| {
+        session.search("dc=lucia,dc=home,dc=arpa", Scope::Subtree, "(|(uid=*)(gidNumber=*))", &["*"]).await
     };
-    let seen = ldap.link().ask(who, find).unwrap();
+    let seen = ldap.link().query(who, find).unwrap();
     let alice = seen.iter().find(|entry| entry.dn.starts_with("uid=alice,")).unwrap();
     assert_eq!(
         (alice.values("uidNumber"), alice.values("gidNumber")),
@@ -87,93 +87,101 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     // A reader can change neither another entry nor its own, which the site's rules would allow.
     for target in [alice.dn.as_str(), dn.as_str()] {
         for attribute in ["description", "userPassword"] {
-            let change = async |asking: &mut Asking| asking.add_values(target, attribute, &["mine".to_owned()]).await;
-            let refused = ldap.link().ask(who, change);
+            let change = async |session: &mut LdapSession| {
+                session.add_values_if_entry_exists(target, attribute, &["mine".to_owned()]).await
+            };
+            let refused = ldap.link().query(who, change);
             assert!(
                 matches!(refused, Err(DirectoryError::Refused { code: 50, .. })),
                 "{target} {attribute}: {refused:?}"
             );
         }
     }
-    assert_eq!(ldap.link().ask(None, find).unwrap().len(), 0, "nobody sees anything without binding");
+    assert_eq!(ldap.link().query(None, find).unwrap().len(), 0, "nobody sees anything without binding");
 }
 
 // spec: LD-14
 #[test]
-fn rules_that_are_not_as_left_are_not_touched() {
+fn drifted_rules_are_left_untouched() {
     let Some(slapd) = slapd::start("worker-directory-drift", now(), None) else { return };
     let home = home(&slapd);
     let strange = "{0}to * by dn.regex=\"^uid=node-.*$\" write by * break".to_owned();
-    let add =
-        async |asking: &mut Asking| asking.add_values("olcDatabase={1}mdb,cn=config", "olcAccess", &[strange]).await;
+    let add = async |session: &mut LdapSession| {
+        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[strange]).await
+    };
     assert!(slapd.as_config(add).unwrap());
     let before = rules(&slapd);
     for check in [true, false] {
-        let refused = prepare_it(&slapd, &home, check);
-        assert!(matches!(refused, Err(PrepareError::Drift(Drift::Other { place: 0, .. }))), "{refused:?}");
+        let refused = run_prepare(&slapd, &home, check);
+        assert!(matches!(refused, Err(PrepareError::Drift(AclDrift::Other { place: 0, .. }))), "{refused:?}");
     }
-    assert_eq!((rules(&slapd), copies(&slapd)), (before, 0));
+    assert_eq!((rules(&slapd), backup_count(&slapd)), (before, 0));
 }
 
 // spec: LD-27
 #[test]
-fn what_else_is_a_password_is_reported_and_a_rule_that_keeps_it_from_readers_may_lead() {
+fn secret_attributes_are_reported_and_can_be_denied() {
     let Some(slapd) = slapd::start("worker-directory-secrets", now(), None) else { return };
     let home = home(&slapd);
-    let told = |report: &Report| {
+    let notes_of = |report: &Report| {
         report
-            .said
+            .messages
             .iter()
             .filter(|line| line.starts_with("note: ") && line.contains("olcAccess: "))
             .cloned()
             .collect::<Vec<_>>()
     };
-    assert!(told(&prepare_it(&slapd, &home, true).unwrap()).is_empty());
+    assert!(notes_of(&run_prepare(&slapd, &home, true).unwrap()).is_empty());
     let schema = "( 1.3.6.1.4.1.7165.2.1.25 NAME 'sambaNTPassword' DESC 'MD4 hash' EQUALITY caseIgnoreIA5Match SYNTAX \
                   1.3.6.1.4.1.1466.115.121.1.26{32} SINGLE-VALUE )";
-    let add = async |asking: &mut Asking| {
+    let add = async |session: &mut LdapSession| {
         let values = [schema.to_owned()];
-        asking.add_values("cn={3}inetorgperson,cn=schema,cn=config", "olcAttributeTypes", &values).await
+        session
+            .add_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcAttributeTypes", &values)
+            .await
     };
     assert!(slapd.as_config(add).unwrap());
     let alice = "uid=alice,ou=People,dc=lucia,dc=home,dc=arpa";
     let class = "( 1.3.6.1.4.1.7165.2.2.99 NAME 'sambaAccountOfATest' SUP top AUXILIARY MAY sambaNTPassword )";
-    let add = async |asking: &mut Asking| {
+    let add = async |session: &mut LdapSession| {
         let values = [class.to_owned()];
-        asking.add_values("cn={3}inetorgperson,cn=schema,cn=config", "olcObjectClasses", &values).await
+        session.add_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcObjectClasses", &values).await
     };
     assert!(slapd.as_config(add).unwrap());
-    let give = async |asking: &mut Asking| {
-        asking.add_values(alice, "objectClass", &["sambaAccountOfATest".to_owned()]).await?;
-        asking.add_values(alice, "sambaNTPassword", &["8846F7EAEE8FB117AD06BDD830B7586C".to_owned()]).await
+    let give = async |session: &mut LdapSession| {
+        session.add_values_if_entry_exists(alice, "objectClass", &["sambaAccountOfATest".to_owned()]).await?;
+        session
+            .add_values_if_entry_exists(alice, "sambaNTPassword", &["8846F7EAEE8FB117AD06BDD830B7586C".to_owned()])
+            .await
     };
-    assert!(slapd.ldap().with(give).unwrap());
-    let report = prepare_it(&slapd, &home, false).unwrap();
-    let note = told(&report).concat();
+    assert!(slapd.ldap().with_session(give).unwrap());
+    let report = run_prepare(&slapd, &home, false).unwrap();
+    let note = notes_of(&report).concat();
     assert!(report.prepared && note.contains("sambaNTPassword"), "{report:?}");
     let (_, rule) = note.split_once("olcAccess: ").unwrap();
-    let (node, new) = (TestNode::new(7), New::draw().unwrap());
+    let (node, new) = (TestNode::new(7), NewPassword::generate().unwrap());
     slapd.ldap().set_reader(&node.node_id, &[&new.stored]).unwrap();
     let dn = reader_dn(&node.node_id, &"dc=lucia,dc=home,dc=arpa".parse().unwrap()).unwrap();
     let reads = || {
-        let find = async |asking: &mut Asking| asking.find(alice, Scope::Base, "(objectClass=*)", &["*"]).await;
-        let seen = slapd.ldap().link().ask(Some((&dn, &new.clear)), find).unwrap();
+        let find =
+            async |session: &mut LdapSession| session.search(alice, Scope::Base, "(objectClass=*)", &["*"]).await;
+        let seen = slapd.ldap().link().query(Some((&dn, &new.clear)), find).unwrap();
         assert_eq!(seen[0].values("uid"), ["alice"]);
         !seen[0].values("sambaNTPassword").is_empty()
     };
     assert!(reads());
     // Add the rule exactly as the note suggests.
-    let add = async |asking: &mut Asking| {
-        asking.add_values("olcDatabase={1}mdb,cn=config", "olcAccess", &[rule.to_owned()]).await
+    let add = async |session: &mut LdapSession| {
+        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[rule.to_owned()]).await
     };
     assert!(slapd.as_config(add).unwrap());
     assert!(!reads());
     let before = rules(&slapd);
     for check in [true, false] {
-        let report = prepare_it(&slapd, &home, check).unwrap();
-        assert!(report.prepared && told(&report).is_empty(), "{report:?}");
+        let report = run_prepare(&slapd, &home, check).unwrap();
+        assert!(report.prepared && notes_of(&report).is_empty(), "{report:?}");
     }
-    assert_eq!((rules(&slapd), copies(&slapd)), (before, 1));
+    assert_eq!((rules(&slapd), backup_count(&slapd)), (before, 1));
 }
 
 // spec: LD-28
@@ -182,13 +190,13 @@ fn no_cn_config_for_the_caller_is_reported_as_such() {
     let Some(slapd) = slapd::start("worker-directory-no-config", now(), None) else { return };
     let home = home(&slapd);
     let stranger = "cn=admin,dc=lucia,dc=home,dc=arpa";
-    slapd.secret("directory-config.password", slapd::ADMIN_PASSWORD);
+    slapd.write_secret("directory-config.password", slapd::ADMIN_PASSWORD);
     let site = slapd.site(&slapd.uri());
     let refused = prepare(&slapd.ldap(), &site, &home.dir, &Admin::Password(stranger.parse().unwrap()), true, now());
     assert!(matches!(refused, Err(PrepareError::NoConfig { .. })), "{refused:?}");
-    let said = lucia_worker::chain(&refused.unwrap_err());
-    assert!(said.contains(stranger) && said.contains("--ldapi"), "{said}");
-    assert!(!said.contains("base-dn"), "{said}");
+    let message = lucia_worker::error_chain(&refused.unwrap_err());
+    assert!(message.contains(stranger) && message.contains("--ldapi"), "{message}");
+    assert!(!message.contains("base-dn"), "{message}");
 }
 
 // spec: LD-15
@@ -201,21 +209,21 @@ fn root_prepares_it_by_the_socket_without_a_password() {
         let site = slapd.site(&slapd.uri());
         prepare(&slapd.ldap(), &site, &home.dir, &Admin::Socket(path.to_owned()), false, now())
     };
-    let nowhere = lucia_worker::chain(&by_socket(std::path::Path::new("/nonexistent/ldapi")).unwrap_err());
+    let nowhere = lucia_worker::error_chain(&by_socket(std::path::Path::new("/nonexistent/ldapi")).unwrap_err());
     assert!(nowhere.contains("ldapi:///nonexistent/ldapi"), "{nowhere}");
     let done = by_socket(&slapd.socket()).unwrap();
-    assert!(done.prepared && copies(&slapd) == 1, "{done:?}");
+    assert!(done.prepared && backup_count(&slapd) == 1, "{done:?}");
     let again = by_socket(&slapd.socket()).unwrap();
-    assert!(again.prepared && again.said.iter().all(|line| !line.contains("add")), "{again:?}");
+    assert!(again.prepared && again.messages.iter().all(|line| !line.contains("add")), "{again:?}");
     // Over TLS, a password is always required.
-    let refused = lucia_worker::chain(&prepare_it(&slapd, &home, true).unwrap_err());
+    let refused = lucia_worker::error_chain(&run_prepare(&slapd, &home, true).unwrap_err());
     assert!(refused.contains("directory-config.password"), "{refused}");
 }
 
 // spec: LD-15
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, as root starts it")]
-fn the_binary_as_root_leaves_nothing_of_roots_in_the_workers_directory() {
+fn prepare_as_root_leaves_no_root_owned_files() {
     use nix::unistd::{Gid, Uid, chown, geteuid};
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
@@ -253,9 +261,9 @@ fn the_binary_as_root_leaves_nothing_of_roots_in_the_workers_directory() {
             .unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = run();
-    assert_eq!(code, Some(0), "{said}");
-    assert_eq!(copies(&slapd), 1);
+    let (code, message) = run();
+    assert_eq!(code, Some(0), "{message}");
+    assert_eq!(backup_count(&slapd), 1);
     for entry in std::fs::read_dir(&state).unwrap() {
         let entry = entry.unwrap();
         assert_eq!(entry.metadata().unwrap().uid(), WORKER, "{:?}", entry.file_name());
@@ -276,8 +284,8 @@ fn the_binary_as_root_leaves_nothing_of_roots_in_the_workers_directory() {
         .arg(&config)
         .output()
         .unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && said.contains("Permission denied"), "{said}");
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && message.contains("Permission denied"), "{message}");
     // Return ownership to this process, which removes the scratch directory.
     chown(&state, Some(geteuid()), None).unwrap();
 }

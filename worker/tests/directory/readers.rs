@@ -11,20 +11,20 @@ use crate::slapd::{self, Slapd};
 use lucia_proto::node::directory::{Dn, reader_dn};
 use lucia_proto::pki::chain::Root;
 use lucia_worker::ca::make_root;
-use lucia_worker::chain;
 use lucia_worker::directory::budget::Stopwatch;
-use lucia_worker::directory::ldap::{Asking, Ldap, PASSWORD_FILE};
-use lucia_worker::directory::password::New;
-use lucia_worker::directory::readers::{Readers, WantedReaders};
+use lucia_worker::directory::ldap::{Ldap, LdapSession, PASSWORD_FILE};
+use lucia_worker::directory::password::NewPassword;
+use lucia_worker::directory::readers::{DesiredReader, Readers};
 use lucia_worker::directory::{Directory as _, DirectoryError, health};
+use lucia_worker::error_chain;
 
 fn dn(node: &TestNode) -> Dn {
     reader_dn(&node.node_id, &"dc=lucia,dc=home,dc=arpa".parse().unwrap()).unwrap()
 }
 
 /// Whether a reader can bind with this password.
-fn binds(slapd: &Slapd, node: &TestNode, password: &New) -> Result<(), DirectoryError> {
-    slapd.binds(&dn(node), &password.clear)
+fn binds(slapd: &Slapd, node: &TestNode, password: &NewPassword) -> Result<(), DirectoryError> {
+    slapd.try_bind(&dn(node), &password.clear)
 }
 
 // spec: LD-3
@@ -32,9 +32,9 @@ fn binds(slapd: &Slapd, node: &TestNode, password: &New) -> Result<(), Directory
 fn both_passwords_work_while_one_follows_the_other() {
     let Some(slapd) = slapd::start("worker-directory-rotation", now(), None) else { return };
     let (node, other) = (TestNode::new(7), TestNode::new(8));
-    let [one, two, three] = [(); 3].map(|()| New::draw().unwrap());
+    let [one, two, three] = [(); 3].map(|()| NewPassword::generate().unwrap());
     let nowhere = slapd.ldap().set_reader(&node.node_id, &[&one.stored]);
-    assert!(matches!(nowhere, Err(DirectoryError::NoPlace { .. })), "{nowhere:?}");
+    assert!(matches!(nowhere, Err(DirectoryError::MissingEntry { .. })), "{nowhere:?}");
     let ldap = slapd.with_services();
     ldap.set_reader(&other.node_id, &[&three.stored]).unwrap();
     for _ in 0..2 {
@@ -61,7 +61,7 @@ fn both_passwords_work_while_one_follows_the_other() {
 
 // spec: LD-4 D-2
 #[test]
-fn only_the_right_server_is_spoken_to_and_only_with_a_password() {
+fn directory_needs_the_right_server_and_a_password() {
     let Some(slapd) = slapd::start("worker-directory-server", now(), None) else { return };
     slapd.with_services();
     let other_root = Root::from_pem(&make_root(now()).unwrap().pem).unwrap();
@@ -81,17 +81,17 @@ fn only_the_right_server_is_spoken_to_and_only_with_a_password() {
             matches!(refused, DirectoryError::Unreachable { .. } | DirectoryError::Slow { .. }),
             "{name}: {refused:?}"
         );
-        assert!(!chain(&refused).contains(slapd::ADMIN_PASSWORD), "{name}");
+        assert!(!error_chain(&refused).contains(slapd::ADMIN_PASSWORD), "{name}");
     }
     let mut elsewhere = slapd.site(&good);
     elsewhere.base_dn = "dc=elsewhere".parse().unwrap();
     let refused = Ldap::open(&slapd.config(), elsewhere, &slapd.root).unwrap().check();
     assert!(matches!(refused, Err(DirectoryError::Referral { .. })), "{refused:?}");
     for bad in ["", "\n", "a\nb", "\u{7f}", "\0"] {
-        slapd.secret(PASSWORD_FILE, bad);
+        slapd.write_secret(PASSWORD_FILE, bad);
         assert!(matches!(at(&good, &slapd.root), Err(DirectoryError::Password { .. })), "{bad:?}");
     }
-    slapd.secret(PASSWORD_FILE, " leading, # and \" and %");
+    slapd.write_secret(PASSWORD_FILE, " leading, # and \" and %");
     assert!(matches!(at(&good, &slapd.root), Err(DirectoryError::Bind { .. })));
     std::fs::set_permissions(
         slapd.worker.path().join(PASSWORD_FILE),
@@ -115,12 +115,14 @@ fn as_writer(slapd: &Slapd) -> Ldap {
         ("uid", vec!["worker"]),
         ("userPassword", vec!["of the writer"]),
     ];
-    assert!(ldap.with(async |asking| asking.add(&dn, &account).await).unwrap());
-    let rule = format!("{{0}}to dn.subtree=\"{}\" by dn.exact=\"{WRITER}\" write by * break", ldap.services().unwrap());
-    let allow =
-        async |asking: &mut Asking| asking.add_values("olcDatabase={1}mdb,cn=config", "olcAccess", &[rule]).await;
+    assert!(ldap.with_session(async |session| session.add(&dn, &account).await).unwrap());
+    let rule =
+        format!("{{0}}to dn.subtree=\"{}\" by dn.exact=\"{WRITER}\" write by * break", ldap.services_dn().unwrap());
+    let allow = async |session: &mut LdapSession| {
+        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[rule]).await
+    };
     assert!(slapd.as_config(allow).unwrap());
-    slapd.secret(PASSWORD_FILE, "of the writer");
+    slapd.write_secret(PASSWORD_FILE, "of the writer");
     let mut site = slapd.site(&slapd.uri());
     site.bind_dn = dn;
     Ldap::open(&slapd.config(), site, &slapd.root).unwrap()
@@ -128,12 +130,12 @@ fn as_writer(slapd: &Slapd) -> Ldap {
 
 // spec: LD-23
 #[test]
-fn a_fleet_of_more_readers_than_slapd_lists_is_seen_whole() {
+fn readers_beyond_slapd_size_limit_are_all_scanned() {
     let Some(slapd) = slapd::start("worker-directory-many", now(), None) else { return };
     let (base, ldap) = ("dc=lucia,dc=home,dc=arpa".parse().unwrap(), as_writer(&slapd));
     let nodes: Vec<NodeId> = (0..MANY).map(|number| format!("{number:032x}").parse().unwrap()).collect();
-    let password = New::draw().unwrap().stored;
-    let make = async |asking: &mut Asking, some: &[NodeId]| {
+    let password = NewPassword::generate().unwrap().stored;
+    let make = async |session: &mut LdapSession, some: &[NodeId]| {
         for node_id in some {
             let (dn, uid) = (reader_dn(node_id, &base).unwrap(), format!("node-{node_id}"));
             let entry = [
@@ -141,30 +143,33 @@ fn a_fleet_of_more_readers_than_slapd_lists_is_seen_whole() {
                 ("uid", vec![uid.as_str()]),
                 ("userPassword", vec![password.as_str()]),
             ];
-            assert!(asking.add(&dn, &entry).await?);
+            assert!(session.add(&dn, &entry).await?);
         }
         Ok(())
     };
     // Use small batches, so that each finishes in time even on a busy machine.
     for some in nodes.chunks(25) {
-        ldap.with(async |asking| make(asking, some).await).unwrap();
+        ldap.with_session(async |session| make(session, some).await).unwrap();
     }
     // Listing them all is truncated, which is reported and never mistaken for the full list.
-    let services = ldap.services().unwrap();
-    let list = async |asking: &mut Asking| {
-        asking.find(services.as_str(), Scope::OneLevel, "(uid=node-*)", &["uid"]).await.map(|found| found.len())
+    let services = ldap.services_dn().unwrap();
+    let list = async |session: &mut LdapSession| {
+        session.search(services.as_str(), Scope::OneLevel, "(uid=node-*)", &["uid"]).await.map(|found| found.len())
     };
-    let cut = ldap.with(list);
+    let cut = ldap.with_session(list);
     assert!(matches!(cut, Err(DirectoryError::Limit { code: 4 })), "{cut:?}");
-    assert!(chain(&cut.unwrap_err()).contains("olcLimits"));
-    assert!(ldap.with(async |asking| asking.any(services.as_str(), Scope::OneLevel, "(uid=*)").await).unwrap());
+    assert!(error_chain(&cut.unwrap_err()).contains("olcLimits"));
+    assert!(
+        ldap.with_session(async |session| session.has_match(services.as_str(), Scope::OneLevel, "(uid=*)").await)
+            .unwrap()
+    );
     // All belong to removed nodes, so none remains.
     let stopwatch: Stopwatch = Box::new(|| Duration::ZERO);
     let mut readers = Readers::new(Box::new(ldap), stopwatch);
-    readers.turn();
-    let gone = nodes.into_iter().map(WantedReaders::Gone);
+    readers.start_cycle();
+    let gone = nodes.into_iter().map(DesiredReader::Absent);
     assert_eq!(readers.sweep(gone, MANY, now()).unwrap(), MANY);
-    slapd.secret(PASSWORD_FILE, slapd::ADMIN_PASSWORD);
+    slapd.write_secret(PASSWORD_FILE, slapd::ADMIN_PASSWORD);
     assert!(slapd.readers().is_empty());
 }
 
@@ -180,7 +185,7 @@ fn a_directory_that_takes_seconds_is_reported() {
         let next = move || millis * reading.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let stopwatch: Stopwatch = Box::new(move || Duration::from_millis(next().into()));
         let health = health(&config, &slapd.root, &stopwatch).unwrap();
-        assert_eq!(health.said, format!("{}, reachable", slapd.uri()));
+        assert_eq!(health.summary, format!("{}, reachable", slapd.uri()));
         assert_eq!(health.slow.is_some(), slow.is_some());
         assert!(health.slow.unwrap_or_default().contains(slow.unwrap_or_default()));
     }

@@ -17,11 +17,11 @@ use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use zeroize::Zeroizing;
 
 use crate::fixture::Scratch;
-use lucia_worker::ca::{Ca as _, Embedded, make_issuing, make_root};
+use lucia_worker::ca::{Ca as _, EmbeddedCa, make_issuing, make_root};
 use lucia_worker::config::{Config, DirectoryConfig, Settings};
-use lucia_worker::directory::ldap::{Asking, Entry, Ldap, PASSWORD_FILE};
+use lucia_worker::directory::ldap::{Ldap, LdapEntry, LdapSession, PASSWORD_FILE};
 use lucia_worker::directory::prepare::{CONFIG_DN, CONFIG_PASSWORD_FILE};
-use lucia_worker::directory::{DirectoryError, Found};
+use lucia_worker::directory::{DirectoryError, ReaderPasswords};
 
 const PROGRAMS: [&str; 2] = ["/usr/sbin/slapd", "/usr/sbin/slapadd"];
 /// Debian's `nobody`, and its group.
@@ -119,17 +119,17 @@ impl Slapd {
             // Use the fleet in this state directory.
             Some(state) => {
                 let text = |name: &str| std::fs::read_to_string(state.join("ca").join(name)).unwrap();
-                (text("root.pem"), Embedded::open(&text("issuing.pem"), &text("issuing.key")).unwrap())
+                (text("root.pem"), EmbeddedCa::open(&text("issuing.pem"), &text("issuing.key")).unwrap())
             }
             None => {
                 let root = make_root(now).unwrap();
                 let issuing = make_issuing(&root, now).unwrap();
-                (root.pem, Embedded::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap())
+                (root.pem, EmbeddedCa::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap())
             }
         };
         let key = lucia_proto::test_support::key(99);
         let names = EndpointNames::new(vec![EndpointName::parse("localhost").unwrap()]).unwrap();
-        let csr = csr::endpoint_check(&csr::endpoint_build(&names, &key), &names).unwrap();
+        let csr = csr::check_endpoint(&csr::build_endpoint(&names, &key), &names).unwrap();
         let put = |name: &str, text: &str| std::fs::write(files.path().join(name), text).unwrap();
         put("server.pem", &ca.sign_server(&csr.into(), LEAF_LIFETIME, now).unwrap().pem);
         put("server.key", &key.to_pem().unwrap());
@@ -152,13 +152,13 @@ impl Slapd {
         let begin = || {
             let (port, plain_port) = (free_port(), free_port());
             let mut child = serve(files.path(), &["-f", &at("slapd.conf")], port, plain_port);
-            listens(&mut child, port).then_some((child, port, plain_port))
+            wait_until_listening(&mut child, port).then_some((child, port, plain_port))
         };
         let (child, port, plain_port) = (0..STARTS).find_map(|_| begin()).unwrap();
         let root = Root::from_pem(&root_pem).unwrap();
         let slapd = Self { child, files, worker, root, port, plain_port, _alone: alone };
-        slapd.secret(PASSWORD_FILE, &format!("{ADMIN_PASSWORD}\n"));
-        slapd.secret(CONFIG_PASSWORD_FILE, CONFIG_PASSWORD);
+        slapd.write_secret(PASSWORD_FILE, &format!("{ADMIN_PASSWORD}\n"));
+        slapd.write_secret(CONFIG_PASSWORD_FILE, CONFIG_PASSWORD);
         slapd.await_answer();
         slapd
     }
@@ -168,7 +168,7 @@ impl Slapd {
         let mut last = None;
         // Each attempt waits for as long as the worker does.
         for _ in 0..10 {
-            match self.ldap().link().ask(None, async |_| Ok(())) {
+            match self.ldap().link().query(None, async |_| Ok(())) {
                 Ok(()) => return,
                 Err(error) => last = Some(error),
             }
@@ -195,12 +195,12 @@ impl Slapd {
     /// Starts it again on the same files and ports.
     pub(crate) fn start_again(&mut self) {
         self.child = serve(self.files.path(), &[], self.port, self.plain_port);
-        assert!(listens(&mut self.child, self.port), "slapd ended at once");
+        assert!(wait_until_listening(&mut self.child, self.port), "slapd ended at once");
         self.await_answer();
     }
 
     /// Writes a secret file of the worker.
-    pub(crate) fn secret(&self, name: &str, text: &str) {
+    pub(crate) fn write_secret(&self, name: &str, text: &str) {
         let path = self.worker.path().join(name);
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
@@ -225,40 +225,40 @@ impl Slapd {
     /// Creates the readers' parent entry, as `prepare-directory` would.
     pub(crate) fn with_services(&self) -> Ldap {
         let ldap = self.ldap();
-        let services = ldap.services().unwrap();
-        assert!(matches!(ldap.check(), Err(DirectoryError::NoPlace { .. })));
+        let services = ldap.services_dn().unwrap();
+        assert!(matches!(ldap.check(), Err(DirectoryError::MissingEntry { .. })));
         let place = [("objectClass", vec!["organizationalUnit"]), ("ou", vec!["Services"])];
-        ldap.with(async |asking| asking.add(&services, &place).await).unwrap();
+        ldap.with_session(async |session| session.add(&services, &place).await).unwrap();
         ldap.check().unwrap();
         ldap
     }
 
     /// Lists all readers as the administrator.
-    pub(crate) fn readers(&self) -> Found {
+    pub(crate) fn readers(&self) -> ReaderPasswords {
         let ldap = self.ldap();
-        let services = ldap.services().unwrap();
-        let list = async |asking: &mut Asking| {
-            asking.find(services.as_str(), Scope::OneLevel, "(uid=node-*)", &["uid", "userPassword"]).await
+        let services = ldap.services_dn().unwrap();
+        let list = async |session: &mut LdapSession| {
+            session.search(services.as_str(), Scope::OneLevel, "(uid=node-*)", &["uid", "userPassword"]).await
         };
-        let read = |entry: &Entry| {
+        let read = |entry: &LdapEntry| {
             let id = entry.values("uid")[0].strip_prefix("node-").unwrap().parse().unwrap();
             (id, entry.values("userPassword").to_vec())
         };
-        ldap.with(list).unwrap().iter().map(read).collect()
+        ldap.with_session(list).unwrap().iter().map(read).collect()
     }
 
     /// Returns whether this DN can bind with this password.
-    pub(crate) fn binds(&self, dn: &Dn, password: &Zeroizing<String>) -> Result<(), DirectoryError> {
-        self.ldap().link().ask(Some((dn, password)), async |_| Ok(()))
+    pub(crate) fn try_bind(&self, dn: &Dn, password: &Zeroizing<String>) -> Result<(), DirectoryError> {
+        self.ldap().link().query(Some((dn, password)), async |_| Ok(()))
     }
 
     /// Runs a query as the administrator of cn=config.
     pub(crate) fn as_config<T>(
         &self,
-        question: impl AsyncFnOnce(&mut Asking) -> Result<T, DirectoryError>,
+        operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         let password = Zeroizing::new(CONFIG_PASSWORD.to_owned());
-        self.ldap().link().ask(Some((&CONFIG_DN.parse().unwrap(), &password)), question)
+        self.ldap().link().query(Some((&CONFIG_DN.parse().unwrap(), &password)), operation)
     }
 
     /// Returns the worker's client for this server.
@@ -281,7 +281,7 @@ fn serve(files: &Path, from: &[&str], port: u16, plain_port: u16) -> Child {
 }
 
 /// Waits until it listens; returns false if it exits first.
-fn listens(child: &mut Child, port: u16) -> bool {
+fn wait_until_listening(child: &mut Child, port: u16) -> bool {
     for _ in 0..3000 {
         if child.try_wait().unwrap().is_some() {
             return false;

@@ -8,7 +8,7 @@ use lucia_proto::node::answer::AnswerExpectation;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::test_support::TestNode;
 
-use crate::fixture::{Controller, Scratch};
+use crate::fixture::{FakeController, Scratch};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_lucia-enrollment-worker");
 
@@ -24,14 +24,14 @@ pub(crate) fn command() -> Command {
 
 pub(crate) struct Site {
     pub(crate) scratch: Scratch,
-    pub(crate) controller: Controller,
+    pub(crate) controller: FakeController,
 }
 
 impl Site {
     /// A controller's directory and the worker's settings, before `init`.
     pub(crate) fn bare(more: &str) -> Self {
         let scratch = Scratch::new();
-        let controller = Controller::new(&scratch.path().join("controller"), now());
+        let controller = FakeController::new(&scratch.path().join("controller"), now());
         let settings = controller.settings(&scratch.path().join("worker"), more);
         std::fs::write(scratch.path().join("worker.toml"), settings).unwrap();
         Self { scratch, controller }
@@ -47,26 +47,26 @@ impl Site {
         self.scratch.path().join(name)
     }
 
-    pub(crate) fn run(&self, args: &[&str]) -> Ran {
+    pub(crate) fn run(&self, args: &[&str]) -> RunOutput {
         let ran = run_with(&self.path("worker.toml"), args);
         // The worker uses the real clock, so the controller's next event must not predate it.
         self.controller.now.set(now());
         ran
     }
 
-    /// Answers the queue; [`Ran::done`] reads the counts.
-    pub(crate) fn once(&self) -> Ran {
+    /// Answers the queue; [`RunOutput::expect_counts`] reads the counts.
+    pub(crate) fn once(&self) -> RunOutput {
         self.run(&["once", "--json"])
     }
 
     /// Lines of the ledger of this kind.
-    pub(crate) fn ledger_kinds(&self, kind: &str) -> usize {
+    pub(crate) fn count_ledger_lines(&self, kind: &str) -> usize {
         let ledger = std::fs::read_to_string(self.path("worker/ledger.jsonl")).unwrap();
         ledger.matches(&format!("\"kind\":\"{kind}\"")).count()
     }
 
     /// Normalizes output for a snapshot by replacing this run's paths, times and hashes.
-    pub(crate) fn plain(&self, text: &str) -> String {
+    pub(crate) fn normalize(&self, text: &str) -> String {
         const TIME: &[u8; 20] = b"0000-00-00T00:00:00Z";
         let fits = |(byte, want): (&u8, &u8)| if *want == b'0' { byte.is_ascii_digit() } else { byte == want };
         let is_time = |bytes: &[u8]| bytes.iter().zip(TIME).all(fits);
@@ -108,19 +108,19 @@ impl Site {
 }
 
 /// A command's output and exit code.
-pub(crate) struct Ran {
+pub(crate) struct RunOutput {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-pub(crate) fn run_with(config: &Path, args: &[&str]) -> Ran {
+pub(crate) fn run_with(config: &Path, args: &[&str]) -> RunOutput {
     let Output { status, stdout, stderr } =
         command().args(args).arg("--config").arg(config).env_clear().output().unwrap();
-    Ran { code: status.code(), out: String::from_utf8(stdout).unwrap(), err: String::from_utf8(stderr).unwrap() }
+    RunOutput { code: status.code(), out: String::from_utf8(stdout).unwrap(), err: String::from_utf8(stderr).unwrap() }
 }
 
-impl Ran {
+impl RunOutput {
     #[track_caller]
     pub(crate) fn exit(&self, code: i32) -> &Self {
         let Self { out, err, .. } = self;
@@ -139,7 +139,7 @@ impl Ran {
 
     /// Checks the counts that `once --json` reported.
     #[track_caller]
-    pub(crate) fn done(&self, code: i32, counts: &[(&str, u64)]) -> &Self {
+    pub(crate) fn expect_counts(&self, code: i32, counts: &[(&str, u64)]) -> &Self {
         self.exit(code);
         let json: serde_json::Value = serde_json::from_str(&self.out).unwrap();
         for (what, count) in counts {

@@ -5,125 +5,134 @@ use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use super::*;
-use crate::host::run::{End, Run};
-use crate::host::status::{Doing, NameState, Reason, Refusal};
+use crate::host::run::{DaemonRun, RunExit};
+use crate::host::status::{AgentPhase, CallRefusal, NameState, RefusalReason};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
 /// A running daemon that had a heartbeat accepted 12 s ago.
-fn facts(status: &Status) -> Facts<'_> {
-    seen_at(status, NOW)
+fn health_input(status: &AgentStatus) -> HealthInput<'_> {
+    health_input_at(status, NOW)
 }
 
-fn seen_at(status: &Status, now: UnixTime) -> Facts<'_> {
-    Facts {
+fn health_input_at(status: &AgentStatus, now: UnixTime) -> HealthInput<'_> {
+    HealthInput {
         status: Some(status),
-        hot: true,
-        holder: Some("managed-run"),
+        from_this_boot: true,
+        lock_owner: Some("managed-run"),
         boot: status.run.as_ref().map(|run| &run.boot_id),
         since_boot: Duration::from_secs(5000),
         now,
     }
 }
 
-fn heard() -> Status {
+fn healthy_status() -> AgentStatus {
     let boot_id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
-    let run = Some(Run { boot_id, began: 100, heartbeat: Some(4988) });
-    Status { doing: Doing::Heartbeating, heartbeats: 3, run, ..Status::default() }
+    let run = Some(DaemonRun { boot_id, began: 100, heartbeat: Some(4988) });
+    AgentStatus { doing: AgentPhase::Heartbeating, heartbeats: 3, run, ..AgentStatus::default() }
 }
 
-fn refusal(call: &str, reason: Option<Reason>) -> Refusal {
-    let (what, cure) = (format!("why {call} failed"), format!("what cures {call}"));
-    Refusal { at: NOW, since: Some(NOW), call: call.to_owned(), reason, what, cure }
+fn refusal(call: &str, reason: Option<RefusalReason>) -> CallRefusal {
+    let (what, hint) = (format!("why {call} failed"), format!("what cures {call}"));
+    CallRefusal { at: NOW, since: Some(NOW), call: call.to_owned(), reason, what, hint }
 }
 
-fn why(facts: Facts<'_>) -> String {
-    sentence(&facts, &facts.health())
+fn render_why(input: HealthInput<'_>) -> String {
+    why_sentence(&input, &input.diagnose())
 }
 
-fn shown(facts: Facts<'_>) -> String {
-    table(&facts, &facts.health())
+fn render_status(input: HealthInput<'_>) -> String {
+    status_table(&input, &input.diagnose())
 }
 
 // spec: AG-10
 #[test]
-fn why_is_one_sentence_with_the_cure_and_the_clock() {
-    let mut status = heard();
-    assert!(why(facts(&status)).contains("12 s"));
+fn why_is_one_sentence_with_hint_and_clock() {
+    let mut status = healthy_status();
+    assert!(render_why(health_input(&status)).contains("12 s"));
     status.clock_offset_seconds = Some(-400);
-    assert!(why(facts(&status)).contains("6 min ahead") && why(facts(&status)).contains("timedatectl"));
+    assert!(
+        render_why(health_input(&status)).contains("6 min ahead")
+            && render_why(health_input(&status)).contains("timedatectl")
+    );
     status.clock_offset_seconds = Some(5);
     let last = refusal("heartbeat", None);
     status.refusals.push(last.clone());
-    let text = why(facts(&status));
-    for part in [&last.call, &last.what, &last.cure, &NOW.to_string()] {
+    let text = render_why(health_input(&status));
+    for part in [&last.call, &last.what, &last.hint, &NOW.to_string()] {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert!(!text.contains("timedatectl") && !text.contains('\n') && text.ends_with('.'));
-    let frozen = Status { frozen: true, ..heard() };
-    assert!(why(facts(&frozen)).contains("luciactl nodes clone split") && shown(facts(&frozen)).contains("frozen"));
+    let frozen = AgentStatus { frozen: true, ..healthy_status() };
+    assert!(
+        render_why(health_input(&frozen)).contains("luciactl nodes clone split")
+            && render_status(health_input(&frozen)).contains("frozen")
+    );
 }
 
 /// Renders each state with its output.
-fn views(states: &[(&str, Facts<'_>)], view: fn(Facts<'_>) -> String) -> String {
-    let said = states.iter().map(|(name, facts)| format!("## {name}\n{}\n\n", view(*facts).trim_end()));
-    said.collect::<String>().trim_end().to_owned() + "\n"
+fn render_all(states: &[(&str, HealthInput<'_>)], view: fn(HealthInput<'_>) -> String) -> String {
+    let sections = states.iter().map(|(name, input)| format!("## {name}\n{}\n\n", view(*input).trim_end()));
+    sections.collect::<String>().trim_end().to_owned() + "\n"
 }
 
 #[test]
-fn all_that_why_says() {
-    let doing = |doing| Status { doing, ..Status::default() };
-    let refused = |call: &str, reason| Status { refusals: vec![refusal(call, reason)], ..heard() };
+fn why_output_matches_snapshot() {
+    let phase = |phase| AgentStatus { doing: phase, ..AgentStatus::default() };
+    let refused = |call: &str, reason| AgentStatus { refusals: vec![refusal(call, reason)], ..healthy_status() };
     let ended = |exit: Option<u8>, times| {
-        let boot_id = heard().run.unwrap().boot_id;
-        let end = End { boot_id, began: 100, at: Some(4997), exit, what: "what it said last".into(), times };
-        Status { ended: Some(end), ..heard() }
+        let boot_id = healthy_status().run.unwrap().boot_id;
+        let end = RunExit { boot_id, began: 100, at: Some(4997), exit, what: "what it said last".into(), times };
+        AgentStatus { ended: Some(end), ..healthy_status() }
     };
     let other_name = |standing| {
         let fleet = "web-1".parse().unwrap();
         let approved = (standing == NameState::Approved).then(|| "web-2".parse().unwrap());
         let machine = if standing == NameState::Invalid { "Web 2" } else { "web-2" };
-        Status { other_name: Some(OtherName { machine: machine.into(), fleet, approved, standing }), ..heard() }
+        AgentStatus {
+            other_name: Some(NameMismatch { machine: machine.into(), fleet, approved, standing }),
+            ..healthy_status()
+        }
     };
-    let lapsed = |status: Status| Status {
-        doing: Doing::Lapsed,
+    let lapsed = |status: AgentStatus| AgentStatus {
+        doing: AgentPhase::Lapsed,
         certificate_until: Some(NOW.minus(Duration::from_secs(86_400))),
         hostname: Some("web-1".parse().unwrap()),
         ..status
     };
-    let ordered = |owners: OwnersStatus| Status { owners: Some(owners), ..heard() };
+    let ordered = |owners: OwnersStatus| AgentStatus { owners: Some(owners), ..healthy_status() };
     let message = "what the directory said".parse().ok();
     let directory = Some(DirectoryReport { state: DirectoryState::Failed, message });
-    let restarted = Run { began: 4999, ..heard().run.unwrap() };
-    let silent = Run { heartbeat: Some(4000), ..heard().run.unwrap() };
+    let restarted = DaemonRun { began: 4999, ..healthy_status().run.unwrap() };
+    let silent = DaemonRun { heartbeat: Some(4000), ..healthy_status().run.unwrap() };
     // States while the daemon is running.
     let running = [
-        ("healthy", heard()),
-        ("healthy, the last order refused", ordered(owners())),
-        ("clock skew", Status { clock_offset_seconds: Some(-400), ..heard() }),
+        ("healthy", healthy_status()),
+        ("healthy, the last order refused", ordered(owners_status())),
+        ("clock skew", AgentStatus { clock_offset_seconds: Some(-400), ..healthy_status() }),
         ("heartbeats are refused", refused("heartbeat", None)),
         (
             "heartbeats are refused, clock skew",
-            Status { clock_offset_seconds: Some(400), ..refused("heartbeat", None) },
+            AgentStatus { clock_offset_seconds: Some(400), ..refused("heartbeat", None) },
         ),
-        ("calls fail for the clock", refused("heartbeat", Some(Reason::Clock))),
-        ("the renewal is refused", refused("renew", Some(Reason::Worker))),
-        ("no heartbeat is accepted", Status { run: Some(silent), ..heard() }),
-        ("frozen", Status { frozen: true, ..heard() }),
-        ("frozen, its memory lost", Status { frozen: true, first_start: true, ..heard() }),
-        ("waits for its certificate", doing(Doing::AwaitingCertificate)),
-        ("waits for its first heartbeat", doing(Doing::Certified)),
-        ("waits for the directory", doing(Doing::AwaitingDirectory)),
-        ("its certificate expired", lapsed(heard())),
-        ("its certificate expired, the worker refuses", lapsed(refused("renew", Some(Reason::Worker)))),
+        ("calls fail for the clock", refused("heartbeat", Some(RefusalReason::Clock))),
+        ("the renewal is refused", refused("renew", Some(RefusalReason::Worker))),
+        ("no heartbeat is accepted", AgentStatus { run: Some(silent), ..healthy_status() }),
+        ("frozen", AgentStatus { frozen: true, ..healthy_status() }),
+        ("frozen, its memory lost", AgentStatus { frozen: true, first_start: true, ..healthy_status() }),
+        ("waits for its certificate", phase(AgentPhase::AwaitingCertificate)),
+        ("waits for its first heartbeat", phase(AgentPhase::Certified)),
+        ("waits for the directory", phase(AgentPhase::AwaitingDirectory)),
+        ("its certificate expired", lapsed(healthy_status())),
+        ("its certificate expired, the worker refuses", lapsed(refused("renew", Some(RefusalReason::Worker)))),
         ("its certificate expired, the renewal fails", lapsed(refused("renew", None))),
-        ("the directory failed", Status { directory, ..heard() }),
+        ("the directory failed", AgentStatus { directory, ..healthy_status() }),
         ("its name is invalid", other_name(NameState::Invalid)),
         ("another name", other_name(NameState::Reported)),
         ("another name, approved", other_name(NameState::Approved)),
-        ("the worker never answered", ordered(OwnersStatus { answered_at: None, ..owners() })),
-        ("the worker answered long ago", ordered(OwnersStatus { taken_until: Some(NOW), ..owners() })),
-        ("just restarted", Status { run: Some(restarted), ..ended(Some(1), 3) }),
+        ("the worker never answered", ordered(OwnersStatus { answered_at: None, ..owners_status() })),
+        ("the worker answered long ago", ordered(OwnersStatus { taken_until: Some(NOW), ..owners_status() })),
+        ("just restarted", AgentStatus { run: Some(restarted), ..ended(Some(1), 3) }),
     ];
     // States while it is not: exited or never started.
     let ended = [
@@ -131,28 +140,28 @@ fn all_that_why_says() {
         ("ended for good", ended(Some(13), 1)),
         ("ended for a while", ended(Some(1), 2)),
         ("ended without a word", ended(None, 2)),
-        ("killed", heard()),
-        ("not since the boot", Status { run: None, ..heard() }),
-        ("waits for approval", doing(Doing::AwaitingApproval)),
-        ("may install", doing(Doing::Granted)),
-        ("staged", doing(Doing::Staged)),
-        ("has a new key", doing(Doing::Rekeyed)),
-        ("an owner stopped it", doing(Doing::Stopped)),
-        ("an owner removed it", doing(Doing::Removed)),
+        ("killed", healthy_status()),
+        ("not since the boot", AgentStatus { run: None, ..healthy_status() }),
+        ("waits for approval", phase(AgentPhase::AwaitingApproval)),
+        ("may install", phase(AgentPhase::Granted)),
+        ("staged", phase(AgentPhase::Staged)),
+        ("has a new key", phase(AgentPhase::Rekeyed)),
+        ("an owner stopped it", phase(AgentPhase::Stopped)),
+        ("an owner removed it", phase(AgentPhase::Removed)),
     ];
-    let mut states: Vec<_> = running.iter().map(|(name, status)| (*name, facts(status))).collect();
+    let mut states: Vec<_> = running.iter().map(|(name, status)| (*name, health_input(status))).collect();
     states.extend(ended.iter().map(|(name, status)| {
         let hot = *name != "not since the boot";
-        (*name, Facts { holder: None, hot, ..facts(status) })
+        (*name, HealthInput { lock_owner: None, from_this_boot: hot, ..health_input(status) })
     }));
-    states.push(("never started", Facts { status: None, holder: None, ..facts(&running[0].1) }));
-    expect_file!["snapshots/why.txt"].assert_eq(&views(&states, why));
+    states.push(("never started", HealthInput { status: None, lock_owner: None, ..health_input(&running[0].1) }));
+    expect_file!["snapshots/why.txt"].assert_eq(&render_all(&states, render_why));
 }
 
 #[test]
-fn all_that_status_shows() {
+fn status_output_matches_snapshot() {
     let fingerprint: Fingerprint = "ab".repeat(32).parse().unwrap();
-    let whole = Status {
+    let whole = AgentStatus {
         node_id: Some(fingerprint.node_id()),
         verification_code: Some(fingerprint.verification_code()),
         hostname: Some("web-1".parse().unwrap()),
@@ -164,15 +173,15 @@ fn all_that_status_shows() {
         ssh_accounts: Some(3),
         ssh_unsigned: 2,
         clock_offset_seconds: Some(-10),
-        owners: Some(owners()),
-        ..heard()
+        owners: Some(owners_status()),
+        ..healthy_status()
     };
     let refusals = vec![refusal("heartbeat", None), refusal("keys", None)];
-    let frozen = Status { frozen: true, refusals, ..whole.clone() };
+    let frozen = AgentStatus { frozen: true, refusals, ..whole.clone() };
     let with = |change: fn(&mut OwnersStatus)| {
-        let mut owners = owners();
+        let mut owners = owners_status();
         change(&mut owners);
-        Status { owners: Some(owners), ..heard() }
+        AgentStatus { owners: Some(owners), ..healthy_status() }
     };
     let states = [
         ("healthy", whole),
@@ -185,8 +194,8 @@ fn all_that_status_shows() {
         ("the roster is not believed", with(|owners| owners.believed = false)),
         ("without a roster", with(|owners| *owners = OwnersStatus::default())),
     ];
-    let states: Vec<_> = states.iter().map(|(name, status)| (*name, facts(status))).collect();
-    expect_file!["snapshots/status.txt"].assert_eq(&views(&states, shown));
+    let states: Vec<_> = states.iter().map(|(name, status)| (*name, health_input(status))).collect();
+    expect_file!["snapshots/status.txt"].assert_eq(&render_all(&states, render_status));
 }
 
 /// Asserts that every row's value starts in the same column.
@@ -198,8 +207,8 @@ fn assert_in_one_column(text: &str) {
 }
 
 /// Two owners, and two orders: one carried out, one refused.
-fn owners() -> OwnersStatus {
-    let seen = |text: &str, refused| OrderSeen { code: code(text), kind: Some(OrderKind::SshKey), at: NOW, refused };
+fn owners_status() -> OwnersStatus {
+    let seen = |text: &str, refused| RecentOrder { code: code(text), kind: Some(OrderKind::SshKey), at: NOW, refused };
     OwnersStatus {
         roster_version: 5,
         believed: true,
@@ -214,7 +223,7 @@ fn owners() -> OwnersStatus {
 }
 
 fn code(text: &str) -> VerificationCode {
-    OrderId::of(text).code()
+    OrderId::from_head_json(text).code()
 }
 
 // spec: AO-18
@@ -222,18 +231,18 @@ fn code(text: &str) -> VerificationCode {
 // spec: AO-101
 // spec: AO-401, AO-402
 #[test]
-fn status_and_why_say_who_may_order_and_what_became_of_it() {
-    let mut owners = owners();
-    let status = |owners: &OwnersStatus| Status {
+fn status_and_why_show_owners_and_order_outcomes() {
+    let mut owners = owners_status();
+    let status = |owners: &OwnersStatus| AgentStatus {
         owners: Some(owners.clone()),
         clock_offset_seconds: Some(-10),
         ssh_unsigned: 2,
         ssh_removed: ["bob", "carol"].map(str::to_owned).into(),
-        ..heard()
+        ..healthy_status()
     };
     let now = NOW.plus(Duration::from_secs(3 * 3600 + 130));
     let (done, refused) = (code("a").to_string(), code("b").to_string());
-    let text = shown(seen_at(&status(&owners), now));
+    let text = render_status(health_input_at(&status(&owners), now));
     for part in [
         "alice, bob",
         "2 accounts",
@@ -249,12 +258,14 @@ fn status_and_why_say_who_may_order_and_what_became_of_it() {
         let row = row(code);
         assert!(row.contains("ssh-key") && row.contains(&NOW.to_string()), "{row}");
         assert_eq!(
-            (row.contains("no_freshness"), row.contains(OrderCode::NoFreshness.cure())),
+            (row.contains("no_freshness"), row.contains(OrderCode::NoFreshness.hint())),
             (is_refused, is_refused)
         );
     }
     assert_in_one_column(&text);
-    let newest = |owners: &OwnersStatus| (facts(&status(owners)).health().healthy, why(facts(&status(owners))));
+    let newest = |owners: &OwnersStatus| {
+        (health_input(&status(owners)).diagnose().healthy, render_why(health_input(&status(owners))))
+    };
     let (healthy, text) = newest(&owners);
     assert!(healthy && text.contains(&refused) && text.contains("no_freshness"), "{text}");
     assert!(text.contains("bob, carol") && text.contains("luciactl keys add"), "{text}");
@@ -264,43 +275,43 @@ fn status_and_why_say_who_may_order_and_what_became_of_it() {
     // The day has passed, by the controller's clock.
     let worker = "lucia-enrollment-worker status";
     let until = owners.taken_until.unwrap();
-    assert!(shown(seen_at(&status(&owners), now)).contains(&until.to_string()));
+    assert!(render_status(health_input_at(&status(&owners), now)).contains(&until.to_string()));
     for (offset, over) in [(-10, false), (0, true), (3600, true), (-3600, false)] {
-        let late = Status { clock_offset_seconds: Some(offset), ..status(&owners) };
-        let late = seen_at(&late, until);
+        let late = AgentStatus { clock_offset_seconds: Some(offset), ..status(&owners) };
+        let late = health_input_at(&late, until);
         assert_eq!(late.causes().contains(&Cause::WorkerTime), over, "{offset}");
-        let (why, table) = (why(late), shown(late));
+        let (why, table) = (render_why(late), render_status(late));
         assert_eq!((why.contains(worker), table.contains(worker)), (over, over), "{offset}: {why}");
         assert_eq!(table.contains(&until.to_string()), !over, "{offset}: {table}");
     }
     let policy = "/etc/lucia/agent-policy.toml";
-    assert!(!shown(seen_at(&status(&owners), now)).contains(policy));
+    assert!(!render_status(health_input_at(&status(&owners), now)).contains(policy));
     (owners.policy_refused, owners.answered_at) = (Some("it is\u{1b}[2J a link".into()), None);
     owners.rules.clear();
-    let text = shown(seen_at(&status(&owners), now));
+    let text = render_status(health_input_at(&status(&owners), now));
     assert!(text.contains(policy) && !text.contains("ssh-key allow") && !text.contains('\u{1b}'), "{text}");
     assert!(text.contains(worker), "{text}");
-    assert_eq!(facts(&status(&owners)).health().cause, Cause::WorkerTime);
-    assert!(why(facts(&status(&owners))).contains(worker));
+    assert_eq!(health_input(&status(&owners)).diagnose().cause, Cause::WorkerTime);
+    assert!(render_why(health_input(&status(&owners))).contains(worker));
     let json = lucia_proto::base::json::to_string(&OwnersStatus { answered_at: Some(NOW), ..owners.clone() }).unwrap();
     assert!(json.contains("\"answeredAt\"") && json.contains("\"takenUntil\""), "{json}");
     // An untrusted roster lists no owners.
     owners.believed = false;
-    let text = shown(seen_at(&status(&owners), now));
+    let text = render_status(health_input_at(&status(&owners), now));
     let roster = |text: &str| text.lines().find(|line| line.starts_with("roster")).unwrap().to_owned();
     assert!(roster(&text).contains('5') && !text.contains("alice"), "{text}");
     owners.roster_version = 0;
-    let text = shown(seen_at(&status(&owners), now));
+    let text = render_status(health_input_at(&status(&owners), now));
     assert!(!roster(&text).contains('5') && !text.contains("alice"), "{text}");
-    for doing in [Doing::Stopped, Doing::Removed] {
-        let ended = Status { doing, ..Status::default() };
-        assert!(why(facts(&ended)).contains("lucia-node-agent"), "{doing:?}");
+    for phase in [AgentPhase::Stopped, AgentPhase::Removed] {
+        let ended = AgentStatus { doing: phase, ..AgentStatus::default() };
+        assert!(render_why(health_input(&ended)).contains("lucia-node-agent"), "{phase:?}");
     }
 }
 
 #[test]
 fn the_table_leaves_out_what_is_not_known() {
-    let text = shown(facts(&Status::default()));
+    let text = render_status(health_input(&AgentStatus::default()));
     let names: Vec<_> = text.lines().filter_map(|line| line.split("  ").next()).collect();
     assert_eq!(names, ["health", "state"]);
 }

@@ -45,27 +45,27 @@ impl Ca {
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.not_before = date_time_ymd(from, 1, 1);
         params.not_after = date_time_ymd(until, 1, 1);
-        self.serving(params, None)
+        self.server_config(params, None)
     }
 
     /// Returns a server configuration that requests a client certificate.
-    fn asking(&self, name: &str) -> ServerConfig {
+    fn server_with_client_auth(&self, name: &str) -> ServerConfig {
         let certificate: &rcgen::Certificate = self.0.as_ref();
         let mut roots = RootCertStore::empty();
         roots.add(certificate.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let asks = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
-        self.serving(CertificateParams::new(vec![name.to_owned()]).unwrap(), Some(asks))
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
+        self.server_config(CertificateParams::new(vec![name.to_owned()]).unwrap(), Some(verifier))
     }
 
-    fn serving(&self, params: CertificateParams, asks: Option<Arc<dyn ClientCertVerifier>>) -> ServerConfig {
+    fn server_config(&self, params: CertificateParams, verifier: Option<Arc<dyn ClientCertVerifier>>) -> ServerConfig {
         let key = KeyPair::generate().unwrap();
         let chain = vec![params.signed_by(&key, &self.0).unwrap().der().clone()];
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let config = match asks {
-            Some(asks) => config.with_client_cert_verifier(asks),
+        let config = match verifier {
+            Some(verifier) => config.with_client_cert_verifier(verifier),
             None => config.with_no_client_auth(),
         };
         config.with_single_cert(chain, key).unwrap()
@@ -102,29 +102,29 @@ async fn serve(config: ServerConfig, answer: Vec<u8>, each: usize) -> (u16, Arc<
     (port, connections)
 }
 
-fn http(head: &str, body: &str) -> Vec<u8> {
+fn http_response(head: &str, body: &str) -> Vec<u8> {
     format!("HTTP/1.1 {head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }
 
 fn transport(root: &chain::Root, port: u16) -> TlsTransport {
-    through(root, port, None)
+    transport_via(root, port, None)
 }
 
-fn through(root: &chain::Root, port: u16, proxy: Option<super::super::proxy::Proxy>) -> TlsTransport {
+fn transport_via(root: &chain::Root, port: u16, proxy: Option<super::super::proxy::Proxy>) -> TlsTransport {
     let name = NAME.parse().unwrap();
     let config = Config { host: "127.0.0.1".into(), port, name, root_file: "/etc/lucia/root.pem".into(), proxy };
-    TlsTransport::new(&config, &settings(root).unwrap()).unwrap()
+    TlsTransport::new(&config, &client_config(root).unwrap()).unwrap()
 }
 
 fn get() -> Request {
-    Request { method: "GET", path: "/api/x".into(), proof: None, body: None, held: Duration::ZERO }
+    Request { method: "GET", path: "/api/x".into(), proof: None, body: None, long_poll: Duration::ZERO }
 }
 
 // spec: AG-26
 #[tokio::test]
-async fn only_the_pinned_root_and_the_exact_name_are_believed() {
+async fn only_pinned_root_and_exact_name_are_trusted() {
     let (ours, other) = (Ca::new(), Ca::new());
-    let answer = http("200 OK\r\ncontent-type: application/json", "{}");
+    let answer = http_response("200 OK\r\ncontent-type: application/json", "{}");
     for (what, server) in [
         ("another root", other.server(NAME, GOOD)),
         ("another name", ours.server("controller.test.evil", GOOD)),
@@ -133,7 +133,7 @@ async fn only_the_pinned_root_and_the_exact_name_are_believed() {
     ] {
         let (port, _) = serve(server, answer.clone(), 1).await;
         let refused = transport(&ours.root(), port).send(&get()).await;
-        assert!(matches!(refused, Err(TransportError::Stranger { .. })), "{what}: {refused:?}");
+        assert!(matches!(refused, Err(TransportError::Unverified { .. })), "{what}: {refused:?}");
     }
     for years in [(2020, 2021), (2080, 2090)] {
         let (port, _) = serve(ours.server(NAME, years), answer.clone(), 1).await;
@@ -146,10 +146,12 @@ async fn only_the_pinned_root_and_the_exact_name_are_believed() {
 
 // spec: AG-27
 #[tokio::test]
-async fn one_connection_is_kept_and_made_again_when_its_peer_has_ended_it() {
+async fn connection_is_reused_and_reopened_after_close() {
     let ca = Ca::new();
-    let answer =
-        http("200 OK\r\ncontent-type: application/json; charset=utf-8\r\nlucia-challenge: abc\r\nretry-after: 7", "{}");
+    let answer = http_response(
+        "200 OK\r\ncontent-type: application/json; charset=utf-8\r\nlucia-challenge: abc\r\nretry-after: 7",
+        "{}",
+    );
     let (port, connections) = serve(ca.server(NAME, GOOD), answer, 3).await;
     let mut transport = transport(&ca.root(), port);
     let post = Request { method: "POST", body: Some(b"{}".to_vec()), ..get() };
@@ -160,14 +162,14 @@ async fn one_connection_is_kept_and_made_again_when_its_peer_has_ended_it() {
         assert_eq!(response.retry_after, Some(Duration::from_secs(7)));
         if sent % 3 == 0 {
             // The peer closes the connection now; wait until that is noticed.
-            let mut kept = transport.kept.take().unwrap();
+            let mut connection = transport.connection.take().unwrap();
             let ended = async {
-                while kept.ready().await.is_ok() {
+                while connection.ready().await.is_ok() {
                     tokio::task::yield_now().await;
                 }
             };
             tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the peer ends the connection");
-            transport.kept = Some(kept);
+            transport.connection = Some(connection);
         }
     }
     assert_eq!(connections.load(Ordering::SeqCst), 3);
@@ -178,22 +180,22 @@ async fn one_connection_is_kept_and_made_again_when_its_peer_has_ended_it() {
 async fn answers_are_capped_and_redirects_are_not_followed() {
     let ca = Ca::new();
     let body = "x".repeat(ANSWER_MAX);
-    let (port, _) = serve(ca.server(NAME, GOOD), http("200 OK", &body), 1).await;
+    let (port, _) = serve(ca.server(NAME, GOOD), http_response("200 OK", &body), 1).await;
     assert_eq!(transport(&ca.root(), port).send(&get()).await.unwrap().body.len(), ANSWER_MAX);
-    let (port, _) = serve(ca.server(NAME, GOOD), http("200 OK", &format!("{body}x")), 1).await;
+    let (port, _) = serve(ca.server(NAME, GOOD), http_response("200 OK", &format!("{body}x")), 1).await;
     let refused = transport(&ca.root(), port).send(&get()).await;
     assert!(matches!(refused, Err(TransportError::TooLarge)), "{refused:?}");
-    let (port, connections) = serve(ca.server(NAME, GOOD), http("302 Found\r\nlocation: /y", ""), 9).await;
+    let (port, connections) = serve(ca.server(NAME, GOOD), http_response("302 Found\r\nlocation: /y", ""), 9).await;
     let response = transport(&ca.root(), port).send(&get()).await.unwrap();
     assert_eq!((response.status, response.json, connections.load(Ordering::SeqCst)), (302, false, 1));
     let cut = b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{".to_vec();
     let (port, _) = serve(ca.server(NAME, GOOD), cut, 1).await;
     let refused = transport(&ca.root(), port).send(&get()).await;
-    assert!(matches!(refused, Err(TransportError::Cut(_))), "{refused:?}");
+    assert!(matches!(refused, Err(TransportError::ConnectionLost(_))), "{refused:?}");
 }
 
 #[tokio::test]
-async fn nobody_there_is_distinguished_from_a_stranger() {
+async fn closed_port_is_a_connect_error() {
     let ca = Ca::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -204,7 +206,7 @@ async fn nobody_there_is_distinguished_from_a_stranger() {
 
 // spec: AG-13
 #[tokio::test(start_paused = true)]
-async fn a_server_that_says_nothing_is_left_after_ten_seconds() {
+async fn silent_server_times_out_after_ten_seconds() {
     let ca = Ca::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -215,7 +217,7 @@ async fn a_server_that_says_nothing_is_left_after_ten_seconds() {
 }
 
 /// Returns an address that drops packets: its accept queue is full and never drained.
-async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
+async fn blackhole_address() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
@@ -229,11 +231,12 @@ async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
 
 // spec: AG-322
 #[tokio::test]
-async fn a_controller_that_moved_from_an_address_that_drops_packets_is_found() {
+async fn controller_is_found_after_leaving_a_blackholed_address() {
     let ca = Ca::new();
-    let (port, _) = serve(ca.server(NAME, GOOD), http("200 OK\r\ncontent-type: application/json", "{}"), 1).await;
-    let (old, _queued, _listener) = silent().await;
+    let (port, _) =
+        serve(ca.server(NAME, GOOD), http_response("200 OK\r\ncontent-type: application/json", "{}"), 1).await;
+    let (old, _queued, _listener) = blackhole_address().await;
     let mut transport = transport(&ca.root(), port);
-    transport.reach = transport.reach.after(old);
+    transport.reach = transport.reach.with_last_good(old);
     assert_eq!(transport.send(&get()).await.unwrap().status, 200);
 }

@@ -5,30 +5,32 @@ use super::*;
 /// A fake directory whose query result the test scripts.
 pub(crate) struct FakeDirectory<F>(pub(crate) F);
 
-impl<F: Fn(&Reader) -> Result<(), LdapError>> Directory for FakeDirectory<F> {
-    async fn read(&self, reader: &Reader) -> Result<(), LdapError> {
+impl<F: Fn(&ReaderAccount) -> Result<(), LdapError>> Directory for FakeDirectory<F> {
+    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
         (self.0)(reader)
     }
 }
 
 /// The reader of the committed vector, with this password.
-pub(crate) fn reader(password: &str) -> Reader {
+pub(crate) fn reader(password: &str) -> ReaderAccount {
     let answer: lucia_proto::node::answer::AnswerPayload = lucia_proto::base::json::from_str(
         include_str!("../../../../tests/vectors/answer-directory.json"),
         64 * 1024,
         lucia_proto::base::limits::JSON_DEPTH_MAX,
     )
     .unwrap();
-    Reader { access: answer.directory.unwrap(), password: Zeroizing::new(password.as_bytes().to_vec()) }
+    ReaderAccount { access: answer.directory.unwrap(), password: Zeroizing::new(password.as_bytes().to_vec()) }
 }
 
 fn message(id: u8, tag: u8, content: &[u8]) -> Vec<u8> {
-    value(SEQUENCE, &[value(INTEGER, &[id]).to_vec(), value(tag, content).to_vec()].concat()).to_vec()
+    encode_element(SEQUENCE, &[encode_element(INTEGER, &[id]).to_vec(), encode_element(tag, content).to_vec()].concat())
+        .to_vec()
 }
 
 /// Encodes a result: code, matched DN, message.
 fn result(code: u8) -> Vec<u8> {
-    [&[ENUMERATED, 1, code][..], &value(OCTETS, b""), &value(OCTETS, b"some words of the server")].concat()
+    [&[ENUMERATED, 1, code][..], &encode_element(OCTETS, b""), &encode_element(OCTETS, b"some words of the server")]
+        .concat()
 }
 
 /// Returns the error's variant and result code.
@@ -40,36 +42,38 @@ fn variant(error: &LdapError) -> (std::mem::Discriminant<LdapError>, Option<u8>)
     (std::mem::discriminant(error), code)
 }
 
-/// Runs the query against a server that sends `said`. Returns the result and the bytes that the client sent.
-async fn asked(said: Vec<u8>, password: &str) -> (Result<(), LdapError>, Vec<u8>) {
+/// Runs the query against a server that sends `response`. Returns the result and the bytes that the client sent.
+async fn run_query(response: Vec<u8>, password: &str) -> (Result<(), LdapError>, Vec<u8>) {
     let (mut ours, theirs) = duplex(128 * 1024);
     let (mut from, mut to) = tokio::io::split(theirs);
-    to.write_all(&said).await.unwrap();
+    to.write_all(&response).await.unwrap();
     to.shutdown().await.unwrap();
-    let answer = timeout(Duration::from_secs(5), ask(&mut ours, &reader(password))).await.unwrap();
+    let answer = timeout(Duration::from_secs(5), bind_and_search(&mut ours, &reader(password))).await.unwrap();
     drop(ours);
-    let mut heard = Vec::new();
-    from.read_to_end(&mut heard).await.unwrap();
-    (answer, heard)
+    let mut sent = Vec::new();
+    from.read_to_end(&mut sent).await.unwrap();
+    (answer, sent)
 }
 
-fn good() -> [Vec<u8>; 3] {
-    let entry = [value(OCTETS, b"cn=lucia-owners").to_vec(), value(SEQUENCE, &[]).to_vec()].concat();
+fn good_responses() -> [Vec<u8>; 3] {
+    let entry = [encode_element(OCTETS, b"cn=lucia-owners").to_vec(), encode_element(SEQUENCE, &[]).to_vec()].concat();
     [message(1, BIND_RESPONSE, &result(0)), message(2, SEARCH_ENTRY, &entry), message(2, SEARCH_DONE, &result(0))]
 }
 
 // spec: DI-12
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_may_bind_and_see_the_group_may_read() {
-    let (answer, heard) = asked(good().concat(), "the-password-of-the-reader").await;
+async fn probe_succeeds_if_reader_binds_and_sees_group() {
+    let (answer, sent) = run_query(good_responses().concat(), "the-password-of-the-reader").await;
     answer.unwrap();
     // Version 3, the reader's own DN, a simple password; then the group's entry and nothing else.
     let access = reader("x").access;
-    let holds = |part: &[u8]| heard.windows(part.len()).any(|window| window == part);
-    assert!(holds(&[&[INTEGER, 1, 3][..], &value(OCTETS, access.bind_dn.as_str().as_bytes())].concat()));
-    assert!(holds(&value(0x80, b"the-password-of-the-reader")));
-    assert!(holds(&[&value(OCTETS, access.owner_group.as_str().as_bytes())[..], &[ENUMERATED, 1, 0]].concat()));
-    assert!(heard.ends_with(&[SEQUENCE, 5, INTEGER, 1, 3, UNBIND_REQUEST, 0]));
+    let holds = |part: &[u8]| sent.windows(part.len()).any(|window| window == part);
+    assert!(holds(&[&[INTEGER, 1, 3][..], &encode_element(OCTETS, access.bind_dn.as_str().as_bytes())].concat()));
+    assert!(holds(&encode_element(0x80, b"the-password-of-the-reader")));
+    assert!(holds(
+        &[&encode_element(OCTETS, access.owner_group.as_str().as_bytes())[..], &[ENUMERATED, 1, 0]].concat()
+    ));
+    assert!(sent.ends_with(&[SEQUENCE, 5, INTEGER, 1, 3, UNBIND_REQUEST, 0]));
     let long: lucia_proto::node::directory::LdapUri = "ldaps://directory.lucia.home.arpa".parse().unwrap();
     assert_eq!((long.host(), long.port()), ("directory.lucia.home.arpa", 636));
     let short: lucia_proto::node::directory::LdapUri = "ldaps://192.0.2.7:1636".parse().unwrap();
@@ -79,12 +83,12 @@ async fn a_reader_that_may_bind_and_see_the_group_may_read() {
 /// D-2: every other response that a directory or an impostor might send.
 // spec: DI-12
 #[tokio::test(start_paused = true)]
-async fn whatever_else_it_answers_is_refused() {
-    let [bound, entry, done] = good();
+async fn every_other_response_is_refused() {
+    let [bound, entry, done] = good_responses();
     let done_with = |code| message(2, SEARCH_DONE, &result(code));
-    let reference = message(2, 0x73, &value(OCTETS, b"ldap://evil/"));
+    let reference = message(2, 0x73, &encode_element(OCTETS, b"ldap://evil/"));
     let notice = message(0, 0x78, &result(52));
-    let form = || LdapError::Form;
+    let form = || LdapError::Malformed;
     let reach = || LdapError::Reach(io::ErrorKind::UnexpectedEof.into());
     let (bind, group) = (|code| LdapError::Bind(code), |code| LdapError::Group(code));
     let cases: Vec<(&str, Vec<u8>, LdapError)> = vec![
@@ -110,11 +114,11 @@ async fn whatever_else_it_answers_is_refused() {
         ("inner length too long", vec![SEQUENCE, 5, INTEGER, 1, 1, BIND_RESPONSE, 0x7f], form()),
         ("empty", vec![SEQUENCE, 0], form()),
     ];
-    for (what, said, want) in cases {
-        let error = asked(said, "the-password").await.0.unwrap_err();
+    for (what, response, want) in cases {
+        let error = run_query(response, "the-password").await.0.unwrap_err();
         assert_eq!(variant(&error), variant(&want), "{what}: {error}");
     }
     // An empty password would be an anonymous bind, and succeed.
-    let (answer, heard) = asked(good().concat(), "").await;
-    assert!(answer.is_err() && heard.is_empty(), "nothing is said");
+    let (answer, sent) = run_query(good_responses().concat(), "").await;
+    assert!(answer.is_err() && sent.is_empty(), "nothing is said");
 }

@@ -14,7 +14,7 @@ fn access() -> DirectoryAccess {
 
 // spec: DI-1
 #[test]
-fn the_file_is_the_template_and_nothing_else() {
+fn rendered_file_matches_the_template() {
     let text = render(&access(), PASSWORD, "/etc/lucia/root.pem").unwrap();
     assert!(text.starts_with(MARK));
     let sections = parse(&text).unwrap();
@@ -44,7 +44,7 @@ fn the_file_is_the_template_and_nothing_else() {
 /// D-2.
 // spec: DI-2
 #[test]
-fn only_a_password_that_a_worker_makes_is_written() {
+fn only_worker_generated_passwords_are_written() {
     for bad in [
         &b""[..],
         b"short",
@@ -80,7 +80,7 @@ fn only_a_password_that_a_worker_makes_is_written() {
 /// D-3: even if a value's grammar were widened, the round-trip comparison would still reject it.
 // spec: DI-2
 #[test]
-fn a_value_that_would_not_be_read_back_as_it_is_is_refused() {
+fn value_that_does_not_round_trip_is_refused() {
     for bad in [
         "x\n[domain/evil]",
         "x\nldap_uri = ldap://evil",
@@ -100,10 +100,10 @@ fn a_value_that_would_not_be_read_back_as_it_is_is_refused() {
         "\u{e4}",
         "x\u{2028}y",
     ] {
-        let refused = written(&[("sssd", &[("domains", "lucia"), ("other", bad), ("last", "1")])]);
+        let refused = render_sections(&[("sssd", &[("domains", "lucia"), ("other", bad), ("last", "1")])]);
         assert!(refused.is_err(), "{bad:?}");
     }
-    assert!(written(&[("sssd", &[("domains", "lucia"), ("other", "dc=a,dc=b c"), ("last", "1")])]).is_ok());
+    assert!(render_sections(&[("sssd", &[("domains", "lucia"), ("other", "dc=a,dc=b c"), ("last", "1")])]).is_ok());
     for bad in [
         &[("sssd", &[("a", "1"), ("a", "2")][..])][..],
         &[("sssd", &[("a", "1")][..]), ("sssd", &[("b", "1")][..])],
@@ -112,7 +112,7 @@ fn a_value_that_would_not_be_read_back_as_it_is_is_refused() {
         &[("sssd", &[("[a]", "1")][..])],
         &[("sssd", &[("#a", "1")][..])],
     ] {
-        assert!(written(bad).is_err(), "{bad:?}");
+        assert!(render_sections(bad).is_err(), "{bad:?}");
     }
     for bad in ["a = 1\n", "[sssd\n", "[sssd]\nnothing\n", "[sssd]\n a = 1\n", "[sssd]\n;a = 1\n", "[]\n"] {
         assert!(parse(bad).is_err(), "{bad:?}");

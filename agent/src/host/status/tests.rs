@@ -3,13 +3,13 @@ use crate::host::scratch::Scratch;
 
 // spec: AG-4
 #[test]
-fn a_heartbeat_does_not_touch_the_disk_and_a_refusal_does() {
+fn refusal_is_persisted_but_heartbeat_is_not() {
     let scratch = Scratch::new();
     let root = scratch.root();
-    let state = State::hold(&root, "test").unwrap();
+    let state = StateDir::lock(&root, "test").unwrap();
     assert_eq!(read(&root), Ok(None));
     let mut file = StatusFile::new(&root);
-    let mut status = Status { doing: Doing::Heartbeating, heartbeats: 1, ..Status::default() };
+    let mut status = AgentStatus { doing: AgentPhase::Heartbeating, heartbeats: 1, ..AgentStatus::default() };
     file.write(&state, &status);
     let lasting = || state.read(StateFile::Status).unwrap().unwrap();
     let first = lasting();
@@ -18,13 +18,13 @@ fn a_heartbeat_does_not_touch_the_disk_and_a_refusal_does() {
     file.write(&state, &status);
     assert_eq!(lasting(), first);
     assert_eq!(read(&root), Ok(Some(status.clone())));
-    let refusal = |at, detail: &str| Refusal {
+    let refusal = |at, detail: &str| CallRefusal {
         since: None,
         at: UnixTime::from_secs(at),
         call: "heartbeat".into(),
         reason: None,
         what: format!("outer: inner: {detail}"),
-        cure: "nothing".into(),
+        hint: "nothing".into(),
     };
     status.refusals = vec![refusal(9, "10.0.0.1")];
     file.write(&state, &status);
@@ -42,23 +42,24 @@ fn a_heartbeat_does_not_touch_the_disk_and_a_refusal_does() {
     // After a reboot the persistent copy is used.
     std::fs::remove_dir_all(root.runtime()).unwrap();
     let after = read(&root).unwrap().unwrap();
-    assert_eq!(gist(&after.refusals[0].what), "outer: inner");
+    assert_eq!(error_gist(&after.refusals[0].what), "outer: inner");
 }
 
 // spec: AO-2
 #[test]
-fn an_order_that_is_refused_does_not_touch_the_disk_and_one_that_is_carried_out_does() {
+fn executed_order_is_persisted_but_refused_is_not() {
     use lucia_proto::orders::OrderId;
 
     let scratch = Scratch::new();
     let root = scratch.root();
-    let state = State::hold(&root, "test").unwrap();
+    let state = StateDir::lock(&root, "test").unwrap();
     let mut file = StatusFile::new(&root);
-    let mut status = Status { owners: Some(OwnersStatus::default()), ..Status::default() };
+    let mut status = AgentStatus { owners: Some(OwnersStatus::default()), ..AgentStatus::default() };
     file.write(&state, &status);
     let lasting = || state.read(StateFile::Status).unwrap().unwrap();
     let first = lasting();
-    let seen = |refused| OrderSeen { code: OrderId::of("a").code(), kind: None, at: UnixTime::EPOCH, refused };
+    let seen =
+        |refused| RecentOrder { code: OrderId::from_head_json("a").code(), kind: None, at: UnixTime::EPOCH, refused };
     status.owners.as_mut().unwrap().orders.push(seen(Some(OrderCode::Malformed)));
     file.write(&state, &status);
     assert!(lasting() == first);

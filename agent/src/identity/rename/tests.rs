@@ -17,7 +17,7 @@ fn at(seconds: u64) -> UnixTime {
     UnixTime::from_secs(1_800_000_000).plus(Duration::from_secs(seconds))
 }
 
-fn called(name: &str) -> TestNode {
+fn node_named(name: &str) -> TestNode {
     let mut node = TestNode::new(7);
     node.hostname = name.parse().unwrap();
     node
@@ -31,9 +31,9 @@ fn answer(ca: &TestCa, node: &TestNode, seconds: u64) -> SignedAnswer {
 }
 
 /// Returns the disk of node 7, named n7, with a certificate.
-fn installed(ca: &TestCa) -> Scratch {
-    let (scratch, node) = (Scratch::new(), called("n7"));
-    let mut state = State::hold(&scratch.root(), "test").unwrap();
+fn installed_node(ca: &TestCa) -> Scratch {
+    let (scratch, node) = (Scratch::new(), node_named("n7"));
+    let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
     key::store(&mut state, &node.key).unwrap();
     let facts = InstalledFacts {
         schema_version: None,
@@ -51,17 +51,17 @@ fn installed(ca: &TestCa) -> Scratch {
 }
 
 /// Opens the identity as a start does, with the name from `installed.json`.
-fn open(state: &State, ca: &TestCa) -> Identity {
-    let node = called("n7");
+fn open(state: &StateDir, ca: &TestCa) -> Identity {
+    let node = node_named("n7");
     let hostname = InstalledFacts::read(state).unwrap().unwrap().hostname;
     Identity::open(state, &node.key, &hostname, &node.task_id, ca.root()).unwrap()
 }
 
 /// Requests the name `web` and accepts the answer.
-fn rename(state: &State, ca: &TestCa) -> Result<Identity, AcceptError> {
-    let web = called("web");
+fn rename(state: &StateDir, ca: &TestCa) -> Result<Identity, AcceptError> {
+    let web = node_named("web");
     let mut identity = open(state, ca);
-    identity.ask_as(&web.hostname, &web.key).unwrap();
+    identity.set_requested_name(&web.hostname, &web.key).unwrap();
     assert_eq!(identity.csr_pem(), web.csr(), "asked for as web");
     assert_eq!(identity.hostname().as_str(), "n7", "and still n7");
     identity.accept(state, &answer(ca, &web, 60), at(60)).map(|()| identity)
@@ -69,11 +69,11 @@ fn rename(state: &State, ca: &TestCa) -> Result<Identity, AcceptError> {
 
 /// Asserts that everything on disk agrees on one name.
 #[track_caller]
-fn agrees(state: &State, identity: &Identity, name: &str) {
+fn assert_name_on_disk(state: &StateDir, identity: &Identity, name: &str) {
     assert_eq!(identity.hostname().as_str(), name);
     assert_eq!(identity.certificate().unwrap().hostname.as_str(), name);
     assert_eq!(InstalledFacts::read(state).unwrap().unwrap().hostname.as_str(), name);
-    assert_eq!(state.read(StateFile::Csr).unwrap().unwrap(), called(name).csr().into_bytes());
+    assert_eq!(state.read(StateFile::Csr).unwrap().unwrap(), node_named(name).csr().into_bytes());
     assert_eq!(
         state.read(StateFile::Certificate).unwrap().unwrap(),
         identity.certificate().unwrap().pem.clone().into_bytes()
@@ -82,64 +82,64 @@ fn agrees(state: &State, identity: &Identity, name: &str) {
 
 // spec: NN-15
 #[test]
-fn a_crash_between_the_files_of_a_rename_leaves_one_name_whole() {
+fn crash_during_rename_leaves_one_consistent_name() {
     let ca = TestCa::new(at(0));
-    let scratch = installed(&ca);
+    let scratch = installed_node(&ca);
     let plan = record(scratch.root().path());
-    let state = State::hold(&scratch.root(), "test").unwrap();
-    agrees(&state, &rename(&state, &ca).unwrap(), "web");
+    let state = StateDir::lock(&scratch.root(), "test").unwrap();
+    assert_name_on_disk(&state, &rename(&state, &ca).unwrap(), "web");
     let steps = plan.steps();
     drop((plan, state));
     assert!(steps.len() > 10, "{steps:?}");
     let mut ends = [0, 0];
     for (nth, step) in steps.iter().enumerate() {
-        let scratch = installed(&ca);
+        let scratch = installed_node(&ca);
         let plan = crash_at(scratch.root().path(), nth);
-        if let Ok(state) = State::hold(&scratch.root(), "test") {
+        if let Ok(state) = StateDir::lock(&scratch.root(), "test") {
             assert!(rename(&state, &ca).is_err(), "step {nth} {step}");
         }
         drop(plan);
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let identity = open(&state, &ca);
         let name = identity.hostname().as_str().to_owned();
         ends[usize::from(name == "web")] += 1;
-        agrees(&state, &identity, &name);
+        assert_name_on_disk(&state, &identity, &name);
         drop(state);
         // Either way, the next answer results in the new name, as does every later start.
-        let state = State::hold(&scratch.root(), "test").unwrap();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
         if name == "n7" {
             rename(&state, &ca).unwrap();
         }
-        agrees(&state, &open(&state, &ca), "web");
+        assert_name_on_disk(&state, &open(&state, &ca), "web");
     }
     assert!(ends.iter().all(|count| *count > 0), "{ends:?}: both ends were seen");
 }
 
 // spec: NN-14
 #[test]
-fn what_is_asked_for_beside_its_own_name_changes_nothing_until_it_is_kept() {
+fn requested_name_changes_nothing_until_accepted() {
     let ca = TestCa::new(at(0));
-    let scratch = installed(&ca);
-    let state = State::hold(&scratch.root(), "test").unwrap();
+    let scratch = installed_node(&ca);
+    let state = StateDir::lock(&scratch.root(), "test").unwrap();
     let mut identity = open(&state, &ca);
-    let (n7, web) = (called("n7"), called("web"));
-    identity.ask_as(&web.hostname, &web.key).unwrap();
+    let (n7, web) = (node_named("n7"), node_named("web"));
+    identity.set_requested_name(&web.hostname, &web.key).unwrap();
     // Answers for a different name or request.
-    for wrong in [called("mail"), called("n7")] {
+    for wrong in [node_named("mail"), node_named("n7")] {
         assert!(matches!(identity.accept(&state, &answer(&ca, &wrong, 60), at(60)), Err(AcceptError::Refused(_))));
     }
-    agrees(&state, &identity, "n7");
+    assert_name_on_disk(&state, &identity, "n7");
     // Back to the current name, which is renewed as usual.
-    identity.ask_as(&n7.hostname, &n7.key).unwrap();
+    identity.set_requested_name(&n7.hostname, &n7.key).unwrap();
     assert_eq!(identity.csr_pem(), n7.csr());
     identity.accept(&state, &answer(&ca, &n7, 120), at(120)).unwrap();
-    agrees(&state, &identity, "n7");
+    assert_name_on_disk(&state, &identity, "n7");
     // An answer for another installation or another key does not change the name.
     drop(state);
-    let state = State::hold(&scratch.root(), "test").unwrap();
-    let mut other = called("web");
+    let state = StateDir::lock(&scratch.root(), "test").unwrap();
+    let mut other = node_named("web");
     other.task_id = TaskId::from_random([9; 16]);
     let stray = lucia_proto::base::json::to_string(&answer(&ca, &other, 60)).unwrap();
     state.replace(StateFile::Answer, stray.as_bytes()).unwrap();
-    agrees(&state, &open(&state, &ca), "n7");
+    assert_name_on_disk(&state, &open(&state, &ca), "n7");
 }

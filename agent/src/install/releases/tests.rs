@@ -3,26 +3,26 @@ use lucia_durable::crash_point::crash_at;
 use super::*;
 use crate::host::scratch::Scratch;
 
-fn offer(scratch: &Scratch, program: &str, version: &str) -> Result<Adoption, Failed> {
-    let release = Release::of(program.as_bytes(), version).unwrap();
+fn adopt_package(scratch: &Scratch, program: &str, version: &str) -> Result<Adoption, Failed> {
+    let release = Release::from_program(program.as_bytes(), version).unwrap();
     scratch.put("usr/lib/lucia/package/lucia-node-agent", program);
     scratch.put("usr/lib/lucia/package/release.json", &serde_json::to_string(&release).unwrap());
     adopt(&scratch.root(), &scratch.root().join("usr/lib/lucia/package"))
 }
 
-fn behind(scratch: &Scratch, link: &str) -> String {
+fn linked_program(scratch: &Scratch, link: &str) -> String {
     fs::read_to_string(scratch.root().join("usr/lib/lucia").join(link).join(PROGRAM)).unwrap()
 }
 
-fn entries(scratch: &Scratch, dir: &str) -> usize {
+fn count_entries(scratch: &Scratch, dir: &str) -> usize {
     fs::read_dir(scratch.root().join(dir)).unwrap().count()
 }
 
 // spec: PK-601
 #[test]
-fn the_number_decides_and_two_releases_are_kept() {
+fn highest_number_wins_and_two_releases_remain() {
     let scratch = Scratch::new();
-    offer(&scratch, "a", "0.9.0").unwrap();
+    adopt_package(&scratch, "a", "0.9.0").unwrap();
     for (program, version, current, former) in [
         ("b", "0.10.0", "b", "a"),
         ("b", "0.10.0", "b", "a"),
@@ -30,26 +30,26 @@ fn the_number_decides_and_two_releases_are_kept() {
         ("rebuilt", "0.10.0+b1", "rebuilt", "b"),
         ("c", "1.0.0", "c", "rebuilt"),
     ] {
-        let adoption = offer(&scratch, program, version).unwrap();
+        let adoption = adopt_package(&scratch, program, version).unwrap();
         assert_eq!(matches!(adoption, Adoption::Current(_)), program == current);
-        assert_eq!([behind(&scratch, CURRENT), behind(&scratch, FORMER)], [current, former]);
-        assert_eq!(entries(&scratch, "usr/lib/lucia/releases"), 2);
+        assert_eq!([linked_program(&scratch, CURRENT), linked_program(&scratch, FORMER)], [current, former]);
+        assert_eq!(count_entries(&scratch, "usr/lib/lucia/releases"), 2);
     }
     fs::remove_file(scratch.root().agent_binary()).unwrap();
-    offer(&scratch, "older", "0.1.0").unwrap();
-    assert_eq!(behind(&scratch, CURRENT), "older");
+    adopt_package(&scratch, "older", "0.1.0").unwrap();
+    assert_eq!(linked_program(&scratch, CURRENT), "older");
 }
 
 // spec: PK-601
 #[test]
 fn a_damaged_package_changes_nothing() {
     let scratch = Scratch::new();
-    offer(&scratch, "a", "0.2.0").unwrap();
+    adopt_package(&scratch, "a", "0.2.0").unwrap();
     scratch.put("usr/lib/lucia/package/lucia-node-agent", "torn");
     assert!(adopt(&scratch.root(), &scratch.root().join("usr/lib/lucia/package")).is_err());
-    assert_eq!(behind(&scratch, CURRENT), "a");
+    assert_eq!(linked_program(&scratch, CURRENT), "a");
     for version in ["", "1.2", "1.1000.0", "1:2.3.4"] {
-        assert!(Release::of(b"a", version).is_err(), "{version}");
+        assert!(Release::from_program(b"a", version).is_err(), "{version}");
     }
 }
 
@@ -58,28 +58,32 @@ fn a_damaged_package_changes_nothing() {
 fn a_newer_staged_agent_becomes_a_release_and_stays() {
     let scratch = Scratch::new();
     let target = InstallTarget::open(scratch.root().path()).unwrap();
-    Release::of(b"staged", "0.3.0").unwrap().write(&target, "usr/lib/lucia/agent", b"staged").unwrap();
+    Release::from_program(b"staged", "0.3.0").unwrap().write(&target, "usr/lib/lucia/agent", b"staged").unwrap();
     assert!(!is_packaged(&target).unwrap());
-    assert!(matches!(offer(&scratch, "a", "0.2.0").unwrap(), Adoption::Superseded { .. }));
+    assert!(matches!(adopt_package(&scratch, "a", "0.2.0").unwrap(), Adoption::Superseded { .. }));
     assert!(is_packaged(&target).unwrap());
-    assert_eq!(behind(&scratch, CURRENT), "staged");
+    assert_eq!(linked_program(&scratch, CURRENT), "staged");
 }
 
 // spec: PK-602
 #[test]
-fn a_crash_at_any_step_leaves_a_whole_agent() {
+fn crash_at_any_step_leaves_a_complete_agent() {
     // From a plain directory, so that the walk passes through the exchange and then the ordinary switch.
     for step in 0.. {
         let scratch = Scratch::new();
         scratch.put("usr/lib/lucia/agent/lucia-node-agent", "old");
         let armed = crash_at(scratch.root().path(), step);
-        let adopted = offer(&scratch, "new", "0.3.0");
+        let adopted = adopt_package(&scratch, "new", "0.3.0");
         assert_eq!(adopted.is_err(), armed.crashed().is_some());
         drop(armed);
-        assert!(["old", "new"].contains(&behind(&scratch, CURRENT).as_str()), "step {step}");
-        offer(&scratch, "new", "0.3.0").unwrap();
-        assert_eq!([behind(&scratch, CURRENT), behind(&scratch, FORMER)], ["new", "old"], "step {step}");
-        assert_eq!(entries(&scratch, "usr/lib/lucia"), 5, "step {step} left something behind");
+        assert!(["old", "new"].contains(&linked_program(&scratch, CURRENT).as_str()), "step {step}");
+        adopt_package(&scratch, "new", "0.3.0").unwrap();
+        assert_eq!(
+            [linked_program(&scratch, CURRENT), linked_program(&scratch, FORMER)],
+            ["new", "old"],
+            "step {step}"
+        );
+        assert_eq!(count_entries(&scratch, "usr/lib/lucia"), 5, "step {step} left something behind");
         if adopted.is_ok() {
             assert!(step > 30);
             break;

@@ -4,14 +4,14 @@ use super::*;
 use crate::host::scratch::Scratch;
 
 /// A machine that has only disks.
-struct Machine(Scratch);
+struct DiskFixture(Scratch);
 
-impl Machine {
+impl DiskFixture {
     fn new() -> Self {
         Self(Scratch::new())
     }
 
-    fn disk(&self, way: &str, name: &str, attributes: &[(&str, &str)]) {
+    fn add_disk(&self, way: &str, name: &str, attributes: &[(&str, &str)]) {
         let dir = format!("sys/devices/{way}/{name}");
         self.0.put(&format!("{dir}/size"), "2048\n");
         for (attribute, text) in attributes {
@@ -22,18 +22,18 @@ impl Machine {
         symlink(format!("../devices/{way}/{name}"), blocks.join(name)).unwrap();
     }
 
-    fn link(&self, name: &str, target: &str) {
+    fn add_link(&self, name: &str, target: &str) {
         let dir = self.0.root().join("dev/disk/by-id");
         std::fs::create_dir_all(&dir).unwrap();
         symlink(target, dir.join(name)).unwrap();
     }
 
-    fn found(&self) -> Vec<Disk> {
+    fn disks(&self) -> Vec<Disk> {
         gather(&self.0.root())
     }
 
     fn ids(&self) -> Vec<String> {
-        self.found().iter().map(|disk| disk.id.to_string()).collect()
+        self.disks().iter().map(|disk| disk.id.to_string()).collect()
     }
 }
 
@@ -41,9 +41,9 @@ const SATA: &str = "pci0000:00/0000:00:1f.2/ata2/host1/target1:0:0/1:0:0:0/block
 
 // spec: AG-64
 #[test]
-fn the_best_name_that_is_there_is_the_id() {
-    let machine = Machine::new();
-    machine.disk(SATA, "sda", &[]);
+fn best_available_name_becomes_the_id() {
+    let machine = DiskFixture::new();
+    machine.add_disk(SATA, "sda", &[]);
     assert_eq!(machine.ids(), ["path-pci-0000:00:1f.2-scsi-0:0:0"]);
     machine.0.put("sys/class/ata_port/ata2/port_no", "2\n");
     assert_eq!(machine.ids(), ["path-pci-0000:00:1f.2-ata-2-scsi-0:0:0"]);
@@ -51,16 +51,16 @@ fn the_best_name_that_is_there_is_the_id() {
     assert_eq!(machine.ids(), ["serial-disk_AB_12"]);
     machine.0.put(&format!("sys/devices/{SATA}/sda/device/model"), "Disk X\n");
     assert_eq!(machine.ids(), ["serial-Disk_X_AB_12"]);
-    machine.link("scsi-SATA_Disk", "../../sda");
-    machine.link("ata-Disk_X_AB_12", "../../sda");
-    machine.link("ata-Disk_X_AB_12-part1", "../../sda1");
-    machine.link("lvm-pv-uuid-aaa", "../../sda");
-    machine.link("ata-\u{1b}[31m", "../../sda");
-    machine.link("ata-A", "../../../sda");
+    machine.add_link("scsi-SATA_Disk", "../../sda");
+    machine.add_link("ata-Disk_X_AB_12", "../../sda");
+    machine.add_link("ata-Disk_X_AB_12-part1", "../../sda1");
+    machine.add_link("lvm-pv-uuid-aaa", "../../sda");
+    machine.add_link("ata-\u{1b}[31m", "../../sda");
+    machine.add_link("ata-A", "../../../sda");
     assert_eq!(machine.ids(), ["ata-Disk_X_AB_12"]);
     machine.0.put(&format!("sys/devices/{SATA}/sda/device/wwid"), "naa.5000c500a1b2c3d4\n");
     assert_eq!(machine.ids(), ["wwn-0x5000c500a1b2c3d4"]);
-    machine.link("wwn-0x5000c500a1b2c3d4", "../../sda");
+    machine.add_link("wwn-0x5000c500a1b2c3d4", "../../sda");
     assert_eq!(machine.ids(), ["wwn-0x5000c500a1b2c3d4"]);
 }
 
@@ -94,27 +94,27 @@ fn ids_of_other_buses() {
         ("platform/x", "sda", &[("serial", "00000000")], "name-sda"),
         (SATA, "sda", &[("device/wwid", "t10.ATA     QEMU"), ("serial", "..")], "path-pci-0000:00:1f.2-scsi-0:0:0"),
     ] {
-        let machine = Machine::new();
-        machine.disk(way, name, attributes);
+        let machine = DiskFixture::new();
+        machine.add_disk(way, name, attributes);
         assert_eq!(machine.ids(), [id], "{name} {attributes:?}");
     }
     // The longest id that the kernel generates for NVMe: vendor, serial and model in hex, namespace.
     let wwid = format!("nvme.144d-{}-{}-00000001", "a1".repeat(20), "b2".repeat(40));
-    let machine = Machine::new();
-    machine.disk("pci0000:00/0000:01:00.0/nvme/nvme3", "nvme3n1", &[("wwid", &wwid)]);
+    let machine = DiskFixture::new();
+    machine.add_disk("pci0000:00/0000:01:00.0/nvme/nvme3", "nvme3n1", &[("wwid", &wwid)]);
     assert_eq!(machine.ids(), [format!("nvme-{wwid}")]);
-    let machine = Machine::new();
-    machine.disk("platform/x", "cciss!c0d0", &[]);
-    assert_eq!(machine.found()[0].path.as_str(), "/dev/cciss/c0d0");
+    let machine = DiskFixture::new();
+    machine.add_disk("platform/x", "cciss!c0d0", &[]);
+    assert_eq!(machine.disks()[0].path.as_str(), "/dev/cciss/c0d0");
 }
 
 // spec: AG-64
 #[test]
-fn an_id_is_the_same_when_the_kernel_counts_otherwise() {
+fn id_is_independent_of_kernel_numbering() {
     let ids = [("sda", 1, 2), ("sdb", 7, 9)].map(|(name, host, ata)| {
-        let machine = Machine::new();
+        let machine = DiskFixture::new();
         let way = format!("pci0000:00/0000:00:1f.2/ata{ata}/host{host}/target{host}:0:0/{host}:0:0:0/block");
-        machine.disk(&way, name, &[]);
+        machine.add_disk(&way, name, &[]);
         machine.0.put(&format!("sys/class/ata_port/ata{ata}/port_no"), "2\n");
         machine.ids()
     });
@@ -123,33 +123,33 @@ fn an_id_is_the_same_when_the_kernel_counts_otherwise() {
 
 // spec: AG-67
 #[test]
-fn a_name_that_two_disks_claim_is_used_by_neither() {
-    let machine = Machine::new();
+fn name_claimed_by_two_disks_is_used_by_neither() {
+    let machine = DiskFixture::new();
     let twin = [("device/wwid", "naa.5000c500a1b2c3d4"), ("device/model", "M"), ("serial", "S")];
     let other = "pci0000:00/0000:00:14.0/usb1/1-2/1-2:1.0/host3/target3:0:0/3:0:0:0/block";
-    machine.disk(SATA, "sda", &twin);
+    machine.add_disk(SATA, "sda", &twin);
     assert_eq!(machine.ids(), ["wwn-0x5000c500a1b2c3d4"]);
-    machine.disk(other, "sdb", &twin);
-    machine.link("wwn-0x5000c500a1b2c3d4", "../../sdb");
+    machine.add_disk(other, "sdb", &twin);
+    machine.add_link("wwn-0x5000c500a1b2c3d4", "../../sdb");
     assert_eq!(machine.ids(), ["path-pci-0000:00:1f.2-scsi-0:0:0", "path-pci-0000:00:14.0-usb-2-scsi-0:0:0"]);
     // Two disks at the same location leave only the kernel's names.
-    machine.disk(SATA, "sdc", &twin);
+    machine.add_disk(SATA, "sdc", &twin);
     assert_eq!(machine.ids(), ["name-sda", "name-sdc", "path-pci-0000:00:14.0-usb-2-scsi-0:0:0"]);
 }
 
 // spec: AG-67
 #[test]
-fn what_can_be_taken_out_says_so_and_comes_last() {
-    let machine = Machine::new();
-    machine.disk(
+fn removable_disks_are_flagged_and_listed_last() {
+    let machine = DiskFixture::new();
+    machine.add_disk(
         "pci0000:00/0000:00:14.0/usb1/1-2/1-2:1.0/host3/target3:0:0/3:0:0:0/block",
         "sda",
         &[("removable", "0\n")],
     );
-    machine.disk("platform/x/mmc_host/mmc0/mmc0:0001/block", "mmcblk0", &[("device/type", "SD\n")]);
-    machine.disk("platform/x/mmc_host/mmc1/mmc1:0001/block", "mmcblk1", &[("device/type", "MMC\n")]);
-    machine.disk(SATA, "sdb", &[("ro", "1\n")]);
-    let found = machine.found();
+    machine.add_disk("platform/x/mmc_host/mmc0/mmc0:0001/block", "mmcblk0", &[("device/type", "SD\n")]);
+    machine.add_disk("platform/x/mmc_host/mmc1/mmc1:0001/block", "mmcblk1", &[("device/type", "MMC\n")]);
+    machine.add_disk(SATA, "sdb", &[("ro", "1\n")]);
+    let found = machine.disks();
     let seen = found.iter().map(|disk| (disk.path.as_str(), disk.is_removable, disk.is_read_only));
     assert_eq!(
         seen.collect::<Vec<_>>(),
@@ -163,21 +163,21 @@ fn what_can_be_taken_out_says_so_and_comes_last() {
 }
 
 #[test]
-fn what_is_no_disk_is_left_out() {
-    let machine = Machine::new();
+fn non_disks_are_omitted() {
+    let machine = DiskFixture::new();
     for name in ["loop0", "ram1", "zram0", "dm-0", "md127", "md_root", "nbd0", "zd16", "bcache0"] {
-        machine.disk("virtual/block", name, &[]);
+        machine.add_disk("virtual/block", name, &[]);
     }
-    machine.disk(SATA, "sr0", &[]);
-    machine.disk("platform/floppy.0/block", "fd0", &[]);
-    machine.disk("virtual/block", "unheard-of", &[]);
-    machine.disk("platform/x/mmc_host/mmc0/mmc0:0001/block", "mmcblk0boot0", &[]);
-    machine.disk("pci0000:00/0000:01:00.0/nvme/nvme0", "nvme0c0n1", &[("hidden", "1\n")]);
+    machine.add_disk(SATA, "sr0", &[]);
+    machine.add_disk("platform/floppy.0/block", "fd0", &[]);
+    machine.add_disk("virtual/block", "unheard-of", &[]);
+    machine.add_disk("platform/x/mmc_host/mmc0/mmc0:0001/block", "mmcblk0boot0", &[]);
+    machine.add_disk("pci0000:00/0000:01:00.0/nvme/nvme0", "nvme0c0n1", &[("hidden", "1\n")]);
     assert_eq!(machine.ids(), [""; 0]);
 }
 
 #[test]
-fn the_way_is_distinguished_from_what_looks_like_it() {
+fn bus_addresses_are_distinguished_from_lookalikes() {
     assert!(
         is_pci("0000:3b:00.0") && !is_pci("0000:3b:00") && !is_pci("3b:00.0") && !is_pci("") && !is_pci("zzzz:00:00.0")
     );

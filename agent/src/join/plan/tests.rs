@@ -18,7 +18,7 @@ fn machine(hostname: &str) -> Scratch {
 
 // spec: JN-602
 #[test]
-fn the_name_is_the_first_label_in_lower_case_or_the_one_given() {
+fn name_defaults_to_the_lowercase_first_label() {
     for (hostname, given, want) in [
         ("web-1", None, Some("web-1")),
         ("DB1.Example.org", None, Some("db1")),
@@ -43,20 +43,20 @@ fn only_a_persons_local_account_can_be_allowed() {
         let choices = JoinChoices { ssh_account: vec![account.parse().unwrap()], ..JoinChoices::default() };
         assert_eq!(JoinPlan::new(&scratch.root(), &choices, None).is_ok(), account == "admin", "{account}");
     }
-    assert!(passwd::local(&scratch.root(), &BTreeSet::new()).unwrap().refuses("admin"));
+    assert!(passwd::read_local_accounts(&scratch.root(), &BTreeSet::new()).unwrap().denies_keys("admin"));
 }
 
 // spec: JN-606
 #[test]
-fn accounts_and_rules_are_edited_side_by_side_and_a_bad_list_allows_nothing() {
+fn accounts_and_rules_coexist_and_bad_lists_allow_nothing() {
     use lucia_proto::orders::{OrderKind, Rule};
     let (scratch, file) = (machine("web-1"), "etc/lucia/agent-policy.toml");
     scratch.put(file, "# mine\n");
-    let (root, kind) = (scratch.root(), OrderKind::of_word("ssh-key").unwrap());
+    let (root, kind) = (scratch.root(), OrderKind::from_name("ssh-key").unwrap());
     for account in ["admin", "deploy", "admin"] {
-        policy::edit::accounts(&root, |listed| listed.extend(account.parse::<AccountName>())).unwrap();
+        policy::edit::update_accounts(&root, |listed| listed.extend(account.parse::<AccountName>())).unwrap();
     }
-    policy::edit::set(&root, kind, Rule::TwoOwners).unwrap();
+    policy::edit::set_rule(&root, kind, Rule::TwoOwners).unwrap();
     let read = policy::read(&root);
     assert_eq!((read.local_accounts.len(), read.rules.rule(kind)), (2, Rule::TwoOwners));
     for bad in ["local-accounts = [\"admin\", \"root\"]", "local-accounts = \"admin\"", "accounts = [\"admin\"]"] {
@@ -68,8 +68,8 @@ fn accounts_and_rules_are_edited_side_by_side_and_a_bad_list_allows_nothing() {
 
 // spec: JN-605
 #[test]
-fn the_directory_is_used_only_when_asked_for_and_sssd_is_free() {
-    for (asked, files, want) in [
+fn directory_needs_the_flag_and_an_unconfigured_sssd() {
+    for (requested, files, want) in [
         (false, &["usr/sbin/sssd", "etc/sssd/README"][..], Some(false)),
         (true, &["usr/sbin/sssd", "etc/sssd/README"], Some(true)),
         (true, &["usr/sbin/sssd", "etc/sssd/sssd.conf"], Some(false)),
@@ -80,22 +80,23 @@ fn the_directory_is_used_only_when_asked_for_and_sssd_is_free() {
         for file in files {
             scratch.put(file, "[sssd]\n");
         }
-        let plan = JoinPlan::new(&scratch.root(), &JoinChoices { directory: asked, ..JoinChoices::default() }, None);
+        let plan =
+            JoinPlan::new(&scratch.root(), &JoinChoices { directory: requested, ..JoinChoices::default() }, None);
         assert_eq!(plan.ok().map(|plan| plan.joined.directory), want, "{files:?}");
     }
 }
 
 // spec: JN-611
 #[test]
-fn only_our_part_is_taken_out_of_an_edited_file() {
-    assert_eq!(sshd::without_ours(sshd::DROP_IN), None);
-    assert_eq!(sshd::without_ours(&format!("{}MaxAuthTries 2\n", sshd::DROP_IN)).unwrap(), "MaxAuthTries 2\n");
+fn only_managed_lines_are_removed_from_edited_files() {
+    assert_eq!(sshd::strip_managed_lines(sshd::DROP_IN), None);
+    assert_eq!(sshd::strip_managed_lines(&format!("{}MaxAuthTries 2\n", sshd::DROP_IN)).unwrap(), "MaxAuthTries 2\n");
     let theirs = "[sssd]\ndomains = corp\n[domain/corp]\nid_provider = ad\n";
     for (text, want) in [
         ("[sssd]\ndomains = lucia\n[domain/lucia]\nsecret = x\n", None),
         ("[sssd]\ndomains = lucia,corp\n[domain/lucia]\nsecret = x\n[domain/corp]\nid_provider = ad\n", Some(theirs)),
         (theirs, Some(theirs)),
     ] {
-        assert_eq!(sssd::without_ours(text).as_deref(), want);
+        assert_eq!(sssd::strip_managed_domain(text).as_deref(), want);
     }
 }

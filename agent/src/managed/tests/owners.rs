@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 
-use lucia_durable::crash_point::{Fate, ask_at, crash_at};
+use lucia_durable::crash_point::{StepFate, crash_at, decide_with};
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::json;
 use lucia_proto::node::agent;
@@ -19,11 +19,11 @@ use lucia_proto::orders::{
 use lucia_proto::test_support::OrderWorld;
 use serde_json::Value;
 
-use super::directory::{PASSWORD, beats, well};
+use super::directory::{PASSWORD, sent_heartbeats, succeed};
 use super::*;
 use crate::host::etc::EtcDir;
 use crate::host::state::StateFile;
-use crate::keys::tests::line;
+use crate::keys::tests::key_line;
 
 mod clones;
 
@@ -32,7 +32,7 @@ const HOUR: u64 = 3600;
 pub(super) const ALICE: &str = "alice";
 
 /// The owners of the node's fleet, and the controller's behavior toward them.
-pub(super) struct Fleet {
+pub(super) struct FakeFleet {
     owners: OrderWorld,
     /// Whether the roster is passed on.
     roster: bool,
@@ -44,39 +44,39 @@ pub(super) struct Fleet {
     unsigned: Option<Value>,
     frozen: bool,
     /// Every report from the node.
-    said: Vec<OrdersReport>,
+    reports: Vec<OrdersReport>,
 }
 
-pub(super) type OneFleet = Rc<RefCell<Fleet>>;
+pub(super) type SharedFleet = Rc<RefCell<FakeFleet>>;
 
-impl Fleet {
+impl FakeFleet {
     pub(super) fn new() -> Self {
         let owners = OrderWorld::new(start_time().minus(Duration::from_secs(30 * DAY)));
         let orders = Vec::new();
-        Self { owners, roster: true, answers: true, orders, unsigned: None, frozen: false, said: Vec::new() }
+        Self { owners, roster: true, answers: true, orders, unsigned: None, frozen: false, reports: Vec::new() }
     }
 
-    pub(super) fn shared(self) -> OneFleet {
+    pub(super) fn shared(self) -> SharedFleet {
         Rc::new(RefCell::new(self))
     }
 
     /// Issues the next order: exactly these keys for this account.
-    pub(super) fn give(&mut self, account: &str, revision: u64, keys: &[u8]) {
+    pub(super) fn order_keys(&mut self, account: &str, revision: u64, keys: &[u8]) {
         let owners = &self.owners;
-        let mut intent = owners.intent(OrderKind::SshKey);
-        intent.terms = Terms::State { subject: account.parse().unwrap(), revision };
+        let mut head = owners.head(OrderKind::SshKey);
+        head.terms = Terms::State { subject: account.parse().unwrap(), revision };
         let key = |byte: &u8| LabelledKey {
             label: format!("key{byte}").parse().unwrap(),
-            key: line(*byte).try_into().unwrap(),
+            key: key_line(*byte).try_into().unwrap(),
         };
         let body = SshKeys { account: account.parse().unwrap(), keys: keys.iter().map(key).collect() };
-        let draft = Draft::new(intent, &Body::SshKey(body)).unwrap();
+        let draft = Draft::new(head, &Body::SshKey(body)).unwrap();
         let order = owners.signed(&draft, vec![owners.alice.sign(&draft)]);
         self.orders.push(order);
     }
 
     /// Returns the worker time, by the worker's clock rather than the controller's.
-    fn answer(&self, nonce: Nonce, now: UnixTime) -> SignedFreshness {
+    fn worker_time(&self, nonce: Nonce, now: UnixTime) -> SignedFreshness {
         let passed = now.since(start_time());
         let answer = FreshnessAnswer {
             fleet: self.owners.fleet,
@@ -89,23 +89,23 @@ impl Fleet {
         SignedFreshness::sign(&answer, &self.owners.ca.worker_key).unwrap()
     }
 
-    pub(super) fn reply(&mut self, seen: &SeenCall) -> Reply {
+    pub(super) fn reply(&mut self, seen: &SeenCall) -> FakeReply {
         let beat: Value = serde_json::from_str(&seen.report).unwrap();
-        let said: OrdersReport = serde_json::from_value(beat["orders"].clone()).expect("orders are spoken of");
-        for outcome in &said.outcomes {
+        let report: OrdersReport = serde_json::from_value(beat["orders"].clone()).expect("orders are spoken of");
+        for outcome in &report.outcomes {
             let ends = outcome.refused.is_none_or(|code| {
                 !matches!(code, OrderCode::NoFreshness | OrderCode::RosterBehind | OrderCode::BundleBehind)
             });
-            self.orders.retain(|order| !ends || order.id() != outcome.intent);
+            self.orders.retain(|order| !ends || order.id() != outcome.order_id);
         }
-        let roster = self.roster && said.roster_version < self.owners.roster.version();
+        let roster = self.roster && report.roster_version < self.owners.roster.version();
         let orders = OrdersReply {
             bundle: None,
             roster: roster.then(|| self.owners.roster.signed().clone()),
-            freshness: said.freshness.clone().filter(|_| self.answers).map(|nonce| self.answer(nonce, seen.now)),
-            intent: self.orders.first().cloned().map(Box::new),
+            freshness: report.freshness.clone().filter(|_| self.answers).map(|nonce| self.worker_time(nonce, seen.now)),
+            order: self.orders.first().cloned().map(Box::new),
         };
-        self.said.push(said);
+        self.reports.push(report);
         let reply = HeartbeatReply {
             accepted: true,
             chain: None,
@@ -118,26 +118,26 @@ impl Fleet {
         if let Some(unsigned) = &self.unsigned {
             reply["sshKeys"] = unsigned.clone();
         }
-        Reply::Ok(json::to_string(&reply).unwrap())
+        FakeReply::Ok(json::to_string(&reply).unwrap())
     }
 }
 
-impl World {
+impl DaemonFixture {
     /// Copies the node to a disk of its own.
-    fn copied(&self) -> Self {
+    fn clone_disk(&self) -> Self {
         let (ca, node) = (Rc::clone(&self.ca), Rc::clone(&self.node));
         let copied =
-            Self { scratch: Scratch::new(), ca, node, wall: self.wall, runner: FakeRunner::new(well), down: 0..0 };
-        copy(self.root().path(), copied.root().path());
+            Self { scratch: Scratch::new(), ca, node, wall: self.wall, runner: FakeRunner::new(succeed), down: 0..0 };
+        copy_tree(self.root().path(), copied.root().path());
         copied
     }
 
     /// Runs the daemon of a node with a directory in this fleet.
-    pub(super) async fn owned(&self, fleet: &OneFleet, seconds: u64) -> Ran {
-        let Reply::Ok(answer) = self.answer_with(PASSWORD, &self.node) else { unreachable!() };
+    pub(super) async fn run_in_fleet(&self, fleet: &SharedFleet, seconds: u64) -> RunResult {
+        let FakeReply::Ok(answer) = self.answer_with(PASSWORD, &self.node) else { unreachable!() };
         let fleet = Rc::clone(fleet);
         let decide = with_challenges(move |seen: &SeenCall| match seen.call {
-            Endpoint::Enroll => Reply::Ok(answer.clone()),
+            Endpoint::Enroll => FakeReply::Ok(answer.clone()),
             Endpoint::Heartbeat => fleet.borrow_mut().reply(seen),
             call => panic!("{call:?} was not scripted"),
         });
@@ -145,12 +145,12 @@ impl World {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_tree(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let (path, to) = (entry.path(), to.join(entry.file_name()));
         if path.is_dir() {
             fs::create_dir(&to).unwrap();
-            copy(&path, &to);
+            copy_tree(&path, &to);
             fs::set_permissions(&to, fs::metadata(&path).unwrap().permissions()).unwrap();
         } else {
             fs::copy(&path, &to).unwrap();
@@ -158,43 +158,43 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-pub(super) fn accounts(world: &World) -> Vec<String> {
-    world.keys().into_keys().collect()
+pub(super) fn accounts_with_keys(world: &DaemonFixture) -> Vec<String> {
+    world.key_files().into_keys().collect()
 }
 
 /// Whatever an older or compromised controller sends alongside the orders.
 // spec: AO-400
 #[tokio::test(start_paused = true)]
-async fn keys_in_a_reply_that_no_owner_signed_are_passed_over() {
-    let good = line(77);
+async fn unsigned_keys_in_a_reply_are_ignored() {
+    let good = key_line(77);
     let unsigned = serde_json::json!({"bob": [good], "alice": [good], "mallory": []});
     for roster in [false, true] {
         for unsigned in [unsigned.clone(), serde_json::json!({}), Value::Null, "root".into(), serde_json::json!([1])] {
-            let world = World::with_directory(FakeRunner::new(well));
-            let mut fleet = Fleet::new();
+            let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+            let mut fleet = FakeFleet::new();
             (fleet.roster, fleet.answers, fleet.unsigned) = (roster, roster, Some(unsigned.clone()));
             if roster {
-                fleet.give(ALICE, 1, &[1]);
+                fleet.order_keys(ALICE, 1, &[1]);
             }
-            let ran = world.owned(&fleet.shared(), 100).await;
+            let ran = world.run_in_fleet(&fleet.shared(), 100).await;
             assert!(ran.status.heartbeats >= 3, "{unsigned}: heartbeats go on");
             assert!(ran.status.refusals.is_empty(), "{unsigned}: {:?}", ran.status.refusals);
-            let held: Vec<_> = world.keys().into_iter().collect();
-            let signed = [(ALICE.to_owned(), format!("{}\n", line(1)))];
-            assert_eq!(held, if roster { &signed[..] } else { &[] }, "{unsigned} {roster}");
+            let installed: Vec<_> = world.key_files().into_iter().collect();
+            let signed = [(ALICE.to_owned(), format!("{}\n", key_line(1)))];
+            assert_eq!(installed, if roster { &signed[..] } else { &[] }, "{unsigned} {roster}");
         }
     }
 }
 
 // spec: VE-401
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_tells_version_features_and_the_rules_of_the_file_as_it_is_then() {
-    let world = World::with_directory(FakeRunner::new(well));
-    let told = Rc::new(RefCell::new(Vec::new()));
-    let Reply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
-    let (fleet, heard, scratch) = (Fleet::new().shared(), Rc::clone(&told), world.root());
+async fn heartbeat_reports_version_features_and_current_rules() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let reported = Rc::new(RefCell::new(Vec::new()));
+    let FakeReply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
+    let (fleet, heard, scratch) = (FakeFleet::new().shared(), Rc::clone(&reported), world.root());
     let decide = with_challenges(move |seen: &SeenCall| match seen.call {
-        Endpoint::Enroll => Reply::Ok(answer.clone()),
+        Endpoint::Enroll => FakeReply::Ok(answer.clone()),
         Endpoint::Heartbeat => {
             let beat: Heartbeat = json::from_str(&seen.report, 1 << 15, 8).unwrap();
             heard.borrow_mut().push((beat.features.clone(), beat.extensions.clone()));
@@ -205,11 +205,11 @@ async fn a_heartbeat_tells_version_features_and_the_rules_of_the_file_as_it_is_t
         call => panic!("{call:?} was not scripted"),
     });
     world.run(100, decide).await;
-    let told = told.borrow();
-    let [(features, first), .., (_, last)] = &told[..] else { panic!("{}", told.len()) };
+    let reported = reported.borrow();
+    let [(features, first), .., (_, last)] = &reported[..] else { panic!("{}", reported.len()) };
     assert_eq!(*features, agent::features());
     assert_eq!(agent::version(first).unwrap().as_str(), env!("CARGO_PKG_VERSION"));
-    let rule = |told, kind| agent::rules(told).unwrap().rule(kind);
+    let rule = |reported, kind| agent::rules(reported).unwrap().rule(kind);
     assert_eq!(rule(first, OrderKind::SshKey), Rule::Allow);
     assert_eq!((rule(last, OrderKind::SshKey), rule(last, OrderKind::RemoveIdentity)), (Rule::TwoOwners, Rule::Forbid));
 }
@@ -217,19 +217,23 @@ async fn a_heartbeat_tells_version_features_and_the_rules_of_the_file_as_it_is_t
 /// Files that an older agent wrote, on a node that is upgraded.
 // spec: AO-401
 #[tokio::test(start_paused = true)]
-async fn files_that_no_order_gave_are_gone_after_the_first_start_and_named() {
-    let lay = |world: &World| {
+async fn unordered_key_files_are_removed_and_reported() {
+    let lay = |world: &DaemonFixture| {
         for name in ["bob", "carol"] {
-            world.scratch.put(&format!("etc/ssh/lucia-authorized-keys/{name}"), &format!("{}\n", line(77)));
+            world.scratch.put(&format!("etc/ssh/lucia-authorized-keys/{name}"), &format!("{}\n", key_line(77)));
         }
     };
     for heard in [false, true] {
-        let world = World::with_directory(FakeRunner::new(well));
+        let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
         lay(&world);
-        let fleet = Fleet::new().shared();
+        let fleet = FakeFleet::new().shared();
         (fleet.borrow_mut().roster, fleet.borrow_mut().answers) = (false, false);
-        let ran = if heard { world.owned(&fleet, 100).await } else { world.run(100, |_: &SeenCall| Reply::Down).await };
-        assert!(accounts(&world).is_empty(), "{heard}");
+        let ran = if heard {
+            world.run_in_fleet(&fleet, 100).await
+        } else {
+            world.run(100, |_: &SeenCall| FakeReply::Down).await
+        };
+        assert!(accounts_with_keys(&world).is_empty(), "{heard}");
         let removed: Vec<_> = ran.status.ssh_removed.iter().map(String::as_str).collect();
         assert_eq!(removed, ["bob", "carol"], "{heard}: also after many turns");
         assert_eq!((ran.status.ssh_unsigned, ran.status.refusals.iter().any(|last| last.call == "keys")), (0, false));
@@ -239,22 +243,25 @@ async fn files_that_no_order_gave_are_gone_after_the_first_start_and_named() {
         // An order for the account clears it.
         lay(&world);
         (fleet.borrow_mut().roster, fleet.borrow_mut().answers) = (true, true);
-        fleet.borrow_mut().give("bob", 1, &[2]);
-        let ran = world.owned(&fleet, 100).await;
-        assert_eq!((accounts(&world), ran.status.ssh_removed), (vec!["bob".to_owned()], ["carol".to_owned()].into()));
+        fleet.borrow_mut().order_keys("bob", 1, &[2]);
+        let ran = world.run_in_fleet(&fleet, 100).await;
+        assert_eq!(
+            (accounts_with_keys(&world), ran.status.ssh_removed),
+            (vec!["bob".to_owned()], ["carol".to_owned()].into())
+        );
     }
 }
 
 // spec: AO-13
 #[tokio::test(start_paused = true)]
-async fn signed_keys_are_on_the_disk_whether_or_not_a_controller_answers() {
-    let world = World::with_directory(FakeRunner::new(well));
-    let fleet = Fleet::new().shared();
+async fn signed_keys_are_installed_even_without_a_controller() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let fleet = FakeFleet::new().shared();
     let order = fleet.borrow().owners.order(OrderKind::SshKey);
     fleet.borrow_mut().orders.push(order.clone());
-    let ran = world.owned(&fleet, 150).await;
-    assert_eq!(accounts(&world), [ALICE]);
-    let signed = world.keys()[ALICE].clone();
+    let ran = world.run_in_fleet(&fleet, 150).await;
+    assert_eq!(accounts_with_keys(&world), [ALICE]);
+    let signed = world.key_files()[ALICE].clone();
     assert!(order.body.contains(signed.trim_end()), "{signed}");
     assert!(fleet.borrow().orders.is_empty(), "it was told that it is done");
     let owners = ran.status.owners.unwrap();
@@ -265,29 +272,29 @@ async fn signed_keys_are_on_the_disk_whether_or_not_a_controller_answers() {
     let dir = world.root().join("etc/ssh/lucia-authorized-keys");
     fs::remove_file(dir.join(ALICE)).unwrap();
     (fleet.borrow_mut().roster, fleet.borrow_mut().answers) = (false, false);
-    world.owned(&fleet, 100).await;
-    assert_eq!(world.keys()[ALICE], signed);
+    world.run_in_fleet(&fleet, 100).await;
+    assert_eq!(world.key_files()[ALICE], signed);
     fs::remove_file(dir.join(ALICE)).unwrap();
-    fs::write(dir.join("mallory"), line(66)).unwrap();
-    world.run(100, |_: &SeenCall| Reply::Down).await;
-    assert_eq!((accounts(&world), &world.keys()[ALICE]), (vec![ALICE.to_owned()], &signed));
+    fs::write(dir.join("mallory"), key_line(66)).unwrap();
+    world.run(100, |_: &SeenCall| FakeReply::Down).await;
+    assert_eq!((accounts_with_keys(&world), &world.key_files()[ALICE]), (vec![ALICE.to_owned()], &signed));
 }
 
 /// Orders are bounded by the worker time, whatever the controller's and the machine's clocks say.
 // spec: AO-8
 #[tokio::test(start_paused = true)]
-async fn without_the_worker_orders_are_refused_after_a_day_and_heartbeats_go_on() {
-    let mut world = World::with_directory(FakeRunner::new(well));
+async fn orders_are_refused_a_day_after_last_worker_time() {
+    let mut world = DaemonFixture::with_directory(FakeRunner::new(succeed));
     world.wall = UnixTime::from_secs(7);
-    let fleet = Fleet::new().shared();
+    let fleet = FakeFleet::new().shared();
     let rest = fleet.borrow().owners.order(OrderKind::SshKey);
-    let Reply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
-    let (inner, renewal) = (Rc::clone(&fleet), world.answer_at());
+    let FakeReply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
+    let (inner, renewal) = (Rc::clone(&fleet), world.answer_factory());
     let ran = world
         .run(
             26 * HOUR,
             with_challenges(move |seen: &SeenCall| match seen.call {
-                Endpoint::Enroll => Reply::Ok(answer.clone()),
+                Endpoint::Enroll => FakeReply::Ok(answer.clone()),
                 Endpoint::Renew => renewal(seen.now),
                 Endpoint::Heartbeat => {
                     let passed = seen.now.secs() - START;
@@ -303,61 +310,61 @@ async fn without_the_worker_orders_are_refused_after_a_day_and_heartbeats_go_on(
             }),
         )
         .await;
-    assert!(accounts(&world).is_empty());
+    assert!(accounts_with_keys(&world).is_empty());
     let fleet = fleet.borrow();
     let refused: std::collections::BTreeSet<_> =
-        fleet.said.iter().flat_map(|said| &said.outcomes).map(|outcome| outcome.refused).collect();
+        fleet.reports.iter().flat_map(|report| &report.outcomes).map(|outcome| outcome.refused).collect();
     assert_eq!(refused, [Some(OrderCode::NoFreshness)].into());
     assert!(ran.status.heartbeats > 3000, "{}", ran.status.heartbeats);
     // It asked at startup, got an answer, and asks again after six hours.
-    let asked: Vec<_> = fleet.said.iter().map(|said| said.freshness.is_some()).collect();
-    assert!(asked[0] && !asked[1] && asked.iter().take(700).filter(|asked| **asked).count() == 1);
-    assert!(asked.iter().skip(800).all(|asked| *asked));
+    let requested: Vec<_> = fleet.reports.iter().map(|report| report.freshness.is_some()).collect();
+    assert!(requested[0] && !requested[1] && requested.iter().take(700).filter(|requested| **requested).count() == 1);
+    assert!(requested.iter().skip(800).all(|requested| *requested));
     let nonces: std::collections::BTreeSet<_> =
-        fleet.said.iter().filter_map(|said| said.freshness.as_ref()).map(Nonce::as_str).collect();
+        fleet.reports.iter().filter_map(|report| report.freshness.as_ref()).map(Nonce::as_str).collect();
     assert!((110..=130).contains(&nonces.len()), "one question for ten minutes: {}", nonces.len());
 }
 
 /// HB-22, node side: a node's stored state costs nothing while nothing changes.
 // spec: AO-14
 #[tokio::test(start_paused = true)]
-async fn a_steady_heartbeat_writes_nothing_of_owners() {
-    let world = World::with_directory(FakeRunner::new(well));
-    let fleet = Fleet::new().shared();
+async fn steady_heartbeats_write_no_order_state() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let fleet = FakeFleet::new().shared();
     let order = fleet.borrow().owners.order(OrderKind::SshKey);
     fleet.borrow_mut().orders.push(order);
     let steps: Arc<Mutex<usize>> = Arc::default();
     let counted = Arc::clone(&steps);
-    let plan = ask_at(world.root().path(), move |step, _| {
+    let plan = decide_with(world.root().path(), move |step, _| {
         // A named point lies between writes and is not a write itself.
         *counted.lock().unwrap() += usize::from(!step.starts_with("agent/"));
-        Fate::Live
+        StepFate::Live
     });
     let mut seen = Vec::new();
-    let Reply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
-    let told = Rc::new(RefCell::new(Vec::new()));
-    let (inner, noted) = (Rc::clone(&fleet), Rc::clone(&told));
+    let FakeReply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
+    let reported = Rc::new(RefCell::new(Vec::new()));
+    let (inner, noted) = (Rc::clone(&fleet), Rc::clone(&reported));
     world
         .run(
             2 * HOUR,
-            with_challenges(move |asked: &SeenCall| match asked.call {
-                Endpoint::Enroll => Reply::Ok(answer.clone()),
+            with_challenges(move |request: &SeenCall| match request.call {
+                Endpoint::Enroll => FakeReply::Ok(answer.clone()),
                 Endpoint::Heartbeat => {
                     noted.borrow_mut().push(*steps.lock().unwrap());
-                    inner.borrow_mut().reply(asked)
+                    inner.borrow_mut().reply(request)
                 }
                 call => panic!("{call:?} was not scripted"),
             }),
         )
         .await;
     drop(plan);
-    seen.extend(told.borrow().iter().skip(6).copied());
+    seen.extend(reported.borrow().iter().skip(6).copied());
     assert!(seen.len() > 200 && seen.iter().all(|count| *count == seen[0]), "{seen:?}");
-    assert_eq!(accounts(&world), [ALICE]);
+    assert_eq!(accounts_with_keys(&world), [ALICE]);
 }
 
 /// Lists what remains of the fleet's files and of the machine's own.
-fn left(world: &World) -> Vec<String> {
+fn remaining_files(world: &DaemonFixture) -> Vec<String> {
     let mut out = Vec::new();
     let state = fs::read_dir(world.root().state()).unwrap().map(Result::unwrap);
     out.extend(state.map(|entry| entry.file_name().into_string().unwrap()));
@@ -371,21 +378,25 @@ fn left(world: &World) -> Vec<String> {
 
 // spec: AO-15
 #[tokio::test(start_paused = true)]
-async fn a_removed_identity_says_so_once_more_and_is_gone() {
+async fn removed_identity_sends_a_final_report_then_wipes() {
     for hears in [true, false] {
-        let world = World::with_directory(FakeRunner::new(well));
+        let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
         world.scratch.put("etc/ssh/sshd_config.d/50-mine.conf", "Port 22\n");
-        let fleet = Fleet::new().shared();
+        let fleet = FakeFleet::new().shared();
         let (keys, removal) = {
             let owners = &fleet.borrow().owners;
             (owners.order(OrderKind::SshKey), owners.order(OrderKind::RemoveIdentity))
         };
         fleet.borrow_mut().orders.push(keys);
         let passwd = fs::read(world.root().join("etc/passwd")).unwrap();
-        world.owned(&fleet, 150).await;
-        assert!(left(&world).iter().any(|name| name == "/etc/sssd/sssd.conf"), "{:?}", left(&world));
-        assert_eq!(accounts(&world), [ALICE]);
-        world.runner.take();
+        world.run_in_fleet(&fleet, 150).await;
+        assert!(
+            remaining_files(&world).iter().any(|name| name == "/etc/sssd/sssd.conf"),
+            "{:?}",
+            remaining_files(&world)
+        );
+        assert_eq!(accounts_with_keys(&world), [ALICE]);
+        world.runner.take_calls();
 
         fleet.borrow_mut().orders.push(removal.clone());
         let (inner, gone) = (Rc::clone(&fleet), removal.id());
@@ -395,24 +406,32 @@ async fn a_removed_identity_says_so_once_more_and_is_gone() {
                 with_challenges(move |seen: &SeenCall| {
                     let mut fleet = inner.borrow_mut();
                     let is_last = seen.report.contains(&gone.to_string());
-                    if is_last && !hears { Reply::Down } else { fleet.reply(seen) }
+                    if is_last && !hears { FakeReply::Down } else { fleet.reply(seen) }
                 }),
             )
             .await;
-        assert_eq!(ran.ended, Some(Ending::Removed), "{hears}");
-        let last: Vec<_> = beats(&ran).into_iter().filter(|beat| !beat["orders"]["outcomes"].is_null()).collect();
+        assert_eq!(ran.ended, Some(ExitReason::Removed), "{hears}");
+        let last: Vec<_> =
+            sent_heartbeats(&ran).into_iter().filter(|beat| !beat["orders"]["outcomes"].is_null()).collect();
         assert!(if hears { last.len() == 1 } else { (2..=6).contains(&last.len()) }, "{hears}: {}", last.len());
-        assert_eq!(left(&world), ["/etc/ssh/sshd_config.d/50-mine.conf", "status.json", "system.json"], "{hears}");
-        let asked = world.runner.take();
-        assert!(
-            asked.ends_with(&["reload ssh.service", "sssd-clear", "restart sssd.service"].map(str::to_owned)),
-            "{asked:?}"
+        assert_eq!(
+            remaining_files(&world),
+            ["/etc/ssh/sshd_config.d/50-mine.conf", "status.json", "system.json"],
+            "{hears}"
         );
-        assert_eq!((fs::read(world.root().join("etc/passwd")).unwrap(), ran.status.doing), (passwd, Doing::Removed));
-        assert!(ran.status.node_id.is_none() && ran.status.line().contains("join"));
+        let runner_calls = world.runner.take_calls();
+        assert!(
+            runner_calls.ends_with(&["reload ssh.service", "sssd-clear", "restart sssd.service"].map(str::to_owned)),
+            "{runner_calls:?}"
+        );
+        assert_eq!(
+            (fs::read(world.root().join("etc/passwd")).unwrap(), ran.status.doing),
+            (passwd, AgentPhase::Removed)
+        );
+        assert!(ran.status.node_id.is_none() && ran.status.summary().contains("join"));
         // It starts over like any new machine, with a fresh key.
-        let mut state = State::hold(&world.root(), "test").unwrap();
-        let new = crate::identity::key::load_or_make(&mut state).unwrap();
+        let mut state = StateDir::lock(&world.root(), "test").unwrap();
+        let new = crate::identity::key::load_or_generate(&mut state).unwrap();
         assert_ne!(new.public().fingerprint().node_id(), world.node.node_id);
     }
 }
@@ -420,9 +439,9 @@ async fn a_removed_identity_says_so_once_more_and_is_gone() {
 /// The machine crashes at each durable step of the removal, anywhere on its disk.
 // spec: AO-16
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_a_crash_cut_is_ended_by_the_next_start() {
-    let first = World::with_directory(FakeRunner::new(well));
-    let fleet = Fleet::new().shared();
+async fn interrupted_removal_is_finished_by_the_next_start() {
+    let first = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let fleet = FakeFleet::new().shared();
     let (keys, removal) = {
         let owners = &fleet.borrow().owners;
         (owners.order(OrderKind::SshKey), owners.order(OrderKind::RemoveIdentity))
@@ -430,32 +449,32 @@ async fn a_removal_that_a_crash_cut_is_ended_by_the_next_start() {
     fleet.borrow_mut().orders.extend([keys, removal.clone()]);
     // Run until just before the final report is received; the controller goes down first.
     let inner = Rc::clone(&fleet);
-    let Reply::Ok(answer) = first.answer_with(PASSWORD, &first.node) else { unreachable!() };
+    let FakeReply::Ok(answer) = first.answer_with(PASSWORD, &first.node) else { unreachable!() };
     let gone = removal.id().to_string();
     first
         .run(
             2,
             with_challenges(move |seen: &SeenCall| match seen.call {
-                Endpoint::Enroll => Reply::Ok(answer.clone()),
-                _ if seen.report.contains(&gone) => Reply::Down,
+                Endpoint::Enroll => FakeReply::Ok(answer.clone()),
+                _ if seen.report.contains(&gone) => FakeReply::Down,
                 _ => inner.borrow_mut().reply(seen),
             }),
         )
         .await;
     for nth in 0.. {
-        let world = first.copied();
-        let state = State::hold(&world.root(), "test").unwrap();
+        let world = first.clone_disk();
+        let state = StateDir::lock(&world.root(), "test").unwrap();
         world.installed().write(&state).unwrap();
-        assert!(!remove_identity::is_under_way(&world.root()));
+        assert!(!remove_identity::is_in_progress(&world.root()));
         let plan = crash_at(world.root().path(), nth);
         let done = remove_identity::remove(&world.root(), &state, &world.runner).await;
         let crashed = plan.crashed().is_some();
         drop((plan, state));
         assert!(done.is_ok() || crashed, "step {nth}: {done:?}");
-        let begun = remove_identity::is_under_way(&world.root());
+        let begun = remove_identity::is_in_progress(&world.root());
         if begun {
             // Whatever was left, the next start finishes the removal before doing anything else.
-            let state = State::hold(&world.root(), "test").unwrap();
+            let state = StateDir::lock(&world.root(), "test").unwrap();
             remove_identity::remove(&world.root(), &state, &world.runner).await.unwrap();
         }
         let whole = state_has(&world, StateFile::Orders);
@@ -464,10 +483,10 @@ async fn a_removal_that_a_crash_cut_is_ended_by_the_next_start() {
             assert!(state_has(&world, StateFile::Key), "step {nth}: nothing goes before it is noted");
         } else {
             let left: Vec<_> =
-                left(&world).into_iter().filter(|name| name != ".lease" && name != "status.json").collect();
+                remaining_files(&world).into_iter().filter(|name| name != ".lease" && name != "status.json").collect();
             assert_eq!(left, ["system.json"], "step {nth}: what is left is an installed system");
-            let mut state = State::hold(&world.root(), "test").unwrap();
-            assert!(crate::identity::key::load_or_make(&mut state).is_ok(), "step {nth}: no key is missed");
+            let mut state = StateDir::lock(&world.root(), "test").unwrap();
+            assert!(crate::identity::key::load_or_generate(&mut state).is_ok(), "step {nth}: no key is missed");
         }
         if !crashed {
             assert!(nth > 20, "only {nth} steps were tried");
@@ -476,25 +495,25 @@ async fn a_removal_that_a_crash_cut_is_ended_by_the_next_start() {
     }
 }
 
-fn state_has(world: &World, file: StateFile) -> bool {
+fn state_has(world: &DaemonFixture, file: StateFile) -> bool {
     world.root().state().join(file.as_str()).exists()
 }
 
 // spec: AO-16
 #[tokio::test(start_paused = true)]
-async fn nothing_is_removed_that_nobody_ordered() {
-    let world = World::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
-    let before = world.files();
-    let state = State::hold(&world.root(), "test").unwrap();
+async fn nothing_is_removed_without_an_order() {
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
+    let before = world.state_files();
+    let state = StateDir::lock(&world.root(), "test").unwrap();
     assert!(remove_identity::remove(&world.root(), &state, &world.runner).await.is_err());
-    assert!(world.files() == before);
+    assert!(world.state_files() == before);
 }
 
 // spec: AO-7
 #[tokio::test(start_paused = true)]
 async fn the_first_heartbeat_has_the_roster_of_the_enrollment_answer() {
-    let world = World::new();
-    let owners = Fleet::new().owners;
+    let world = DaemonFixture::new();
+    let owners = FakeFleet::new().owners;
     let mut answer = world.ca.answer(&world.node, start_time());
     answer.bundle = world.ca.signed_bundle(1, start_time());
     answer.roster = Some(owners.roster.signed().clone());
@@ -505,12 +524,12 @@ async fn the_first_heartbeat_has_the_roster_of_the_enrollment_answer() {
             .run(
                 60,
                 with_challenges(move |seen| match seen.call {
-                    Endpoint::Enroll => Reply::Ok(signed.clone()),
-                    _ => accepted(),
+                    Endpoint::Enroll => FakeReply::Ok(signed.clone()),
+                    _ => accepted_reply(),
                 }),
             )
             .await;
-        let beats = beats(&ran);
+        let beats = sent_heartbeats(&ran);
         assert_eq!(beats[0]["orders"]["rosterVersion"], 5, "{restarted}");
         assert_eq!(beats[0]["orders"]["bundleVersion"], 1, "{restarted}");
         // A crash may have come between the answer and its roster.

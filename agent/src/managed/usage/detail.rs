@@ -18,45 +18,46 @@ const LOCAL: [&str; 11] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"
 const VIRTUAL: [&str; 6] = ["veth", "docker", "br-", "tap", "vnet", "fw"];
 
 /// Returns each local file system once, by its shortest mount point.
-fn mounts(mountinfo: &str) -> Vec<String> {
+fn local_mount_points(mountinfo: &str) -> Vec<String> {
     let mut found: Vec<_> = mountinfo
         .lines()
         .filter_map(|line| {
             let mut fields = line.split(' ');
-            let (device, point) = (fields.nth(2)?, fields.nth(1)?);
+            let (block_device, point) = (fields.nth(2)?, fields.nth(1)?);
             let kind = fields.skip_while(|field| *field != "-").nth(1)?;
-            (point == "/" || LOCAL.contains(&kind)).then_some((point.len(), point, device))
+            (point == "/" || LOCAL.contains(&kind)).then_some((point.len(), point, block_device))
         })
         .collect();
     found.sort_unstable();
     found.dedup_by_key(|(_, point, _)| *point);
-    let mut devices = BTreeSet::new();
+    let mut block_devices = BTreeSet::new();
     found
         .into_iter()
-        .filter(|(.., device)| devices.insert(*device))
+        .filter(|(.., block_device)| block_devices.insert(*block_device))
         .map(|(_, point, _)| point.replace("\\040", " "))
         .collect()
 }
 
-pub(super) fn disk(root: &Root, mount: &str) -> Option<DiskUsage> {
+pub(super) fn disk_usage(root: &Root, mount: &str) -> Option<DiskUsage> {
     let stat = statvfs(&root.join(mount)).ok()?;
     // Exclude root's reserve, so that the percentage in use matches df.
     let usable = stat.blocks().saturating_sub(stat.blocks_free()).saturating_add(stat.blocks_available());
-    let (total_bytes, available_bytes) = bytes_of(usable, stat.blocks_available(), stat.fragment_size())?;
+    let (total_bytes, available_bytes) =
+        total_and_available_bytes(usable, stat.blocks_available(), stat.fragment_size())?;
     let inodes = stat.files().saturating_sub(stat.files_free()).saturating_mul(100).checked_div(stat.files());
     let inodes_percent = inodes.and_then(|percent| percent.try_into().ok());
-    Some(DiskUsage { mount: Text::fitted(mount)?, total_bytes, available_bytes, inodes_percent })
+    Some(DiskUsage { mount: Text::truncated(mount)?, total_bytes, available_bytes, inodes_percent })
 }
 
-pub(super) fn bytes_of(blocks: u64, available: u64, size: u64) -> Option<(u64, u64)> {
+pub(super) fn total_and_available_bytes(blocks: u64, available: u64, size: u64) -> Option<(u64, u64)> {
     let total = blocks.checked_mul(size).filter(|total| (1..=DISK_BYTES_MAX).contains(total))?;
     Some((total, available.saturating_mul(size).min(total)))
 }
 
 /// Returns the disks, fullest first.
-pub(super) fn disks(root: &Root) -> Vec<DiskUsage> {
+pub(super) fn all_disk_usage(root: &Root) -> Vec<DiskUsage> {
     let mountinfo = read::text(&root.join("proc/self/mountinfo"), FILE_MAX).unwrap_or_default();
-    let mut disks: Vec<_> = mounts(&mountinfo).iter().filter_map(|mount| disk(root, mount)).collect();
+    let mut disks: Vec<_> = local_mount_points(&mountinfo).iter().filter_map(|mount| disk_usage(root, mount)).collect();
     disks.sort_by_key(|disk| {
         (disk.available_bytes * 100 / disk.total_bytes).min(100 - u64::from(disk.inodes_percent.unwrap_or(0)))
     });
@@ -93,7 +94,7 @@ impl Traffic {
             .filter_map(|(name, now)| {
                 let then = before.counters.get(name)?;
                 Some(InterfaceUsage {
-                    name: Text::fitted(name)?,
+                    name: Text::truncated(name)?,
                     received_per_second: rate(now.0, then.0)?,
                     sent_per_second: rate(now.1, then.1)?,
                 })
@@ -111,10 +112,10 @@ mod tests {
 
     // spec: LG-20
     #[test]
-    fn each_local_disk_counts_once_and_traffic_is_a_rate() {
+    fn disks_count_once_and_traffic_is_a_rate() {
         let mountinfo = "1 0 8:1 /usr/lib /usr/lib ro - ext4 /dev/sda1 rw\n2 0 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n\
             3 2 8:2 / /srv/my\\040data ro - xfs /dev/sda2 rw\n4 2 0:9 / /nfs ro - nfs4 a:/b rw\n5 2 7:0 / /snap ro - squashfs /dev/loop0 ro\n";
-        assert_eq!(mounts(mountinfo), ["/", "/srv/my data"]);
+        assert_eq!(local_mount_points(mountinfo), ["/", "/srv/my data"]);
         let (scratch, mut traffic) = (Scratch::new(), Traffic::default());
         for (uptime, received, expected) in
             [(10, 100, vec![]), (40, 400, vec![(10, 20)]), (40, 500, vec![]), (70, 5, vec![])]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_proto::base::limits::GPUS_MAX;
 
-use super::system::{chip_temperature, hottest, known};
+use super::system::{chip_temperature, hottest, matching_sensors};
 use crate::host::root::Root;
 use crate::inventory::read;
 
@@ -16,46 +16,46 @@ use crate::inventory::read;
 const CHIPS: &[&str] = &["amdgpu", "radeon", "nouveau", "xe", "i915"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Gpus {
+pub(super) struct GpuUsage {
     /// Usage of the busiest GPU, 0 to 100.
     pub(super) percent: Option<f64>,
     /// Temperature of the hottest GPU, between -40 and 150.
     pub(super) celsius: Option<f64>,
 }
 
-pub(super) fn gpus(root: &Root) -> Gpus {
-    let cards = cards(root);
-    Gpus {
-        percent: cards.iter().filter_map(|card| busy(card)).max().map(f64::from),
+pub(super) fn read_gpu_usage(root: &Root) -> GpuUsage {
+    let cards = active_cards(root);
+    GpuUsage {
+        percent: cards.iter().filter_map(|card| busy_percent(card)).max().map(f64::from),
         celsius: hottest(cards.iter().flat_map(|card| temperatures(card))),
     }
 }
 
 /// Returns whether there is a GPU that only NVIDIA's own program can report on.
-pub(super) fn is_silent(root: &Root) -> bool {
-    !read::names(&root.join("proc/driver/nvidia/gpus"), |_| true).is_empty()
+pub(super) fn has_nvidia_driver(root: &Root) -> bool {
+    !read::dir_names(&root.join("proc/driver/nvidia/gpus"), |_| true).is_empty()
 }
 
 /// Returns up to 16 devices behind `card0`, `card1` and so on, without their connectors (`card0-DP-1`). Suspended
 /// devices are skipped, since reading would wake them twice a minute.
-fn cards(root: &Root) -> Vec<PathBuf> {
+fn active_cards(root: &Root) -> Vec<PathBuf> {
     let drm = root.join("sys/class/drm");
     let is_card = |name: &str| name.strip_prefix("card").is_some_and(read::is_number);
-    let devices = read::names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
-    let awake = |device: &PathBuf| {
-        let status = read::attribute(&device.join("power/runtime_status"));
+    let card_dirs = read::dir_names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
+    let awake = |card_dir: &PathBuf| {
+        let status = read::attribute(&card_dir.join("power/runtime_status"));
         !matches!(status.as_deref(), Some("suspended" | "suspending"))
     };
-    devices.filter(awake).collect()
+    card_dirs.filter(awake).collect()
 }
 
 /// Reads amdgpu's own usage figure. A value over 100 is a driver bug and counts as absent.
-fn busy(card: &Path) -> Option<u8> {
+fn busy_percent(card: &Path) -> Option<u8> {
     read::number::<u8>(&card.join("gpu_busy_percent")).filter(|percent| *percent <= 100)
 }
 
 fn temperatures(card: &Path) -> Vec<f64> {
-    let chips = known(&card.join("hwmon"), "hwmon", "name", CHIPS);
+    let chips = matching_sensors(&card.join("hwmon"), "hwmon", "name", CHIPS);
     // The edge sensor is what is usually meant by GPU temperature; the hotspot and memory run much hotter.
     chips.iter().filter_map(|chip| chip_temperature(chip, "edge")).collect()
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    fn put(scratch: &Scratch, card: &str, files: &[(&str, &str)]) {
+    fn add_card(scratch: &Scratch, card: &str, files: &[(&str, &str)]) {
         for (file, text) in files {
             scratch.put(&format!("sys/class/drm/{card}/device/{file}"), text);
         }
@@ -73,10 +73,10 @@ mod tests {
 
     // spec: AG-73
     #[test]
-    fn use_is_the_busiest_and_temperature_the_hottest_gpu_s() {
+    fn busiest_and_hottest_gpu_are_reported() {
         let scratch = Scratch::new();
-        assert_eq!(gpus(&scratch.root()), Gpus::default());
-        put(
+        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage::default());
+        add_card(
             &scratch,
             "card0",
             &[
@@ -88,25 +88,25 @@ mod tests {
                 ("hwmon/hwmon3/temp2_input", "91000\n"),
             ],
         );
-        assert_eq!(gpus(&scratch.root()), Gpus { percent: Some(37.0), celsius: Some(54.0) });
+        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage { percent: Some(37.0), celsius: Some(54.0) });
         // A second GPU, and entries that belong to no GPU.
-        put(
+        add_card(
             &scratch,
             "card1",
             &[("hwmon/hwmon9/name", "nouveau"), ("hwmon/hwmon9/temp1_input", "61500"), ("gpu_busy_percent", "4")],
         );
-        put(&scratch, "card0-DP-1", &[("gpu_busy_percent", "99")]);
-        put(&scratch, "renderD128", &[("gpu_busy_percent", "99")]);
-        put(&scratch, "card2", &[("hwmon/hwmon1/name", "nvme"), ("hwmon/hwmon1/temp1_input", "80000")]);
-        assert_eq!(gpus(&scratch.root()), Gpus { percent: Some(37.0), celsius: Some(61.5) });
+        add_card(&scratch, "card0-DP-1", &[("gpu_busy_percent", "99")]);
+        add_card(&scratch, "renderD128", &[("gpu_busy_percent", "99")]);
+        add_card(&scratch, "card2", &[("hwmon/hwmon1/name", "nvme"), ("hwmon/hwmon1/temp1_input", "80000")]);
+        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage { percent: Some(37.0), celsius: Some(61.5) });
         // A suspended GPU is not woken for a reading.
-        put(&scratch, "card0", &[("power/runtime_status", "suspended\n")]);
-        assert_eq!(gpus(&scratch.root()), Gpus { percent: Some(4.0), celsius: Some(61.5) });
+        add_card(&scratch, "card0", &[("power/runtime_status", "suspended\n")]);
+        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage { percent: Some(4.0), celsius: Some(61.5) });
     }
 
     // spec: AG-73
     #[test]
-    fn nonsense_of_a_gpu_is_absent() {
+    fn invalid_gpu_readings_are_absent() {
         for (busy, want) in [
             ("0", Some(0.0)),
             ("100", Some(100.0)),
@@ -119,30 +119,30 @@ mod tests {
             ("", None),
         ] {
             let scratch = Scratch::new();
-            put(&scratch, "card0", &[("gpu_busy_percent", busy)]);
-            assert_eq!(gpus(&scratch.root()).percent, want, "{busy:?}");
+            add_card(&scratch, "card0", &[("gpu_busy_percent", busy)]);
+            assert_eq!(read_gpu_usage(&scratch.root()).percent, want, "{busy:?}");
         }
         for (temperature, want) in
             [("150000", None), ("149999", Some(149.999)), ("-40000", None), ("x", None), ("99999999999", None)]
         {
             let scratch = Scratch::new();
-            put(&scratch, "card0", &[("hwmon/hwmon0/name", "amdgpu"), ("hwmon/hwmon0/temp1_input", temperature)]);
-            assert_eq!(gpus(&scratch.root()).celsius, want, "{temperature:?}");
+            add_card(&scratch, "card0", &[("hwmon/hwmon0/name", "amdgpu"), ("hwmon/hwmon0/temp1_input", temperature)]);
+            assert_eq!(read_gpu_usage(&scratch.root()).celsius, want, "{temperature:?}");
         }
         // GPUs beyond the limit are ignored.
         let scratch = Scratch::new();
         for card in 10..40 {
-            put(&scratch, &format!("card{card}"), &[("gpu_busy_percent", &card.to_string())]);
+            add_card(&scratch, &format!("card{card}"), &[("gpu_busy_percent", &card.to_string())]);
         }
-        assert_eq!(gpus(&scratch.root()).percent, Some(25.0));
+        assert_eq!(read_gpu_usage(&scratch.root()).percent, Some(25.0));
     }
 
     #[test]
-    fn what_only_a_program_tells_of_is_known_to_be_there() {
+    fn nvidia_gpu_is_detected_but_not_measured() {
         let scratch = Scratch::new();
-        assert!(!is_silent(&scratch.root()));
+        assert!(!has_nvidia_driver(&scratch.root()));
         scratch.put("proc/driver/nvidia/gpus/0000:01:00.0/information", "Model: \t RTX 4000\nGPU UUID: \t GPU-1\n");
-        assert!(is_silent(&scratch.root()));
-        assert_eq!(gpus(&scratch.root()), Gpus::default());
+        assert!(has_nvidia_driver(&scratch.root()));
+        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage::default());
     }
 }

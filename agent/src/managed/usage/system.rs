@@ -18,19 +18,19 @@ const CPU_ZONES: &[&str] = &["x86_pkg_temp", "cpu-thermal", "cpu_thermal", "cpu0
 pub(crate) fn os_version(root: &Root) -> Option<Text<1, 256>> {
     let pretty = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|path| {
         let text = read::text(&root.join(path), OS_RELEASE_MAX)?;
-        read::clean(&pretty_name(&text)?)
+        read::sanitize(&pretty_name(&text)?)
     });
-    pretty.or_else(|| Text::fitted("Linux"))
+    pretty.or_else(|| Text::truncated("Linux"))
 }
 
 fn pretty_name(os_release: &str) -> Option<String> {
     // As in a shell, the last assignment wins.
     let value = os_release.lines().rev().find_map(|line| line.trim().strip_prefix("PRETTY_NAME="))?;
-    Some(unquoted(value.trim()))
+    Some(unquote(value.trim()))
 }
 
 /// Unquotes a value as a shell would: `\` escapes the next character in double quotes, but not in single quotes.
-fn unquoted(value: &str) -> String {
+fn unquote(value: &str) -> String {
     if let Some(inner) = value.strip_prefix('\'') {
         return inner.strip_suffix('\'').unwrap_or(inner).to_owned();
     }
@@ -48,27 +48,27 @@ fn unquoted(value: &str) -> String {
 
 /// Returns the hottest processor sensor in degrees Celsius. A sensor outside -40 to 150 is broken and ignored.
 pub(super) fn cpu_temperature(root: &Root) -> Option<f64> {
-    let chips = known(&root.join("sys/class/hwmon"), "hwmon", "name", CPU_CHIPS);
+    let chips = matching_sensors(&root.join("sys/class/hwmon"), "hwmon", "name", CPU_CHIPS);
     let zone = || {
-        let zones = known(&root.join("sys/class/thermal"), "thermal_zone", "type", CPU_ZONES);
-        hottest(zones.iter().filter_map(|zone| degrees(&zone.join("temp"))))
+        let zones = matching_sensors(&root.join("sys/class/thermal"), "thermal_zone", "type", CPU_ZONES);
+        hottest(zones.iter().filter_map(|zone| read_celsius(&zone.join("temp"))))
     };
     // k10temp's Tctl drives the fan and reads up to 27 degrees too high; prefer Tdie if it exists.
     hottest(chips.iter().filter_map(|chip| chip_temperature(chip, "Tdie"))).or_else(zone)
 }
 
 /// Returns the entries of `dir` that start with `prefix` and whose file `of` contains one of `names`.
-pub(super) fn known(dir: &Path, prefix: &str, of: &str, names: &[&str]) -> Vec<PathBuf> {
-    let found = read::names(dir, |name| name.starts_with(prefix)).into_iter().map(|name| dir.join(name));
+pub(super) fn matching_sensors(dir: &Path, prefix: &str, of: &str, names: &[&str]) -> Vec<PathBuf> {
+    let found = read::dir_names(dir, |name| name.starts_with(prefix)).into_iter().map(|name| dir.join(name));
     found.filter(|at| read::attribute(&at.join(of)).is_some_and(|name| names.contains(&name.as_str()))).collect()
 }
 
 /// Returns the hottest of a chip's sensors with this label, or of all its sensors if none of those is usable.
 pub(super) fn chip_temperature(chip: &Path, preferred: &str) -> Option<f64> {
-    let inputs = read::names(chip, |name| name.starts_with("temp") && name.ends_with("_input"));
+    let inputs = read::dir_names(chip, |name| name.starts_with("temp") && name.ends_with("_input"));
     let labelled = inputs.iter().map(|input| {
         let label = read::attribute(&chip.join(input.replace("_input", "_label"))).unwrap_or_default();
-        (label, degrees(&chip.join(input)))
+        (label, read_celsius(&chip.join(input)))
     });
     let sensors = labelled.collect::<Vec<_>>();
     let named = hottest(sensors.iter().filter(|(label, _)| label == preferred).filter_map(|(_, degrees)| *degrees));
@@ -76,7 +76,7 @@ pub(super) fn chip_temperature(chip: &Path, preferred: &str) -> Option<f64> {
 }
 
 /// Sensors report thousandths of a degree.
-fn degrees(path: &Path) -> Option<f64> {
+fn read_celsius(path: &Path) -> Option<f64> {
     let degrees = f64::from(read::number::<i32>(path)?) / 1000.0;
     (degrees > -40.0 && degrees < 150.0).then_some(degrees)
 }
@@ -92,7 +92,7 @@ mod tests {
 
     // spec: AG-72
     #[test]
-    fn the_system_s_name_is_read_as_a_shell_would() {
+    fn os_name_is_unquoted_like_a_shell() {
         for (text, want) in [
             ("NAME=x\nPRETTY_NAME=\"Debian GNU/Linux 13 (trixie)\"\n", "Debian GNU/Linux 13 (trixie)"),
             ("PRETTY_NAME='A \"b\" c'", "A \"b\" c"),

@@ -5,16 +5,16 @@ use lucia_proto::node::heartbeat::Heartbeat;
 use super::*;
 use crate::host::scratch::Scratch;
 use crate::inventory::fixture;
-use crate::managed::heartbeat::heartbeat;
+use crate::managed::heartbeat::build_heartbeat;
 
-fn sent(readings: &Readings) -> Result<Heartbeat, lucia_proto::base::bounded::OutOfBounds> {
+fn heartbeat_for(readings: &Readings) -> Result<Heartbeat, lucia_proto::base::bounded::OutOfBounds> {
     let node = "0".repeat(32).parse::<NodeId>().unwrap();
-    heartbeat(&node, &"n1".parse().unwrap(), (readings, true), None, None, (None, Extensions::default()))
+    build_heartbeat(&node, &"n1".parse().unwrap(), (readings, true), None, None, (None, Extensions::default()))
 }
 
 // spec: AG-70
 #[test]
-fn a_server_is_read_whole() {
+fn server_readings_are_complete() {
     let readings = Sampler::new(&fixture::root("dell-server")).sample().unwrap();
     assert_eq!(readings.os_version.as_str(), "Debian GNU/Linux 13 (trixie)");
     assert_eq!((readings.uptime_seconds, readings.load_average), (86_412, Some(0.42)));
@@ -22,7 +22,7 @@ fn a_server_is_read_whole() {
     assert_eq!(readings.memory_available_bytes, 120_500_112 * 1024);
     assert_eq!((readings.cpu_percent, readings.cpu_temperature_celsius), (None, Some(51.0)));
     assert_eq!((readings.gpu_percent, readings.gpu_temperature_celsius), (Some(12.0), Some(47.0)));
-    let heartbeat = sent(&readings).unwrap();
+    let heartbeat = heartbeat_for(&readings).unwrap();
     assert_eq!((heartbeat.gpu_percent, heartbeat.gpu_temperature_celsius), (Some(12.0), Some(47.0)));
     let (total, available) = (readings.storage_total_bytes.unwrap(), readings.storage_available_bytes.unwrap());
     assert!(total > 0 && available <= total);
@@ -30,10 +30,10 @@ fn a_server_is_read_whole() {
 
 // spec: AG-70
 #[test]
-fn what_a_machine_does_not_say_is_absent_and_never_refuses_the_heartbeat() {
+fn missing_readings_never_invalidate_the_heartbeat() {
     for machine in fixture::MACHINES {
         let readings = Sampler::new(&fixture::root(machine)).sample().unwrap();
-        sent(&readings).unwrap();
+        heartbeat_for(&readings).unwrap();
         assert_eq!(readings.cpu_temperature_celsius.is_some(), machine == "dell-server", "{machine}");
     }
     let hostile = Sampler::new(&fixture::root("hostile")).sample().unwrap();
@@ -44,12 +44,12 @@ fn what_a_machine_does_not_say_is_absent_and_never_refuses_the_heartbeat() {
 
 // spec: AG-70
 #[test]
-fn no_file_with_nonsense_makes_a_reading_that_is_refused() {
-    fixture::spoil(|machine, file, root| {
+fn corrupt_files_never_produce_invalid_readings() {
+    fixture::for_each_corruption(|machine, file, root| {
         let mut sampler = Sampler::new(root);
         for _ in 0..2 {
             match sampler.sample() {
-                Some(readings) => drop(sent(&readings).unwrap()),
+                Some(readings) => drop(heartbeat_for(&readings).unwrap()),
                 None => assert!(matches!(file, "/proc/meminfo" | "/proc/uptime"), "{machine} {file}"),
             }
         }
@@ -101,12 +101,12 @@ fn numbers_are_in_bounds_or_absent() {
         (".", None),
         ("", None),
     ] {
-        assert_eq!(load(text), want, "{text:?}");
+        assert_eq!(parse_load(text), want, "{text:?}");
     }
     for (text, want) in
         [("12.99 4", Some(12)), ("7", Some(7)), ("99999999999999.0", Some(UPTIME_MAX)), ("-1.0", None), ("", None)]
     {
-        assert_eq!(uptime(text), want, "{text:?}");
+        assert_eq!(parse_uptime(text), want, "{text:?}");
     }
     for (blocks, available, size, want) in [
         (100, 40, 4096, Some((409_600, 163_840))),
@@ -117,7 +117,7 @@ fn numbers_are_in_bounds_or_absent() {
         (u64::MAX, u64::MAX, 4096, None),
         (1, u64::MAX, 4096, Some((4096, 4096))),
     ] {
-        assert_eq!(detail::bytes_of(blocks, available, size), want, "{blocks} {available} {size}");
+        assert_eq!(detail::total_and_available_bytes(blocks, available, size), want, "{blocks} {available} {size}");
     }
-    assert_eq!(detail::disk(&Root::system(), "/nowhere/at/all"), None);
+    assert_eq!(detail::disk_usage(&Root::system(), "/nowhere/at/all"), None);
 }

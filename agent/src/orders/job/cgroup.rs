@@ -19,7 +19,7 @@ pub(super) struct JobCgroup {
 }
 
 impl JobCgroup {
-    pub(super) fn of(root: &Root, unit: &str) -> Result<Self, Failed> {
+    pub(super) fn for_unit(root: &Root, unit: &str) -> Result<Self, Failed> {
         let text = read_text(&root.join("proc/self/cgroup"), FILE_MAX)?;
         let mut paths = text.lines().filter_map(|line| line.splitn(3, ':').nth(2));
         let path = paths.find(|path| path.rsplit('/').next() == Some(unit));
@@ -32,7 +32,7 @@ impl JobCgroup {
         HIERARCHIES.iter().find_map(|hierarchy| read_text(&path(hierarchy), FILE_MAX).ok())
     }
 
-    fn number(&self, file: &str, key: &str) -> Option<u64> {
+    fn read_number(&self, file: &str, key: &str) -> Option<u64> {
         self.read(file)?.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())
     }
 
@@ -44,15 +44,15 @@ impl JobCgroup {
     }
 
     pub(super) fn cpu_millis(&self) -> Option<u64> {
-        Some(self.number("cpu.stat", "usage_usec ")? / 1000)
+        Some(self.read_number("cpu.stat", "usage_usec ")? / 1000)
     }
 
     pub(super) fn peak_memory_bytes(&self) -> Option<u64> {
-        self.number("memory.peak", "").or_else(|| self.number("memory.max_usage_in_bytes", ""))
+        self.read_number("memory.peak", "").or_else(|| self.read_number("memory.max_usage_in_bytes", ""))
     }
 
     pub(super) fn ran_out_of_memory(&self) -> bool {
-        ["memory.events", "memory.oom_control"].iter().any(|file| self.number(file, "oom_kill ") > Some(0))
+        ["memory.events", "memory.oom_control"].iter().any(|file| self.read_number(file, "oom_kill ") > Some(0))
     }
 }
 
@@ -63,17 +63,17 @@ mod tests {
 
     // spec: JB-12
     #[test]
-    fn usage_is_read_from_cgroup_v2_and_only_inside_the_jobs_unit() {
+    fn usage_is_read_only_from_the_jobs_cgroup() {
         let scratch = Scratch::new();
         scratch.put("proc/self/cgroup", "0::/lucia.slice/job.service\n");
         let put = |file, text| scratch.put(&format!("sys/fs/cgroup/lucia.slice/job.service/{file}"), text);
-        let cgroup = JobCgroup::of(&scratch.root(), "job.service").unwrap();
+        let cgroup = JobCgroup::for_unit(&scratch.root(), "job.service").unwrap();
         let usage = || (cgroup.cpu_millis(), cgroup.peak_memory_bytes(), cgroup.ran_out_of_memory());
         assert_eq!(usage(), (None, None, false));
         put("cpu.stat", "usage_usec 2500000\nuser_usec 7\n");
         put("memory.peak", "4096\n");
         put("memory.events", "oom 0\noom_kill 1\noom_group_kill 0\n");
         assert_eq!(usage(), (Some(2500), Some(4096), true));
-        assert!(JobCgroup::of(&scratch.root(), "b.service").is_err());
+        assert!(JobCgroup::for_unit(&scratch.root(), "b.service").is_err());
     }
 }

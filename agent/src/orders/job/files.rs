@@ -62,7 +62,7 @@ pub struct JobStart {
 #[derive(Debug)]
 pub struct JobFiles(PrivateDir);
 
-fn name(order: OrderId, ending: &str) -> Result<FileName, Failed> {
+fn job_file_name(order: OrderId, ending: &str) -> Result<FileName, Failed> {
     Ok(FileName::new(&format!("{order}.{ending}"))?)
 }
 
@@ -81,7 +81,8 @@ impl JobFiles {
 
     /// Reads a job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.
     pub fn read(&self, order: OrderId) -> Result<Option<JobFile>, Failed> {
-        let bytes = self.0.read_as(&name(order, "json")?, FILE_MAX as u64, FileRules::private(), Format::schema(1))?;
+        let bytes =
+            self.0.read_as(&job_file_name(order, "json")?, FILE_MAX as u64, FileRules::private(), Format::schema(1))?;
         Ok(bytes.found().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
     }
 
@@ -91,10 +92,10 @@ impl JobFiles {
             return Err(Failed::new(format!("the job for order {} cannot start twice", order.code())));
         }
         // A script may fill the disk, so reserve space for recording its end. The content does not matter.
-        std::fs::write(self.0.path_of(&name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
+        std::fs::write(self.0.path_of(&job_file_name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
         let file = JobFile { start: Some(start), ..JobFile::default() };
         self.0
-            .create_new(&name(order, "json")?, json::to_string(&file)?.as_bytes(), MODE)
+            .create_new(&job_file_name(order, "json")?, json::to_string(&file)?.as_bytes(), MODE)
             .map_err(StateError::Write)?;
         Ok(file)
     }
@@ -102,19 +103,22 @@ impl JobFiles {
     /// Replaces a job's file.
     pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
         if file.summary.is_some() {
-            let _ = std::fs::remove_file(self.0.path_of(&name(order, "reserve")?));
+            let _ = std::fs::remove_file(self.0.path_of(&job_file_name(order, "reserve")?));
         }
-        Ok(self.0.replace(&name(order, "json")?, json::to_string(file)?.as_bytes(), MODE).map_err(StateError::Write)?)
+        Ok(self
+            .0
+            .replace(&job_file_name(order, "json")?, json::to_string(file)?.as_bytes(), MODE)
+            .map_err(StateError::Write)?)
     }
 
     /// Drops the output of a job that has ended, and keeps its end.
     pub fn drop_output(&self, order: OrderId) -> Result<(), Failed> {
-        let file = self.read(order)?.filter(|file| file.output != file.output.dropped());
-        file.map_or(Ok(()), |file| self.write(order, &JobFile { output: file.output.dropped(), ..file }))
+        let file = self.read(order)?.filter(|file| file.output != file.output.without_content());
+        file.map_or(Ok(()), |file| self.write(order, &JobFile { output: file.output.without_content(), ..file }))
     }
 
     /// Removes the file of a job that has left `orders.json`.
-    pub fn forget(&self, order: OrderId) -> Result<(), Failed> {
-        Ok(self.0.remove(&name(order, "json")?).map(drop).map_err(StateError::Write)?)
+    pub fn remove(&self, order: OrderId) -> Result<(), Failed> {
+        Ok(self.0.remove(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
     }
 }

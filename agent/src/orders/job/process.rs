@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
 use crate::host::boot;
-use crate::host::command::command;
-use crate::host::failed::{Failed, OrFailed as _, tolerate};
+use crate::host::command::clean_command;
+use crate::host::failed::{Failed, OrFailed as _, tolerate_write_error};
 use crate::host::root::Root;
-use crate::units::job::{Job, JobLimits};
+use crate::systemd::job::{Job, JobLimits};
 
 /// How often new output is saved, for `exec-status` and in case this process is killed.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ const KILL_GRACE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
 /// A kind of order that runs as a job.
-pub trait Work {
+pub trait RunAsJob {
     /// Returns the limits for its unit.
     fn limits(&self) -> JobLimits;
 
@@ -44,7 +44,7 @@ pub trait Work {
     ///
     /// # Errors
     /// Only if nothing was done; the job then ends as `refused`.
-    fn work(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failed>>;
+    fn run_job(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failed>>;
 }
 
 /// A job whose start is recorded.
@@ -68,11 +68,11 @@ impl JobProcess {
     /// If called outside the job's unit, if the job has started before, or on a disk error.
     pub fn begin(root: &Root, job: Job) -> Result<Self, Failed> {
         let stop = signal(SignalKind::terminate())?;
-        let cgroup = JobCgroup::of(root, &job.unit())?;
+        let cgroup = JobCgroup::for_unit(root, &job.unit_name())?;
         let invocation_id = std::env::var_os("INVOCATION_ID").and_then(|id| id.into_string().ok());
         let invocation_id = invocation_id.ok_or_else(|| Failed::new("systemd did not set INVOCATION_ID"))?;
         let (files, boot_id) = (JobFiles::open(root)?, boot::boot_id(root)?);
-        let start = JobStart { unit: job.unit(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
+        let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
         let file = files.claim(job.order, start)?;
         Ok(Self { root: root.clone(), job, cgroup, files, file, output: OutputBuffer::default(), stop })
     }
@@ -111,15 +111,15 @@ impl JobProcess {
     }
 
     /// Adds a line to the output.
-    pub fn say(&mut self, line: &str) {
+    pub fn print_line(&mut self, line: &str) {
         self.output.push(format!("{line}\n").as_bytes());
-        self.save(self.output.output());
+        self.save_output(self.output.output());
     }
 
-    fn save(&mut self, output: JobOutput) {
+    fn save_output(&mut self, output: JobOutput) {
         if output != self.file.output {
             self.file.output = output;
-            let _ = self.files.write(self.job.order, &self.file).or_else(tolerate);
+            let _ = self.files.write(self.job.order, &self.file).or_else(tolerate_write_error);
         }
     }
 
@@ -135,44 +135,44 @@ impl JobProcess {
     pub async fn run(&mut self, program: Command) -> Result<JobSummary, Failed> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
-        let mut capture = self.capture(reader)?;
+        let mut capture = self.start_capture(reader)?;
         let mut child = spawn(program, writer)?;
-        let interrupted = self.watch(&mut child, &mut exited, &mut capture).await;
+        let interrupted = self.wait_for_exit(&mut child, &mut exited, &mut capture).await;
         if interrupted.is_none() {
             let _ = timeout(FLUSH, capture.drain()).await;
         }
-        let had_leftovers = self.end_others(&mut capture).await;
-        Ok(self.conclude(child, capture, interrupted, had_leftovers).await)
+        let had_leftovers = self.terminate_others(&mut capture).await;
+        Ok(self.collect_summary(child, capture, interrupted, had_leftovers).await)
     }
 
     /// Runs a program until it exits, ignoring the time limit and any stop, and leaves its child processes running.
     ///
     /// # Errors
     /// If the program could not be started.
-    pub async fn run_to_its_end(&mut self, program: Command) -> Result<JobSummary, Failed> {
+    pub async fn run_uninterrupted(&mut self, program: Command) -> Result<JobSummary, Failed> {
         let mut exited = signal(SignalKind::child())?;
         let ((to_relay, writer), (reader, from_relay)) = (std::io::pipe()?, std::io::pipe()?);
-        let mut capture = self.capture(reader)?;
+        let mut capture = self.start_capture(reader)?;
         // tee keeps reading once this process is gone, so neither dpkg nor a daemon that it started dies of SIGPIPE.
-        command("/usr/bin/tee")
+        clean_command("/usr/bin/tee")
             .args(["-p", "/dev/null"])
             .stdin(to_relay)
             .stdout(from_relay)
             .stderr(Stdio::null())
             .spawn()?;
         let mut child = spawn(program, writer)?;
-        while self.watch(&mut child, &mut exited, &mut capture).await.is_some() {}
-        Ok(self.conclude(child, capture, None, false).await)
+        while self.wait_for_exit(&mut child, &mut exited, &mut capture).await.is_some() {}
+        Ok(self.collect_summary(child, capture, None, false).await)
     }
 
-    fn capture(&mut self, reader: PipeReader) -> Result<Capture, Failed> {
+    fn start_capture(&mut self, reader: PipeReader) -> Result<Capture, Failed> {
         Ok(Capture {
             pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
-            kept: std::mem::take(&mut self.output),
+            buffer: std::mem::take(&mut self.output),
         })
     }
 
-    async fn conclude(
+    async fn collect_summary(
         &mut self,
         mut child: Child,
         mut capture: Capture,
@@ -180,7 +180,7 @@ impl JobProcess {
         had_leftovers: bool,
     ) -> JobSummary {
         let _ = timeout(FLUSH, capture.drain()).await;
-        self.output = capture.kept;
+        self.output = capture.buffer;
         self.file.output = self.output.output();
 
         let status = child.try_wait().ok().flatten();
@@ -193,11 +193,11 @@ impl JobProcess {
             (had_leftovers && end == JobEnd::Done)
                 .then_some("its background processes were stopped; use systemd-run to keep one running")
         };
-        JobSummary { exit_code, signal, reason: reason.and_then(Message::fitted), ..self.summary(end) }
+        JobSummary { exit_code, signal, reason: reason.and_then(Message::truncated), ..self.summary(end) }
     }
 
     /// Collects output until the program exits, or returns what interrupted it.
-    async fn watch(&mut self, child: &mut Child, exited: &mut Signal, capture: &mut Capture) -> Option<JobEnd> {
+    async fn wait_for_exit(&mut self, child: &mut Child, exited: &mut Signal, capture: &mut Capture) -> Option<JobEnd> {
         let (deadline, mut save) = (Instant::now() + self.job.limits.time, Instant::now() + SAVE_EVERY / 4);
         loop {
             tokio::select! {
@@ -206,7 +206,7 @@ impl JobProcess {
                 _ = self.stop.recv() => return Some(JobEnd::Stopped),
                 () = sleep_until(deadline) => return Some(JobEnd::TimedOut),
                 () = sleep_until(save) => {
-                    self.save(capture.kept.output());
+                    self.save_output(capture.buffer.output());
                     save = Instant::now() + SAVE_EVERY;
                 }
                 () = capture.drain(), if capture.pipe.is_some() => {}
@@ -215,7 +215,7 @@ impl JobProcess {
     }
 
     /// Sends TERM to the whole cgroup, then KILL. Returns whether any process was left.
-    async fn end_others(&self, capture: &mut Capture) -> bool {
+    async fn terminate_others(&self, capture: &mut Capture) -> bool {
         let any = self.cgroup.signal_others(Some(SIGTERM));
         self.cgroup.signal_others(Some(SIGCONT));
         for (signal, grace) in [(None, TERM_GRACE), (Some(SIGKILL), KILL_GRACE)] {
@@ -238,7 +238,7 @@ fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failed> {
 /// The pipe of a program's standard output and standard error, until it is closed.
 struct Capture {
     pipe: Option<pipe::Receiver>,
-    kept: OutputBuffer,
+    buffer: OutputBuffer,
 }
 
 impl Capture {
@@ -247,7 +247,7 @@ impl Capture {
         let mut chunk = vec![0; 64 * 1024];
         while let Some(pipe) = &mut self.pipe {
             match pipe.read(&mut chunk).await {
-                Ok(length @ 1..) => self.kept.push(chunk.split_at(length).0),
+                Ok(length @ 1..) => self.buffer.push(chunk.split_at(length).0),
                 Ok(0) | Err(_) => self.pipe = None,
             }
         }

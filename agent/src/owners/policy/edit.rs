@@ -5,12 +5,12 @@ use std::fs::File;
 
 use lucia_durable::FileName;
 use lucia_proto::base::names::AccountName;
-use lucia_proto::node::agent::{BEFORE_FEATURES, carried};
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::{OrderKind, Rule};
 use thiserror::Error;
 
-use super::{MODE, NAME, PolicyError, PolicyError::Later, PolicyFile};
+use super::{MODE, NAME, PolicyError, PolicyError::UnknownKinds, PolicyFile};
 use crate::host::etc;
 use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
@@ -29,7 +29,7 @@ const HEAD: &str = "\
 # the next order, without a restart. Use `lucia-node-agent policy` to show or change it.
 ";
 
-const ASKS_HEAD: &str = "
+const QUERIES_HEAD: &str = "
 [asks]
 # Reads, which need no signature: \"allow\" or \"forbid\". A compromised controller can read anything allowed here.
 # To show only some logs, list them: logs = [\"nginx.service\", \"container:web\"]
@@ -51,14 +51,14 @@ pub enum EditError {
 /// Returns the policy that staging installs by default. It allows every kind in this version that a node carries out.
 #[must_use]
 pub fn default_text() -> String {
-    AskKind::ALL
-        .iter()
-        .fold(allowing(carried()) + ASKS_HEAD, |text, ask| text + &line(ask.as_str(), Rule::Allow) + "\n")
+    QueryKind::ALL.iter().fold(text_allowing(node_kinds()) + QUERIES_HEAD, |text, query| {
+        text + &rule_line(query.as_str(), Rule::Allow) + "\n"
+    })
 }
 
-fn allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
+fn text_allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
     kinds.fold(HEAD.to_owned(), |text, kind| {
-        format!("{text}\n# {}\n{}\n", kind.title(), line(kind.as_str(), Rule::Allow))
+        format!("{text}\n# {}\n{}\n", kind.title(), rule_line(kind.as_str(), Rule::Allow))
     })
 }
 
@@ -66,8 +66,8 @@ fn allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
 ///
 /// # Errors
 /// [`PolicyError`]. A kind that this version does not know is treated as a typo.
-pub fn check(text: &str) -> Result<(), PolicyError> {
-    super::known(super::parse(text)?).refused.map_or(Ok(()), Err)
+pub fn validate(text: &str) -> Result<(), PolicyError> {
+    super::restrict_to_known_kinds(super::parse(text)?).refused.map_or(Ok(()), Err)
 }
 
 /// Changes the rule for one kind and preserves the rest of the file, including comments. Takes effect with the next
@@ -75,7 +75,7 @@ pub fn check(text: &str) -> Result<(), PolicyError> {
 ///
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
-pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
+pub fn set_rule(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
     // Below a table's header the line would belong to that table.
     let above_tables = |text: &str, line: &str| {
         let (rules, tables) = text.split_at(format!("\n{text}").find("\n[").unwrap_or(text.len()));
@@ -87,19 +87,19 @@ pub fn set(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditError> {
     })
 }
 
-/// Allows or forbids an ask, as [`set`] does for a kind of order.
+/// Allows or forbids an ask, as [`set_rule`] does for a kind of order.
 ///
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
-pub fn set_ask(root: &Root, ask: AskKind, allowed: bool) -> Result<(), EditError> {
+pub fn set_query(root: &Root, query: QueryKind, allowed: bool) -> Result<(), EditError> {
     let in_its_table = |text: &str, line: &str| match text.split_once("[asks]\n") {
         Some((above, below)) => format!("{above}[asks]\n{line}\n{below}"),
-        None => format!("{text}{ASKS_HEAD}{line}\n"),
+        None => format!("{text}{QUERIES_HEAD}{line}\n"),
     };
-    set_line(root, (ask.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }), in_its_table, |mut file| {
-        file.asks.retain(|other| *other != ask);
-        file.logs.retain(|_| ask != AskKind::Logs);
-        file.asks.extend(allowed.then_some(ask));
+    set_line(root, (query.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }), in_its_table, |mut file| {
+        file.queries.retain(|other| *other != query);
+        file.logs.retain(|_| query != QueryKind::Logs);
+        file.queries.extend(allowed.then_some(query));
         file
     })
 }
@@ -111,15 +111,15 @@ fn set_line(
     insert: impl FnOnce(&str, &str) -> String,
     wanted: impl FnOnce(PolicyFile) -> PolicyFile,
 ) -> Result<(), EditError> {
-    rewrite(root, |held| {
-        let text = held.unwrap_or_else(|| allowing(BEFORE_FEATURES.into_iter()));
+    rewrite(root, |existing| {
+        let text = existing.unwrap_or_else(|| text_allowing(LEGACY_KINDS.into_iter()));
         let before = super::parse(&text)?;
-        match super::known(before.clone()).refused {
+        match super::restrict_to_known_kinds(before.clone()).refused {
             // Rules for a newer agent's kinds are left unchanged.
-            None | Some(Later { .. }) => {}
+            None | Some(UnknownKinds { .. }) => {}
             Some(error) => return Err(error.into()),
         }
-        let edited = edit(&text, key, rule, insert);
+        let edited = replace_rule_line(&text, key, rule, insert);
         if super::parse(&edited).ok() != Some(wanted(before)) {
             return Err(Failed::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
@@ -131,17 +131,17 @@ fn set_line(
 ///
 /// # Errors
 /// Any [`EditError`]; nothing is written.
-pub fn lay(root: &Root) -> Result<(), EditError> {
-    rewrite(root, |held| Ok(held.is_none().then(default_text)))
+pub fn install_default(root: &Root) -> Result<(), EditError> {
+    rewrite(root, |existing| Ok(existing.is_none().then(default_text)))
 }
 
 /// Changes the list of local accounts that orders may give SSH keys.
 ///
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
-pub fn accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
-    rewrite(root, |held| {
-        let text = held.unwrap_or_else(|| allowing(BEFORE_FEATURES.into_iter()));
+pub fn update_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
+    rewrite(root, |existing| {
+        let text = existing.unwrap_or_else(|| text_allowing(LEGACY_KINDS.into_iter()));
         let mut wanted = super::parse(&text)?;
         let before = wanted.clone();
         change(&mut wanted.local_accounts);
@@ -167,16 +167,16 @@ pub fn accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) ->
 
 /// Replaces the file with the result of `to`, excluding other agent processes from writing it meanwhile.
 fn rewrite(root: &Root, to: impl FnOnce(Option<String>) -> Result<Option<String>, EditError>) -> Result<(), EditError> {
-    let dir = etc::settings(root).or_failed(UNCHANGED)?;
+    let dir = etc::open_settings_dir(root).or_failed(UNCHANGED)?;
     let lock = File::open(dir.path()).or_failed(UNCHANGED)?;
     lock.lock().or_failed(UNCHANGED)?;
-    let Some(text) = to(super::text(root)?)? else { return Ok(()) };
+    let Some(text) = to(super::read_text(root)?)? else { return Ok(()) };
     let name = FileName::new(NAME).or_failed(UNCHANGED)?;
     Ok(dir.replace(&name, text.as_bytes(), MODE).or_failed(UNCHANGED)?)
 }
 
-fn edit(text: &str, word: &str, rule: Rule, insert: impl FnOnce(&str, &str) -> String) -> String {
-    let (mut found, new) = (false, line(word, rule));
+fn replace_rule_line(text: &str, word: &str, rule: Rule, insert: impl FnOnce(&str, &str) -> String) -> String {
+    let (mut found, new) = (false, rule_line(word, rule));
     let edited = |old: &str| {
         let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == word);
         let Some((_, value)) = value else { return format!("{old}\n") };
@@ -187,7 +187,7 @@ fn edit(text: &str, word: &str, rule: Rule, insert: impl FnOnce(&str, &str) -> S
     if found { out } else { insert(&out, &new) }
 }
 
-fn line(key: &str, rule: Rule) -> String {
+fn rule_line(key: &str, rule: Rule) -> String {
     format!("{key} = \"{}\"", rule.as_str())
 }
 
@@ -201,57 +201,57 @@ mod tests {
 
     const PATH: &str = "etc/lucia/agent-policy.toml";
 
-    fn text(scratch: &Scratch) -> String {
+    fn policy_text(scratch: &Scratch) -> String {
         std::fs::read_to_string(scratch.root().join(PATH)).unwrap()
     }
 
     // spec: AG-441
     #[test]
-    fn the_policy_that_staging_lays_allows_each_kind_of_its_version() {
+    fn default_policy_allows_every_supported_kind() {
         let scratch = Scratch::new();
         scratch.put(PATH, &default_text());
         let laid = read(&scratch.root());
         assert!(laid.refused.is_none());
         assert!(laid.in_force().all(|one| one.rule == Rule::Allow && one.from == RuleSource::File));
-        assert!(check(&default_text()).is_ok());
+        assert!(validate(&default_text()).is_ok());
         // A machine that joins as a running system gets the same policy, or keeps the one it has.
         std::fs::remove_file(scratch.root().join(PATH)).unwrap();
-        lay(&scratch.root()).unwrap();
-        assert_eq!(text(&scratch), default_text());
+        install_default(&scratch.root()).unwrap();
+        assert_eq!(policy_text(&scratch), default_text());
         scratch.put(PATH, "ssh-key = \"forbid\"\n");
-        lay(&scratch.root()).unwrap();
-        assert_eq!(text(&scratch), "ssh-key = \"forbid\"\n");
+        install_default(&scratch.root()).unwrap();
+        assert_eq!(policy_text(&scratch), "ssh-key = \"forbid\"\n");
         for bad in
             ["ssh-key = 1", "later = \"forbid\"", "default = \"allow\"\nlater = \"allow\"", &"#".repeat(16 * 1024 + 1)]
         {
-            assert!(check(bad).is_err(), "{bad}");
+            assert!(validate(bad).is_err(), "{bad}");
         }
     }
 
     // spec: AG-442
     #[test]
-    fn one_rule_is_changed_and_the_rest_of_the_file_stays_byte_for_byte() {
+    fn editing_one_rule_preserves_the_rest() {
         let scratch = Scratch::new();
         let before = "# mine\ndefault = \"forbid\"\n\"ssh-key\"=\"allow\"   # why \"ada\" may\n# ssh-key = \"forbid\"\nlater = \"allow\"";
         scratch.put(PATH, before);
-        set(&scratch.root(), OrderKind::SshKey, Rule::TwoOwners).unwrap();
+        set_rule(&scratch.root(), OrderKind::SshKey, Rule::TwoOwners).unwrap();
         let after = "# mine\ndefault = \"forbid\"\nssh-key = \"two-owners\" # why \"ada\" may\n# ssh-key = \"forbid\"\nlater = \"allow\"\n";
-        assert_eq!(text(&scratch), after);
-        set(&scratch.root(), OrderKind::CloneDecision, Rule::Allow).unwrap();
-        assert_eq!(text(&scratch), format!("{after}clone-decision = \"allow\"\n"));
+        assert_eq!(policy_text(&scratch), after);
+        set_rule(&scratch.root(), OrderKind::CloneDecision, Rule::Allow).unwrap();
+        assert_eq!(policy_text(&scratch), format!("{after}clone-decision = \"allow\"\n"));
         // Without a file the built-in rules apply, and they still apply to whatever is not changed.
         std::fs::remove_file(scratch.root().join(PATH)).unwrap();
-        set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
-        for kind in carried() {
-            let held = BEFORE_FEATURES.contains(&kind) && kind != OrderKind::SshKey;
-            let want = if held { Rule::Allow } else { Rule::Forbid };
+        set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
+        for kind in node_kinds() {
+            let allowed = LEGACY_KINDS.contains(&kind) && kind != OrderKind::SshKey;
+            let want = if allowed { Rule::Allow } else { Rule::Forbid };
             assert_eq!(read(&scratch.root()).rules.rule(kind), want, "{kind:?}");
         }
     }
 
     // spec: AG-442
     #[test]
-    fn a_file_that_is_no_policy_or_cannot_be_changed_by_its_lines_stays_as_it_is() {
+    fn invalid_or_uneditable_file_stays_unchanged() {
         let long = format!("{}\n", "#".repeat(16 * 1024 - 5));
         for bad in [
             "ssh-key = yes\n",
@@ -262,47 +262,47 @@ mod tests {
         ] {
             let scratch = Scratch::new();
             scratch.put(PATH, bad);
-            assert!(set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).is_err(), "{bad}");
-            assert_eq!(text(&scratch), bad);
+            assert!(set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).is_err(), "{bad}");
+            assert_eq!(policy_text(&scratch), bad);
         }
         let scratch = Scratch::new();
-        assert!(matches!(set(&scratch.root(), OrderKind::SshKey, Rule::Forbid), Err(EditError::Failed(_))));
+        assert!(matches!(set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid), Err(EditError::Failed(_))));
     }
 
     // spec: AG-442
     #[test]
-    fn a_crash_at_any_step_of_a_change_leaves_the_former_policy_or_the_new_one() {
+    fn crash_leaves_the_old_or_the_new_policy() {
         let scratch = Scratch::new();
         scratch.put(PATH, &default_text());
         let armed = record(scratch.root().path());
-        set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
-        let (steps, after) = (armed.steps().len(), text(&scratch));
+        set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
+        let (steps, after) = (armed.steps().len(), policy_text(&scratch));
         drop(armed);
         assert!(steps > 5 && after != default_text());
         for nth in 0..steps {
             let scratch = Scratch::new();
             scratch.put(PATH, &default_text());
             let armed = crash_at(scratch.root().path(), nth);
-            assert!(set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).is_err(), "{nth}");
+            assert!(set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).is_err(), "{nth}");
             drop(armed);
-            assert!([default_text(), after.clone()].contains(&text(&scratch)), "{nth}");
-            set(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
-            assert_eq!(text(&scratch), after, "{nth}");
+            assert!([default_text(), after.clone()].contains(&policy_text(&scratch)), "{nth}");
+            set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
+            assert_eq!(policy_text(&scratch), after, "{nth}");
         }
     }
 
     // spec: JB-13
     #[test]
-    fn an_ask_is_forbidden_until_the_policy_allows_it() {
+    fn query_is_forbidden_until_the_policy_allows_it() {
         for text in
             ["", "default = \"allow\"\n", "[asks]\nlater = [1]\n[ssh-keys]\n", "[asks]\nexec-status = \"two-owners\"\n"]
         {
             let scratch = Scratch::new();
             scratch.put("etc/lucia/agent-policy.toml", text);
-            let allows = || read(&scratch.root()).asks.contains(&AskKind::ExecStatus);
+            let allows = || read(&scratch.root()).queries.contains(&QueryKind::ExecStatus);
             assert!(!allows(), "{text}");
             for allowed in [true, false] {
-                set_ask(&scratch.root(), AskKind::ExecStatus, allowed).unwrap();
+                set_query(&scratch.root(), QueryKind::ExecStatus, allowed).unwrap();
                 assert_eq!(allows(), allowed, "{text}");
             }
         }

@@ -5,11 +5,11 @@ use super::*;
 /// An unauthorized sender cannot make this node write anything.
 // spec: AO-2
 #[test]
-fn no_hostile_order_is_carried_out_or_written() {
-    let mut door = Door::settled();
-    door.hear();
-    let mut before = door.files();
-    let table = hostile_intents(&door.world);
+fn hostile_orders_are_neither_executed_nor_written() {
+    let mut fixture = InboxFixture::ready();
+    fixture.acknowledge_report();
+    let mut before = fixture.state_files();
+    let table = hostile_orders(&fixture.world);
     assert!(table.len() > 100, "{}", table.len());
     for hostile in table {
         // A kind that nodes do not carry out is refused before any other check except its format.
@@ -20,90 +20,99 @@ fn no_hostile_order_is_carried_out_or_written() {
             _ => OrderCode::KindElsewhere,
         };
         let signed = &hostile.signed;
-        assert_eq!(door.order(signed), Some(Some(want)), "{}", hostile.name);
+        assert_eq!(fixture.deliver(signed), Some(Some(want)), "{}", hostile.name);
         // A valid order for a different node name is still an owner's, so its refusal is remembered.
         let is_owners = want == OrderCode::NameDiffers;
-        assert_eq!((door.files() != before, door.owners.ending()), (is_owners, None), "{}", hostile.name);
-        before = door.files();
-        assert!(door.accounts().is_empty(), "{}", hostile.name);
-        let status = door.status();
+        assert_eq!(
+            (fixture.state_files() != before, fixture.inbox.exit_reason()),
+            (is_owners, None),
+            "{}",
+            hostile.name
+        );
+        before = fixture.state_files();
+        assert!(fixture.accounts().is_empty(), "{}", hostile.name);
+        let status = fixture.status();
         let seen = status.orders.last().unwrap();
         assert_eq!((&seen.code, seen.refused), (&signed.id().code(), Some(want)), "{}", hostile.name);
-        assert!(status.orders.len() <= ORDERS_SHOWN && door.said().outcomes.len() <= OUTCOMES_MAX);
-        door.hear();
+        assert!(status.orders.len() <= ORDERS_SHOWN && fixture.next_report().outcomes.len() <= OUTCOMES_MAX);
+        fixture.acknowledge_report();
     }
-    assert_eq!(door.order(&door.keys_order(4, 1)), Some(None), "a good one is");
+    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None), "a good one is");
 }
 
 // spec: AO-2
 #[test]
-fn what_this_machines_policy_forbids_is_not_done() {
+fn order_forbidden_by_local_policy_is_refused() {
     for (policy, code) in [
         ("ssh-key = \"forbid\"\n", Some(OrderCode::KindForbidden)),
         ("ssh-key = \"two-owners\"\n", Some(OrderCode::SecondOwnerNeeded)),
         ("ssh-key: allow\n", Some(OrderCode::KindForbidden)),
         ("ssh-key = \"allow\"\n", None),
     ] {
-        let mut door = Door::settled();
-        door.scratch.put("etc/lucia/agent-policy.toml", policy);
-        assert_eq!(door.order(&door.keys_order(4, 1)), Some(code), "{policy}");
-        let draft = door.world.draft(OrderKind::SshKey, |intent| {
-            intent.terms = Terms::State { subject: "alice".parse().unwrap(), revision: 9 };
+        let mut fixture = InboxFixture::ready();
+        fixture.scratch.put("etc/lucia/agent-policy.toml", policy);
+        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(code), "{policy}");
+        let draft = fixture.world.draft(OrderKind::SshKey, |head| {
+            head.terms = Terms::State { subject: "alice".parse().unwrap(), revision: 9 };
         });
-        let two = door.world.signed(&draft, vec![door.world.alice.sign(&draft), door.world.bob.sign(&draft)]);
+        let two = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft), fixture.world.bob.sign(&draft)]);
         let code = code.filter(|code| *code != OrderCode::SecondOwnerNeeded);
-        assert_eq!(door.order(&two), Some(code), "{policy}: by two");
+        assert_eq!(fixture.deliver(&two), Some(code), "{policy}: by two");
     }
 }
 
 /// A controller keeps a refused order and delivers it again before it expires.
 // spec: AO-91
 #[test]
-fn an_order_that_was_refused_for_what_stood_in_its_way_is_not_done_once_the_way_is_free() {
-    type Make = fn() -> (Door, SignedOrder);
-    let forbidden: Make = || {
-        let door = Door::settled();
-        door.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"forbid\"\n");
-        let order = door.world.order(OrderKind::RemoveIdentity);
-        (door, order)
+fn refused_order_stays_refused_after_the_obstacle_clears() {
+    type MakeScenario = fn() -> (InboxFixture, SignedOrder);
+    let forbidden: MakeScenario = || {
+        let fixture = InboxFixture::ready();
+        fixture.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"forbid\"\n");
+        let order = fixture.world.order(OrderKind::RemoveIdentity);
+        (fixture, order)
     };
-    let former: Make = || {
-        let mut door = Door::settled();
-        door.starts = vec![StartId::from_random([9; 16]), StartId::from_random([7; 16])];
-        let order = door.clone_order(Decision::Keep, door.starts.get(1).cloned());
-        (door, order)
+    let former: MakeScenario = || {
+        let mut fixture = InboxFixture::ready();
+        fixture.starts = vec![StartId::from_random([9; 16]), StartId::from_random([7; 16])];
+        let order = fixture.clone_order(Decision::Keep, fixture.starts.get(1).cloned());
+        (fixture, order)
     };
-    type Free = fn(&mut Door);
-    let cases: [(Make, OrderCode, Free); 2] = [
-        (forbidden, OrderCode::KindForbidden, |door| {
-            door.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"allow\"\n");
+    type Free = fn(&mut InboxFixture);
+    let cases: [(MakeScenario, OrderCode, Free); 2] = [
+        (forbidden, OrderCode::KindForbidden, |fixture| {
+            fixture.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"allow\"\n");
         }),
         // A former start of ours now counts as the other machine's, and would stop this one.
-        (former, OrderCode::NotPossible, |door| drop(door.starts.pop())),
+        (former, OrderCode::NotPossible, |fixture| drop(fixture.starts.pop())),
     ];
     for (make, code, free) in cases {
         // A crash at any step leaves the order either unseen or permanently refused, and unreported in both cases.
         for nth in 0.. {
-            let (mut door, order) = make();
-            let offer = OrdersReply { intent: Some(Box::new(order.clone())), ..OrdersReply::default() };
-            let plan = crash_at(&door.scratch.root().state(), nth);
-            let offered = door.try_offer(&offer);
+            let (mut fixture, order) = make();
+            let offer = OrdersReply { order: Some(Box::new(order.clone())), ..OrdersReply::default() };
+            let plan = crash_at(&fixture.scratch.root().state(), nth);
+            let offered = fixture.try_offer(&offer);
             let crashed = plan.crashed().is_some();
             drop(plan);
-            assert_eq!((offered.is_err(), door.outcome(&order).is_none()), (crashed, crashed), "{code:?} {nth}");
-            door.restart();
-            door.refresh();
-            assert_eq!(door.order(&order), Some(Some(code)), "{code:?} {nth}");
-            free(&mut door);
+            assert_eq!((offered.is_err(), fixture.outcome(&order).is_none()), (crashed, crashed), "{code:?} {nth}");
+            fixture.restart();
+            fixture.refresh_worker_time();
+            assert_eq!(fixture.deliver(&order), Some(Some(code)), "{code:?} {nth}");
+            free(&mut fixture);
             for restarts in [false, true] {
                 if restarts {
-                    door.restart();
-                    door.refresh();
+                    fixture.restart();
+                    fixture.refresh_worker_time();
                 }
-                let before = door.files();
-                assert_eq!(door.order(&order), Some(Some(code)), "{code:?} {nth}: the same again");
-                assert_eq!((door.files() == before, door.owners.ending()), (true, None), "{code:?} {nth}");
-                assert!(!door.owners.is_leaving(), "{code:?} {nth}");
+                let before = fixture.state_files();
+                assert_eq!(fixture.deliver(&order), Some(Some(code)), "{code:?} {nth}: the same again");
+                assert_eq!(
+                    (fixture.state_files() == before, fixture.inbox.exit_reason()),
+                    (true, None),
+                    "{code:?} {nth}"
+                );
+                assert!(!fixture.inbox.is_leaving(), "{code:?} {nth}");
             }
             if !crashed {
                 assert!(nth > 2, "{code:?}: only {nth} steps were tried");
@@ -112,29 +121,29 @@ fn an_order_that_was_refused_for_what_stood_in_its_way_is_not_done_once_the_way_
         }
     }
     // A second owner's signature makes the same order valid.
-    let mut door = Door::settled();
-    door.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"two-owners\"\n");
-    let draft = door.world.draft(OrderKind::RemoveIdentity, |_| ());
-    let one = door.world.signed(&draft, vec![door.world.alice.sign(&draft)]);
-    assert_eq!(door.order(&one), Some(Some(OrderCode::SecondOwnerNeeded)));
-    let two = door.world.signed(&draft, vec![door.world.alice.sign(&draft), door.world.bob.sign(&draft)]);
-    assert_eq!((door.order(&two), door.owners.is_leaving()), (Some(None), true));
+    let mut fixture = InboxFixture::ready();
+    fixture.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"two-owners\"\n");
+    let draft = fixture.world.draft(OrderKind::RemoveIdentity, |_| ());
+    let one = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft)]);
+    assert_eq!(fixture.deliver(&one), Some(Some(OrderCode::SecondOwnerNeeded)));
+    let two = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft), fixture.world.bob.sign(&draft)]);
+    assert_eq!((fixture.deliver(&two), fixture.inbox.is_leaving()), (Some(None), true));
     // A state can wait: its revision takes effect as soon as it is allowed.
-    let mut door = Door::settled();
-    door.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"forbid\"\n");
-    let keys = door.keys_order(4, 1);
-    assert_eq!(door.order(&keys), Some(Some(OrderCode::KindForbidden)));
-    door.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"allow\"\n");
-    assert_eq!(door.order(&keys), Some(None));
+    let mut fixture = InboxFixture::ready();
+    fixture.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"forbid\"\n");
+    let keys = fixture.keys_order(4, 1);
+    assert_eq!(fixture.deliver(&keys), Some(Some(OrderCode::KindForbidden)));
+    fixture.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"allow\"\n");
+    assert_eq!(fixture.deliver(&keys), Some(None));
 }
 
 /// An owner's orders fill the file completely, and the next one is refused.
 // spec: AO-96
 #[test]
-fn a_refusal_that_has_no_room_in_the_record_spoils_nothing_of_it() {
-    let room = |door: &mut Door, room: usize| {
+fn refusal_that_does_not_fit_leaves_the_record_intact() {
+    let room = |fixture: &mut InboxFixture, room: usize| {
         let mut record: serde_json::Value =
-            serde_json::from_slice(&door.state.read(StateFile::Orders).unwrap().unwrap()).unwrap();
+            serde_json::from_slice(&fixture.state.read(StateFile::Orders).unwrap().unwrap()).unwrap();
         let pad = |length: usize| serde_json::json!({"intentJson": "", "body": "x".repeat(length), "signatures": []});
         let states = record.get_mut("states").unwrap().as_array_mut().unwrap();
         states.push(pad(0));
@@ -142,26 +151,26 @@ fn a_refusal_that_has_no_room_in_the_record_spoils_nothing_of_it() {
         let states = record.get_mut("states").unwrap().as_array_mut().unwrap();
         *states.last_mut().unwrap() = pad(lucia_proto::base::limits::NODE_ORDERS_MAX - least - room);
         let text = serde_json::to_string(&record).unwrap();
-        door.state.replace(StateFile::Orders, text.as_bytes()).unwrap();
-        door.restart();
-        door.refresh();
+        fixture.state.replace(StateFile::Orders, text.as_bytes()).unwrap();
+        fixture.restart();
+        fixture.refresh_worker_time();
     };
     for (former, code) in [(false, OrderCode::KindForbidden), (true, OrderCode::NotPossible)] {
         for (left, want) in [(20, OrderCode::MemoryFull), (2000, code)] {
-            let mut door = Door::settled();
-            assert_eq!(door.order(&door.keys_order(4, 1)), Some(None));
-            door.hear();
-            room(&mut door, left);
+            let mut fixture = InboxFixture::ready();
+            assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+            fixture.acknowledge_report();
+            room(&mut fixture, left);
             let order = if former {
-                door.starts = vec![StartId::from_random([9; 16]), StartId::from_random([7; 16])];
-                door.clone_order(Decision::Keep, door.starts.get(1).cloned())
+                fixture.starts = vec![StartId::from_random([9; 16]), StartId::from_random([7; 16])];
+                fixture.clone_order(Decision::Keep, fixture.starts.get(1).cloned())
             } else {
-                door.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"forbid\"\n");
-                door.world.order(OrderKind::RemoveIdentity)
+                fixture.scratch.put("etc/lucia/agent-policy.toml", "remove-identity = \"forbid\"\n");
+                fixture.world.order(OrderKind::RemoveIdentity)
             };
-            assert_eq!(door.order(&order), Some(Some(want)), "{code:?} {left}");
-            door.restart();
-            assert_eq!(door.accounts(), [("alice".to_owned(), 1)], "{code:?} {left}: what holds is not lost");
+            assert_eq!(fixture.deliver(&order), Some(Some(want)), "{code:?} {left}");
+            fixture.restart();
+            assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)], "{code:?} {left}: what holds is not lost");
         }
     }
 }
@@ -169,147 +178,150 @@ fn a_refusal_that_has_no_room_in_the_record_spoils_nothing_of_it() {
 /// Passkeys, the second form of signature, for the kinds that were enabled on the worker's host.
 // spec: AO-42
 #[test]
-fn a_passkey_signs_the_kinds_that_the_roster_names_and_no_other() {
+fn passkey_signs_only_kinds_the_roster_allows() {
     for named in [true, false] {
         let mut world = OrderWorld::new(NOW);
         world.change_roster(|roster| {
             roster.page_kinds = named.then_some(OrderKind::SshKey).into_iter().collect::<Vec<_>>().into()
         });
-        let mut door = Door::of(world);
-        door.settle();
-        let touched = |door: &Door, kind| {
-            let draft = door.world.draft(kind, |_| ());
-            door.world.signed(&draft, vec![door.world.alice.touch(&draft, &OrderWorld::origin())])
+        let mut fixture = InboxFixture::with_world(world);
+        fixture.make_ready();
+        let touched = |fixture: &InboxFixture, kind| {
+            let draft = fixture.world.draft(kind, |_| ());
+            fixture.world.signed(&draft, vec![fixture.world.alice.sign_with_passkey(&draft, &OrderWorld::origin())])
         };
-        let (keys, removal) = (touched(&door, OrderKind::SshKey), touched(&door, OrderKind::RemoveIdentity));
+        let (keys, removal) = (touched(&fixture, OrderKind::SshKey), touched(&fixture, OrderKind::RemoveIdentity));
         let refused = Some(OrderCode::PageNotAllowed);
-        assert_eq!(door.order(&keys), Some(refused.filter(|_| !named)), "{named}");
-        assert_eq!(door.order(&removal), Some(refused), "{named}");
-        assert_eq!((door.accounts().len(), door.owners.ending()), (usize::from(named), None), "{named}");
+        assert_eq!(fixture.deliver(&keys), Some(refused.filter(|_| !named)), "{named}");
+        assert_eq!(fixture.deliver(&removal), Some(refused), "{named}");
+        assert_eq!((fixture.accounts().len(), fixture.inbox.exit_reason()), (usize::from(named), None), "{named}");
     }
 }
 
 // spec: AO-3
 #[test]
-fn each_kind_that_is_a_nodes_is_carried_out_once() {
-    let mut door = Door::settled();
-    let [first, second, none] = [door.keys_order(4, 1), door.keys_order(5, 2), door.keys_order(6, 0)];
-    assert_eq!(door.order(&first), Some(None));
-    assert_eq!(door.accounts(), [("alice".to_owned(), 1)]);
-    assert_eq!(door.order(&second), Some(None));
-    door.hear();
-    assert_eq!(door.order(&first), Some(Some(OrderCode::OlderRevision)));
-    let before = door.files();
-    assert_eq!(door.order(&second), Some(None), "it holds, and whoever lost that word is told again");
-    assert_eq!((door.accounts(), door.files() == before), (vec![("alice".to_owned(), 2)], true));
-    assert_eq!(door.order(&none), Some(None));
-    assert_eq!(door.accounts(), [("alice".to_owned(), 0)], "its file goes");
+fn each_node_kind_is_executed_once() {
+    let mut fixture = InboxFixture::ready();
+    let [first, second, none] = [fixture.keys_order(4, 1), fixture.keys_order(5, 2), fixture.keys_order(6, 0)];
+    assert_eq!(fixture.deliver(&first), Some(None));
+    assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)]);
+    assert_eq!(fixture.deliver(&second), Some(None));
+    fixture.acknowledge_report();
+    assert_eq!(fixture.deliver(&first), Some(Some(OrderCode::OlderRevision)));
+    let before = fixture.state_files();
+    assert_eq!(fixture.deliver(&second), Some(None), "it holds, and whoever lost that word is told again");
+    assert_eq!((fixture.accounts(), fixture.state_files() == before), (vec![("alice".to_owned(), 2)], true));
+    assert_eq!(fixture.deliver(&none), Some(None));
+    assert_eq!(fixture.accounts(), [("alice".to_owned(), 0)], "its file goes");
 
-    let kept = door.clone_order(Decision::Keep, Some(start()));
-    assert_eq!(door.order(&kept), Some(None));
-    assert_eq!(door.owners.ending(), None, "this holder stays");
-    let before = door.files();
-    assert_eq!(door.order(&kept), Some(None), "it was done, and is not done again");
-    assert!(door.files() == before);
+    let keep_order = fixture.clone_order(Decision::Keep, Some(start()));
+    assert_eq!(fixture.deliver(&keep_order), Some(None));
+    assert_eq!(fixture.inbox.exit_reason(), None, "this holder stays");
+    let before = fixture.state_files();
+    assert_eq!(fixture.deliver(&keep_order), Some(None), "it was done, and is not done again");
+    assert!(fixture.state_files() == before);
 
     for (decision, start_id) in [(Decision::Keep, Some(StartId::from_random([8; 16]))), (Decision::Split, None)] {
-        let mut door = Door::settled();
-        assert_eq!(door.order(&door.clone_order(decision, start_id)), Some(None));
+        let mut fixture = InboxFixture::ready();
+        assert_eq!(fixture.deliver(&fixture.clone_order(decision, start_id)), Some(None));
         // After a split, this instance notifies the controller before it stops. An instance that was not kept is
         // ignored.
         let is_split = decision == Decision::Split;
-        assert_eq!((door.owners.is_leaving(), door.owners.ending().is_none()), (is_split, is_split));
-        assert_eq!(door.order(&door.keys_order(4, 1)), None, "nothing more is taken");
+        assert_eq!((fixture.inbox.is_leaving(), fixture.inbox.exit_reason().is_none()), (is_split, is_split));
+        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
         if is_split {
-            door.hear();
+            fixture.acknowledge_report();
         }
-        assert!(matches!(door.owners.ending(), Some(Ending::Stopped(why)) if why.contains("rekey")));
-        door.restart();
-        assert!(matches!(door.owners.ending(), Some(Ending::Stopped(_))), "for good");
-        assert_eq!(door.order(&door.keys_order(4, 1)), None, "nothing more is taken");
+        assert!(matches!(fixture.inbox.exit_reason(), Some(ExitReason::Stopped(why)) if why.contains("rekey")));
+        fixture.restart();
+        assert!(matches!(fixture.inbox.exit_reason(), Some(ExitReason::Stopped(_))), "for good");
+        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
     }
 
-    let mut door = Door::settled();
-    let removal = door.world.order(OrderKind::RemoveIdentity);
-    assert_eq!(door.order(&removal), Some(None));
-    assert!(door.owners.is_leaving() && door.owners.ending().is_none(), "the last word is not said yet");
-    door.restart();
-    assert_eq!((door.outcome(&removal), door.owners.ending()), (Some(None), None));
-    assert_eq!(door.order(&door.keys_order(4, 1)), None, "nothing more is taken");
-    door.hear();
-    assert_eq!(door.owners.ending(), Some(Ending::Removed));
-    let mut door = Door::settled();
-    assert_eq!(door.order(&removal), Some(None));
-    (0..FAREWELLS).for_each(|_| door.owners.count_farewell());
-    assert_eq!(door.owners.ending(), Some(Ending::Removed), "nobody hears it");
+    let mut fixture = InboxFixture::ready();
+    let removal = fixture.world.order(OrderKind::RemoveIdentity);
+    assert_eq!(fixture.deliver(&removal), Some(None));
+    assert!(fixture.inbox.is_leaving() && fixture.inbox.exit_reason().is_none(), "the last word is not said yet");
+    fixture.restart();
+    assert_eq!((fixture.outcome(&removal), fixture.inbox.exit_reason()), (Some(None), None));
+    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
+    fixture.acknowledge_report();
+    assert_eq!(fixture.inbox.exit_reason(), Some(ExitReason::Removed));
+    let mut fixture = InboxFixture::ready();
+    assert_eq!(fixture.deliver(&removal), Some(None));
+    (0..FINAL_REPORT_ATTEMPTS_MAX).for_each(|_| fixture.inbox.count_final_report_attempt());
+    assert_eq!(fixture.inbox.exit_reason(), Some(ExitReason::Removed), "nobody hears it");
 
     for kind in [OrderKind::Admit, OrderKind::ReleaseLapse] {
-        assert_eq!(Door::settled().order(&door.world.order(kind)), Some(Some(OrderCode::KindElsewhere)));
+        assert_eq!(InboxFixture::ready().deliver(&fixture.world.order(kind)), Some(Some(OrderCode::KindElsewhere)));
     }
 }
 
 /// The intended machine may have rebooted since, and an earlier start may also be in the other machine's history.
 // spec: AO-20
 #[test]
-fn a_decision_for_a_former_start_of_this_machine_ends_nothing_and_is_made_again() {
+fn decision_for_a_former_start_stops_nothing() {
     let start = |byte| StartId::from_random([byte; 16]);
-    let mut door = Door::settled();
-    door.starts = vec![start(9), start(7), start(5)];
-    door.hear();
+    let mut fixture = InboxFixture::ready();
+    fixture.starts = vec![start(9), start(7), start(5)];
+    fixture.acknowledge_report();
     for former in [7, 5, 7] {
-        let order = door.clone_order(Decision::Keep, Some(start(former)));
+        let order = fixture.clone_order(Decision::Keep, Some(start(former)));
         for _ in 0..2 {
-            assert_eq!(door.order(&order), Some(Some(OrderCode::NotPossible)), "{former}");
-            assert_eq!(door.owners.ending(), None, "{former}");
+            assert_eq!(fixture.deliver(&order), Some(Some(OrderCode::NotPossible)), "{former}");
+            assert_eq!(fixture.inbox.exit_reason(), None, "{former}");
         }
     }
-    let kept = door.clone_order_again(Decision::Keep, Some(start(9)), 77);
-    assert_eq!(door.order(&kept), Some(None), "the present one");
-    door.starts.insert(0, start(10));
-    assert_eq!(door.order(&kept), Some(None), "it was carried out while it was the present one");
-    assert_eq!(door.owners.ending(), None);
+    let keep_order = fixture.clone_order_again(Decision::Keep, Some(start(9)), 77);
+    assert_eq!(fixture.deliver(&keep_order), Some(None), "the present one");
+    fixture.starts.insert(0, start(10));
+    assert_eq!(fixture.deliver(&keep_order), Some(None), "it was carried out while it was the present one");
+    assert_eq!(fixture.inbox.exit_reason(), None);
     // A start that was never reported from here is the other machine's.
-    let mut door = Door { starts: door.starts, ..Door::settled() };
-    assert_eq!(door.order(&door.clone_order(Decision::Keep, Some(start(8)))), Some(None));
-    assert!(matches!(door.owners.ending(), Some(Ending::Stopped(_))));
+    let mut fixture = InboxFixture { starts: fixture.starts, ..InboxFixture::ready() };
+    assert_eq!(fixture.deliver(&fixture.clone_order(Decision::Keep, Some(start(8)))), Some(None));
+    assert!(matches!(fixture.inbox.exit_reason(), Some(ExitReason::Stopped(_))));
 }
 
 /// After a crash at any step, the order was either accepted or not. When resent, it is carried out or its outcome is
 /// reported.
 // spec: AO-4
 #[test]
-fn a_crash_at_any_step_loses_no_order_and_does_none_twice() {
-    type Make = fn(&Door) -> SignedOrder;
-    let makes: [(&str, Make); 3] = [
-        ("keys", |door| door.keys_order(5, 2)),
-        ("clone", |door| door.clone_order(Decision::Split, None)),
-        ("removal", |door| door.world.order(OrderKind::RemoveIdentity)),
+fn crash_neither_loses_nor_repeats_an_order() {
+    type MakeOrder = fn(&InboxFixture) -> SignedOrder;
+    let makes: [(&str, MakeOrder); 3] = [
+        ("keys", |fixture| fixture.keys_order(5, 2)),
+        ("clone", |fixture| fixture.clone_order(Decision::Split, None)),
+        ("removal", |fixture| fixture.world.order(OrderKind::RemoveIdentity)),
     ];
     for (name, make) in makes {
         for nth in 0.. {
-            let mut door = Door::settled();
-            assert_eq!(door.order(&door.keys_order(4, 1)), Some(None));
-            door.hear();
-            let order = make(&door);
-            let plan = crash_at(&door.scratch.root().state(), nth);
-            let died = door.try_offer(&OrdersReply { intent: Some(Box::new(order.clone())), ..OrdersReply::default() });
+            let mut fixture = InboxFixture::ready();
+            assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+            fixture.acknowledge_report();
+            let order = make(&fixture);
+            let plan = crash_at(&fixture.scratch.root().state(), nth);
+            let died =
+                fixture.try_offer(&OrdersReply { order: Some(Box::new(order.clone())), ..OrdersReply::default() });
             let crashed = plan.crashed().is_some();
-            assert_eq!(died.is_err_and(|error| error.is_doubtful()), crashed, "{name} {nth}");
+            assert_eq!(died.is_err_and(|error| error.disk_state_unknown()), crashed, "{name} {nth}");
             drop(plan);
-            door.restart();
-            let taken = door.outcome(&order) == Some(None);
+            fixture.restart();
+            let taken = fixture.outcome(&order) == Some(None);
             assert!(taken || crashed, "{name} {nth}");
             // Either record is intact: the old keys, or the result of the order.
-            let held = if taken && name == "keys" { 2 } else { 1 };
-            assert_eq!(door.accounts(), [("alice".to_owned(), held)], "{name} {nth}");
-            let acts = |door: &Door| (door.accounts(), door.owners.ending().is_some(), door.owners.is_leaving());
-            let before = acts(&door);
-            door.refresh();
-            let files = door.files();
-            door.offered(OrdersReply { intent: Some(Box::new(order.clone())), ..OrdersReply::default() });
-            assert_eq!(door.outcome(&order), Some(None), "{name} {nth}");
+            let key_count = if taken && name == "keys" { 2 } else { 1 };
+            assert_eq!(fixture.accounts(), [("alice".to_owned(), key_count)], "{name} {nth}");
+            let acts = |fixture: &InboxFixture| {
+                (fixture.accounts(), fixture.inbox.exit_reason().is_some(), fixture.inbox.is_leaving())
+            };
+            let before = acts(&fixture);
+            fixture.refresh_worker_time();
+            let files = fixture.state_files();
+            fixture.offer(OrdersReply { order: Some(Box::new(order.clone())), ..OrdersReply::default() });
+            assert_eq!(fixture.outcome(&order), Some(None), "{name} {nth}");
             if taken {
-                assert_eq!((acts(&door), door.files() == files), (before, true), "{name} {nth}: twice");
+                assert_eq!((acts(&fixture), fixture.state_files() == files), (before, true), "{name} {nth}: twice");
             }
             if !crashed {
                 assert!(nth > 5, "{name}: only {nth} steps were tried");
@@ -322,21 +334,21 @@ fn a_crash_at_any_step_loses_no_order_and_does_none_twice() {
 /// The same for the stored roster and bundle.
 // spec: AO-4
 #[test]
-fn a_crash_at_any_step_leaves_a_roster_that_is_one_of_the_two() {
+fn crash_leaves_the_old_or_the_new_roster() {
     for nth in 0.. {
-        let mut door = Door::new();
-        let plan = crash_at(&door.scratch.root().state(), nth);
-        let bundle = Some(door.world.ca.signed_bundle(4, NOW));
-        let roster = Some(door.world.roster.signed().clone());
-        let _ = door.try_offer(&OrdersReply { bundle, roster, ..OrdersReply::default() });
+        let mut fixture = InboxFixture::new();
+        let plan = crash_at(&fixture.scratch.root().state(), nth);
+        let bundle = Some(fixture.world.ca.signed_bundle(4, NOW));
+        let roster = Some(fixture.world.roster.signed().clone());
+        let _ = fixture.try_offer(&OrdersReply { bundle, roster, ..OrdersReply::default() });
         let crashed = plan.crashed().is_some();
         drop(plan);
-        door.restart();
-        assert!(matches!(door.said().roster_version, 0 | 5), "step {nth}");
-        assert!(door.owners.record.is_some(), "step {nth}: no record was lost, there was none");
-        door.settle();
-        assert_eq!((door.said().roster_version, door.owners.keys().is_partial), (5, false), "step {nth}");
-        assert_eq!(door.order(&door.keys_order(4, 1)), Some(None), "step {nth}");
+        fixture.restart();
+        assert!(matches!(fixture.next_report().roster_version, 0 | 5), "step {nth}");
+        assert!(fixture.inbox.record.is_some(), "step {nth}: no record was lost, there was none");
+        fixture.make_ready();
+        assert_eq!((fixture.next_report().roster_version, fixture.inbox.keys().is_partial), (5, false), "step {nth}");
+        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None), "step {nth}");
         if !crashed {
             assert!(nth > 10, "only {nth} steps were tried");
             break;
@@ -346,89 +358,89 @@ fn a_crash_at_any_step_leaves_a_roster_that_is_one_of_the_two() {
 
 // spec: AO-4
 #[test]
-fn an_order_that_finds_no_room_is_reported_and_taken_when_it_comes_again() {
-    let mut door = Door::settled();
-    let order = door.keys_order(4, 1);
-    let plan = fail_at(&door.scratch.root().state(), "replace/write", 0, nix::errno::Errno::ENOSPC as i32);
-    let reply = OrdersReply { intent: Some(Box::new(order.clone())), ..OrdersReply::default() };
-    assert_eq!(door.refused(&reply), ["orders"]);
+fn order_is_accepted_on_resend_after_a_full_disk() {
+    let mut fixture = InboxFixture::ready();
+    let order = fixture.keys_order(4, 1);
+    let plan = fail_at(&fixture.scratch.root().state(), "replace/write", 0, nix::errno::Errno::ENOSPC as i32);
+    let reply = OrdersReply { order: Some(Box::new(order.clone())), ..OrdersReply::default() };
+    assert_eq!(fixture.rejected_parts(&reply), ["orders"]);
     drop(plan);
-    assert_eq!((door.outcome(&order), door.accounts().len()), (None, 0), "nothing is said of what was not done");
-    assert_eq!(door.order(&order), Some(None));
+    assert_eq!((fixture.outcome(&order), fixture.accounts().len()), (None, 0), "nothing is said of what was not done");
+    assert_eq!(fixture.deliver(&order), Some(None));
 }
 
 // spec: AO-11
 #[test]
-fn an_outcome_is_reported_until_a_reply_came_also_after_a_restart() {
-    let mut door = Door::settled();
-    let orders: Vec<_> = (4..14).map(|revision| door.keys_order(revision, 1)).collect();
-    let bad = SignedOrder { body: "{}".to_owned(), ..door.keys_order(20, 1) };
-    assert_eq!(door.order(&orders[0]), Some(None));
-    assert_eq!(door.order(&bad), Some(Some(OrderCode::BodyMismatch)));
+fn outcome_is_reported_until_acknowledged_across_restarts() {
+    let mut fixture = InboxFixture::ready();
+    let orders: Vec<_> = (4..14).map(|revision| fixture.keys_order(revision, 1)).collect();
+    let bad = SignedOrder { body: "{}".to_owned(), ..fixture.keys_order(20, 1) };
+    assert_eq!(fixture.deliver(&orders[0]), Some(None));
+    assert_eq!(fixture.deliver(&bad), Some(Some(OrderCode::BodyMismatch)));
     for _ in 0..3 {
-        assert_eq!((door.outcome(&orders[0]), door.outcome(&bad).is_some()), (Some(None), true));
+        assert_eq!((fixture.outcome(&orders[0]), fixture.outcome(&bad).is_some()), (Some(None), true));
     }
-    door.restart();
-    assert_eq!(door.outcome(&orders[0]), Some(None));
-    door.hear();
-    assert_eq!(door.outcome(&orders[0]), None);
-    let before = door.files();
-    door.hear();
-    door.restart();
-    assert_eq!((door.outcome(&orders[0]), door.files() == before), (None, true));
+    fixture.restart();
+    assert_eq!(fixture.outcome(&orders[0]), Some(None));
+    fixture.acknowledge_report();
+    assert_eq!(fixture.outcome(&orders[0]), None);
+    let before = fixture.state_files();
+    fixture.acknowledge_report();
+    fixture.restart();
+    assert_eq!((fixture.outcome(&orders[0]), fixture.state_files() == before), (None, true));
     // Only the most recent ones that fit are kept.
-    door.refresh();
-    orders.iter().skip(1).for_each(|order| assert_eq!(door.order(order), Some(None)));
-    assert_eq!(door.said().outcomes.len(), OUTCOMES_MAX);
-    assert_eq!(door.status().orders.len(), 10);
+    fixture.refresh_worker_time();
+    orders.iter().skip(1).for_each(|order| assert_eq!(fixture.deliver(order), Some(None)));
+    assert_eq!(fixture.next_report().outcomes.len(), OUTCOMES_MAX);
+    assert_eq!(fixture.status().orders.len(), 10);
 }
 
 /// B-25 with a lost file: earlier orders may be older than those that were in force.
 // spec: AO-12
 // spec: AO-402
 #[test]
-fn a_record_that_was_lost_begins_again_and_takes_nothing_from_before() {
+fn lost_record_restarts_and_refuses_earlier_orders() {
     for how in ["gone", "broken"] {
-        let mut door = Door::settled();
-        let [first, second] = [door.keys_order(4, 3), door.keys_order(5, 1)];
-        door.order(&first);
-        door.order(&second);
+        let mut fixture = InboxFixture::ready();
+        let [first, second] = [fixture.keys_order(4, 3), fixture.keys_order(5, 1)];
+        fixture.deliver(&first);
+        fixture.deliver(&second);
         match how {
-            "gone" => door.state.remove(StateFile::Orders).unwrap(),
-            _ => door.state.replace(StateFile::Orders, b"{\"keys\":[]}").unwrap(),
+            "gone" => fixture.state.remove(StateFile::Orders).unwrap(),
+            _ => fixture.state.replace(StateFile::Orders, b"{\"keys\":[]}").unwrap(),
         }
-        door.restart();
-        assert_eq!(door.order(&first), Some(Some(OrderCode::NoFreshness)), "{how}");
-        door.up += HOUR;
-        door.refresh();
-        for old in [&first, &second, &door.clone_order(Decision::Split, None)] {
-            assert_eq!(door.order(old), Some(Some(OrderCode::BeforeMemory)), "{how}");
+        fixture.restart();
+        assert_eq!(fixture.deliver(&first), Some(Some(OrderCode::NoFreshness)), "{how}");
+        fixture.uptime += HOUR;
+        fixture.refresh_worker_time();
+        for old in [&first, &second, &fixture.clone_order(Decision::Split, None)] {
+            assert_eq!(fixture.deliver(old), Some(Some(OrderCode::BeforeMemory)), "{how}");
         }
-        assert!(door.accounts().is_empty() && door.owners.keys().is_partial, "{how}: nothing that is there goes");
-        let again = door.keys_order_at(6, 1, NOW.plus(HOUR));
-        assert_eq!(door.order(&again), Some(None), "{how}");
-        door.restart();
-        assert_eq!(door.accounts(), [("alice".to_owned(), 1)], "{how}");
-        assert!(door.owners.keys().is_partial, "{how}: whom else they had given keys is not known again");
+        assert!(fixture.accounts().is_empty() && fixture.inbox.keys().is_partial, "{how}: nothing that is there goes");
+        let again = fixture.keys_order_at(6, 1, NOW.plus(HOUR));
+        assert_eq!(fixture.deliver(&again), Some(None), "{how}");
+        fixture.restart();
+        assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)], "{how}");
+        assert!(fixture.inbox.keys().is_partial, "{how}: whom else they had given keys is not known again");
     }
     // A node that has never received an order accepts a state that was signed long before it arrived.
-    let mut door = Door::settled();
-    let old = door.keys_order_at(1, 1, NOW.minus(HOUR * 9000));
-    assert_eq!(door.order(&old), Some(None));
+    let mut fixture = InboxFixture::ready();
+    let old = fixture.keys_order_at(1, 1, NOW.minus(HOUR * 9000));
+    assert_eq!(fixture.deliver(&old), Some(None));
 }
 
 // spec: AO-12
 // spec: AO-402
 #[test]
-fn an_order_on_the_disk_that_is_not_the_remembered_one_gives_no_keys() {
-    let mut door = Door::settled();
-    door.order(&door.keys_order(4, 1));
-    let text = String::from_utf8(door.files()["orders.json"].clone()).unwrap();
-    let line = crate::keys::tests::line(0);
-    let other = crate::keys::tests::line(1);
+fn tampered_order_on_disk_grants_no_keys() {
+    let mut fixture = InboxFixture::ready();
+    fixture.deliver(&fixture.keys_order(4, 1));
+    let text = String::from_utf8(fixture.state_files()["orders.json"].clone()).unwrap();
+    let line = crate::keys::tests::key_line(0);
+    let other = crate::keys::tests::key_line(1);
     assert!(text.contains(&line));
-    assert!(!door.owners.keys().is_partial);
-    door.state.replace(StateFile::Orders, text.replace(&line, &other).as_bytes()).unwrap();
-    door.restart();
-    assert!(door.accounts().is_empty() && door.owners.keys().is_partial);
+    assert!(!fixture.inbox.keys().is_partial);
+    fixture.state.replace(StateFile::Orders, text.replace(&line, &other).as_bytes()).unwrap();
+    fixture.restart();
+    assert!(fixture.accounts().is_empty() && fixture.inbox.keys().is_partial);
 }

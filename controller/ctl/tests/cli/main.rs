@@ -23,7 +23,7 @@ const FINGERPRINT: &str = "1a2b3c4d5e6f00000000000000000000fffffffffffffffffffff
 const ID: &str = "1a2b3c4d5e6f00000000000000000000";
 
 #[expect(clippy::disallowed_methods, reason = "the tests of a program start it")]
-fn program() -> Command {
+fn luciactl() -> Command {
     Command::new(env!("CARGO_BIN_EXE_luciactl"))
 }
 
@@ -32,34 +32,34 @@ fn updates_view(lines: &str) -> String {
 }
 
 /// Gives each fake its own directory.
-static MADE: AtomicU32 = AtomicU32::new(0);
+static NEXT_DIR: AtomicU32 = AtomicU32::new(0);
 
 /// A controller that gives each answer once, in order.
-struct Fake {
+struct FakeController {
     dir: PathBuf,
-    asked: mpsc::Receiver<String>,
+    requests: mpsc::Receiver<String>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Fake {
+impl FakeController {
     fn new(answers: Vec<(u16, String)>) -> Self {
         let dir = std::env::temp_dir().join(format!(
             "luciactl-{}-{}",
             std::process::id(),
-            MADE.fetch_add(1, Ordering::Relaxed)
+            NEXT_DIR.fetch_add(1, Ordering::Relaxed)
         ));
         std::fs::create_dir_all(&dir).unwrap();
         let path = dir.join("socket");
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).unwrap();
-        let (told, asked) = mpsc::channel();
+        let (sender, requests) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             let mut answers = answers.into_iter().peekable();
             loop {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut request = Vec::new();
                 let mut buffer = [0; 4096];
-                while !whole(&request) {
+                while !is_complete_request(&request) {
                     let count = stream.read(&mut buffer).unwrap();
                     if count == 0 {
                         break;
@@ -77,7 +77,7 @@ impl Fake {
                     (200, updates_view(""))
                 } else {
                     let Some(answer) = answers.next() else { return };
-                    let _ = told.send(format!("{line} {form}").trim_end().to_owned());
+                    let _ = sender.send(format!("{line} {form}").trim_end().to_owned());
                     answer
                 };
                 let head =
@@ -85,21 +85,21 @@ impl Fake {
                 let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes());
             }
         });
-        Self { dir, asked, thread: Some(thread) }
+        Self { dir, requests, thread: Some(thread) }
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        let mut program = program();
+        let mut program = luciactl();
         program.env_remove("COLUMNS").arg("--socket").arg(self.dir.join("socket"));
         program.args(args).stdin(Stdio::null()).output().unwrap()
     }
 
-    fn asked(&self) -> Vec<String> {
-        self.asked.try_iter().collect()
+    fn requests(&self) -> Vec<String> {
+        self.requests.try_iter().collect()
     }
 }
 
-impl Drop for Fake {
+impl Drop for FakeController {
     fn drop(&mut self) {
         // An unfinished script blocks in accept; its thread ends with the test.
         drop(self.thread.take());
@@ -107,28 +107,28 @@ impl Drop for Fake {
     }
 }
 
-fn whole(request: &[u8]) -> bool {
+fn is_complete_request(request: &[u8]) -> bool {
     let text = String::from_utf8_lossy(request).to_ascii_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
     body.len() >= length.unwrap_or(0)
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8([output.stdout.as_slice(), output.stderr.as_slice()].concat()).unwrap()
 }
 
-fn onboarding(window: bool, devices: &[String]) -> String {
+fn onboarding_json(window: bool, machines: &[String]) -> String {
     let window = if window { r#""windowExpiresAt":"2026-11-29T20:30:00Z","# } else { "" };
     let text = format!(
         r#"{{"serverTime":"2026-11-29T20:00:00Z",{window}"worker":{{"ready":true}},"devices":[{}]}}"#,
-        devices.join(",")
+        machines.join(",")
     );
     json::from_str::<OnboardingView>(&text, 1 << 20, 24).unwrap();
     text
 }
 
-fn device(phase: &str, more: &str) -> String {
+fn machine_json(phase: &str, more: &str) -> String {
     format!(
         r#"{{"deviceId":"{ID}","fingerprint":"{FINGERPRINT}","verificationCode":"1a2b-3c4d-5e6f","phase":"{phase}",
         "address":"192.0.2.10","discoveredAt":"2026-11-29T19:59:00Z","expiresAt":"2026-11-29T20:29:00Z","inventoryRevision":1,
@@ -138,18 +138,18 @@ fn device(phase: &str, more: &str) -> String {
     )
 }
 
-fn events(lines: &str) -> (u16, String) {
+fn events_reply(lines: &str) -> (u16, String) {
     (200, format!(r#"{{"events":[{lines}],"lastSequence":{}}}"#, u8::from(!lines.is_empty())))
 }
 
-fn task(more: &str) -> String {
+fn task_json(more: &str) -> String {
     format!(
         r#","task":{{"taskId":"00000000-0000-4000-8000-000000000000","phase":"AwaitingEnrollment","hostname":"web-1",
         "diskId":"wwn-0x5","authorityExpiresAt":"2026-11-29T20:10:00Z"{more}}}"#
     )
 }
 
-fn nodes(lines: &str) -> String {
+fn nodes_json(lines: &str) -> String {
     let text = format!(r#"{{"serverTime":"2026-11-29T20:00:00Z","nodes":[{lines}]}}"#);
     json::from_str::<NodesView>(&text, 1 << 20, 24).unwrap();
     text
@@ -163,73 +163,76 @@ const NEW: &str = "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b";
 
 // spec: CT-4
 #[test]
-fn what_is_empty_says_what_to_do_next() {
+fn empty_lists_suggest_the_next_step() {
     let mut shown = String::new();
     for (args, answers, says) in [
-        (vec!["machines"], vec![(200, onboarding(false, &[]))], "luciactl machines window open"),
-        (vec!["machines"], vec![(200, onboarding(true, &[]))], "30 min"),
-        (vec!["nodes"], vec![(200, nodes(""))], "luciactl machines"),
+        (vec!["machines"], vec![(200, onboarding_json(false, &[]))], "luciactl machines window open"),
+        (vec!["machines"], vec![(200, onboarding_json(true, &[]))], "30 min"),
+        (vec!["nodes"], vec![(200, nodes_json(""))], "luciactl machines"),
         (vec!["nodes", "events"], vec![(200, r#"{"events":[],"lastSequence":0}"#.to_owned())], ""),
         (
             vec!["machines"],
             vec![(
                 200,
-                onboarding(
+                onboarding_json(
                     false,
-                    &[device("AwaitingEnrollment", &task(r#","enrollmentPendingSince":"2026-11-29T19:59:49Z""#))],
+                    &[machine_json(
+                        "AwaitingEnrollment",
+                        &task_json(r#","enrollmentPendingSince":"2026-11-29T19:59:49Z""#),
+                    )],
                 ),
             )],
             "lucia-enrollment-worker pending",
         ),
         (
             vec!["machines"],
-            vec![(200, onboarding(true, &[device("Rejected", "")]))],
+            vec![(200, onboarding_json(true, &[machine_json("Rejected", "")]))],
             "luciactl machines restore 1a2b-3c4d-5e6f",
         ),
     ] {
-        let output = Fake::new(answers).run(&args);
-        let said = said(&output);
-        assert!(output.status.success() && said.contains(says), "{args:?} {said}");
-        shown.push_str(&format!("$ luciactl {}\n{said}\n", args.join(" ")));
+        let output = FakeController::new(answers).run(&args);
+        let text = output_text(&output);
+        assert!(output.status.success() && text.contains(says), "{args:?} {text}");
+        shown.push_str(&format!("$ luciactl {}\n{text}\n", args.join(" ")));
     }
     expect_file!["snapshots/first.txt"].assert_eq(&shown);
 }
 
 // spec: CT-5
 #[test]
-fn an_approval_wants_the_whole_fingerprint_and_a_yes() {
-    let seen = || (200, onboarding(true, &[device("Discovered", "")]));
+fn approval_needs_full_fingerprint_and_confirmation() {
+    let seen = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
     let approve = |fingerprint: &str, more: &[&str], answers: Vec<(u16, String)>| {
-        let fake = Fake::new(answers);
+        let fake = FakeController::new(answers);
         let args =
             ["approve", "1A2B-3C4D-5E6F", "--fingerprint", fingerprint, "--hostname", "web-1", "--disk", "wwn-0x5"];
         let output = fake.run(&[&args, more].concat());
-        (output.status.code(), said(&output), fake.asked())
+        (output.status.code(), output_text(&output), fake.requests())
     };
     let other = FINGERPRINT.replace("ffff", "fffe");
-    let (code, text, asked) = approve(&other, &["--yes"], vec![seen()]);
-    assert_eq!((code, asked.len()), (Some(1), 1), "{text}");
-    for row in [FINGERPRINT, &other].iter().flat_map(|hex| hex.parse::<Fingerprint>().unwrap().rows()) {
+    let (code, text, requests) = approve(&other, &["--yes"], vec![seen()]);
+    assert_eq!((code, requests.len()), (Some(1), 1), "{text}");
+    for row in [FINGERPRINT, &other].iter().flat_map(|hex| hex.parse::<Fingerprint>().unwrap().display_rows()) {
         assert!(text.contains(&row), "{row}: {text}");
     }
 
-    let (code, text, asked) = approve(FINGERPRINT, &[], vec![seen()]);
-    assert_eq!((code, asked.len()), (Some(64), 1), "{text}");
+    let (code, text, requests) = approve(FINGERPRINT, &[], vec![seen()]);
+    assert_eq!((code, requests.len()), (Some(64), 1), "{text}");
     assert!(text.contains("--yes"), "{text}");
 
     for confirmed in [&["--yes"][..], &["--erase", "ERASE"]] {
         let typed = FINGERPRINT.to_uppercase();
-        let (code, text, asked) = approve(&typed, confirmed, vec![seen(), (200, onboarding(true, &[]))]);
+        let (code, text, requests) = approve(&typed, confirmed, vec![seen(), (200, onboarding_json(true, &[]))]);
         assert_eq!(code, Some(0), "{text}");
         let form = r#"{"hostname":"web-1","diskId":"wwn-0x5","confirmation":"ERASE"}"#;
-        assert_eq!(asked[1], format!("POST /api/host/devices/{ID}/approve-install {form}"));
+        assert_eq!(requests[1], format!("POST /api/host/devices/{ID}/approve-install {form}"));
     }
 }
 
 // spec: CT-42
 #[test]
-fn an_approval_in_the_place_of_another_names_it_and_then_the_act_at_the_worker() {
-    let seen = || (200, onboarding(true, &[device("Discovered", "")]));
+fn replacement_approval_names_old_node_and_worker_command() {
+    let seen = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
     let line = NODE.replace("1a2b3c4d5e6f0", OLD.get(..13).unwrap()).replace("1a2b-3c4d-5e6f", "0a0a-0a0a-0a0a");
     let line = line.replace("0a0a0a0a0a0a00000000000000000000", OLD);
     let base = [
@@ -245,19 +248,19 @@ fn an_approval_in_the_place_of_another_names_it_and_then_the_act_at_the_worker()
         "--replaces",
     ];
     for (named, known) in [("web-1", true), (OLD, true), ("0a0a-0a0a-0a0a", true), (OLD, false)] {
-        let list = || (200, nodes(if known { &line } else { "" }));
+        let list = || (200, nodes_json(if known { &line } else { "" }));
         let mut answers = vec![seen(), list()];
         answers.push(if known { list() } else { seen() });
         if !known {
-            answers.push(events(""));
+            answers.push(events_reply(""));
         }
-        answers.push((200, onboarding(true, &[])));
-        let fake = Fake::new(answers);
+        answers.push((200, onboarding_json(true, &[])));
+        let fake = FakeController::new(answers);
         let output = fake.run(&[&base[..], &[named]].concat());
-        assert_eq!(output.status.code(), Some(0), "{named} {}", said(&output));
+        assert_eq!(output.status.code(), Some(0), "{named} {}", output_text(&output));
         let form = format!(r#"{{"hostname":"web-1","diskId":"wwn-0x5","confirmation":"ERASE","replaces":"{OLD}"}}"#);
         assert_eq!(
-            fake.asked().last().unwrap(),
+            fake.requests().last().unwrap(),
             &format!("POST /api/host/devices/{ID}/approve-install {form}"),
             "{named}"
         );
@@ -266,51 +269,57 @@ fn an_approval_in_the_place_of_another_names_it_and_then_the_act_at_the_worker()
     let removed = format!(
         r#"{{"sequence":1,"at":"2026-11-29T19:00:00Z","kind":"DeviceRemoved","actor":"owner:alice","deviceId":"{OLD}","hostname":"web-1"}}"#
     );
-    let fake = Fake::new(vec![seen(), (200, nodes("")), seen(), events(&removed), (200, onboarding(true, &[]))]);
+    let fake = FakeController::new(vec![
+        seen(),
+        (200, nodes_json("")),
+        seen(),
+        events_reply(&removed),
+        (200, onboarding_json(true, &[])),
+    ]);
     let output = fake.run(&[&base[..], &["web-1"]].concat());
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
-    assert!(fake.asked()[4].contains(&format!(r#""replaces":"{OLD}""#)), "{:?}", fake.asked());
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    assert!(fake.requests()[4].contains(&format!(r#""replaces":"{OLD}""#)), "{:?}", fake.requests());
 
-    let fake = Fake::new(vec![seen(), (200, nodes("")), seen(), events("")]);
+    let fake = FakeController::new(vec![seen(), (200, nodes_json("")), seen(), events_reply("")]);
     let output = fake.run(&[&base[..], &["web-9"]].concat());
-    assert_eq!((output.status.code(), fake.asked().len()), (Some(66), 4), "{}", said(&output));
-    assert!(said(&output).contains("web-9"), "{}", said(&output));
+    assert_eq!((output.status.code(), fake.requests().len()), (Some(66), 4), "{}", output_text(&output));
+    assert!(output_text(&output).contains("web-9"), "{}", output_text(&output));
 
     let more = format!(r#","enrollmentPendingSince":"2026-11-29T19:59:59Z","replaces":"{OLD}""#);
-    let waits = onboarding(true, &[device("AwaitingEnrollment", &task(&more))]);
-    let output = said(&Fake::new(vec![(200, waits)]).run(&["machines"]));
+    let waits = onboarding_json(true, &[machine_json("AwaitingEnrollment", &task_json(&more))]);
+    let output = output_text(&FakeController::new(vec![(200, waits)]).run(&["machines"]));
     let act = format!("lucia-enrollment-worker admit 1a2b-3c4d-5e6f --replaces web-1 --fingerprint {FINGERPRINT}");
     assert!(output.contains(&act) && output.contains(OLD), "{output}");
 }
 
 // spec: CT-300
 #[test]
-fn a_machine_that_runs_is_approved_without_a_disk_and_is_asked_for_none() {
-    let runs = || (200, onboarding(true, &[device("Discovered", r#","running":true"#)]));
+fn running_machine_is_approved_without_a_disk() {
+    let runs = || (200, onboarding_json(true, &[machine_json("Discovered", r#","running":true"#)]));
     let base = ["approve", "1a2b-3c4d-5e6f", "--fingerprint", FINGERPRINT, "--hostname", "web-1", "--yes"];
-    let fake = Fake::new(vec![runs(), (200, onboarding(true, &[]))]);
+    let fake = FakeController::new(vec![runs(), (200, onboarding_json(true, &[]))]);
     let output = fake.run(&base);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
-    assert_eq!(fake.asked()[1], format!(r#"POST /api/host/devices/{ID}/approve-install {{"hostname":"web-1"}}"#));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    assert_eq!(fake.requests()[1], format!(r#"POST /api/host/devices/{ID}/approve-install {{"hostname":"web-1"}}"#));
     // A disk for a running machine, or an installation without a disk, is refused before any prompt.
-    let installs = || (200, onboarding(true, &[device("Discovered", "")]));
+    let installs = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
     for (seen, more) in [(runs(), &["--disk", "wwn-0x5"][..]), (installs(), &[])] {
-        let fake = Fake::new(vec![seen]);
+        let fake = FakeController::new(vec![seen]);
         let output = fake.run(&[&base[..], more].concat());
-        assert_eq!((output.status.code(), fake.asked().len()), (Some(1), 1), "{}", said(&output));
-        assert!(said(&output).contains("--disk"), "{}", said(&output));
+        assert_eq!((output.status.code(), fake.requests().len()), (Some(1), 1), "{}", output_text(&output));
+        assert!(output_text(&output).contains("--disk"), "{}", output_text(&output));
     }
     // The command that onboarding prints for it works.
-    let text = said(&Fake::new(vec![runs()]).run(&["machines"]));
+    let text = output_text(&FakeController::new(vec![runs()]).run(&["machines"]));
     assert!(text.contains("luciactl machines approve 1a2b-3c4d-5e6f --hostname NAME --fingerprint HEX"), "{text}");
 }
 
 // spec: CT-6
 #[test]
-fn each_verb_asks_what_it_says() {
-    let list = || (200, onboarding(true, &[device("Rejected", "")]));
-    let done = || (200, onboarding(true, &[]));
-    for (args, answers, asked) in [
+fn each_command_sends_the_expected_requests() {
+    let list = || (200, onboarding_json(true, &[machine_json("Rejected", "")]));
+    let done = || (200, onboarding_json(true, &[]));
+    for (args, answers, requests) in [
         (
             vec!["window", "open", "--minutes", "30"],
             vec![done()],
@@ -334,22 +343,22 @@ fn each_verb_asks_what_it_says() {
         ),
         (
             vec!["remove", "web-1", "--yes"],
-            vec![(200, nodes(NODE)), done()],
+            vec![(200, nodes_json(NODE)), done()],
             vec!["GET /api/host/nodes".to_owned(), format!("DELETE /api/host/nodes/{ID}")],
         ),
         (
             vec!["remove", "1A2B-3C4D-5E6F", "--yes"],
-            vec![(200, nodes(NODE)), done()],
+            vec![(200, nodes_json(NODE)), done()],
             vec![String::new(), format!("DELETE /api/host/nodes/{ID}")],
         ),
     ] {
         let count = answers.len();
-        let fake = Fake::new(answers);
+        let fake = FakeController::new(answers);
         let output = fake.run(&args);
-        assert!(output.status.success(), "{args:?} {}", said(&output));
-        let got = fake.asked();
+        assert!(output.status.success(), "{args:?} {}", output_text(&output));
+        let got = fake.requests();
         assert_eq!(got.len(), count);
-        for (got, want) in got.iter().zip(&asked).filter(|(_, want)| !want.is_empty()) {
+        for (got, want) in got.iter().zip(&requests).filter(|(_, want)| !want.is_empty()) {
             assert_eq!(got, want, "{args:?}");
         }
     }
@@ -358,51 +367,51 @@ fn each_verb_asks_what_it_says() {
 // spec: CT-7
 #[test]
 fn programs_get_json_and_exit_codes() {
-    let output = Fake::new(vec![(200, nodes(NODE))]).run(&["nodes", "--json"]);
+    let output = FakeController::new(vec![(200, nodes_json(NODE))]).run(&["nodes", "--json"]);
     assert_eq!(json::from_slice::<NodesView>(&output.stdout, 1 << 20, 24).unwrap().nodes.len(), 1);
     let event =
         |n| format!(r#"{{"sequence":{n},"at":"2026-11-29T20:00:00Z","kind":"AdmissionOpened","actor":"operator:0"}}"#);
     let events = format!(r#"{{"events":[{},{}],"lastSequence":2}}"#, event(1), event(2));
     json::from_str::<EventsView>(&events, 1 << 20, 24).unwrap();
-    let output = Fake::new(vec![(200, events)]).run(&["events", "--json"]);
+    let output = FakeController::new(vec![(200, events)]).run(&["events", "--json"]);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{}\n{}\n", event(1), event(2)));
 
     let refusal = r#"{"error":{"code":"hostname_in_use","message":"taken","type":"invalid_request_error"}}"#;
     let nowhere = std::env::temp_dir().join("luciactl-no-such-socket");
-    let output = program().arg("--socket").arg(nowhere).arg("nodes").output().unwrap();
-    assert_eq!(output.status.code(), Some(69), "{}", said(&output));
+    let output = luciactl().arg("--socket").arg(nowhere).arg("nodes").output().unwrap();
+    assert_eq!(output.status.code(), Some(69), "{}", output_text(&output));
     for (args, answers, code, says) in [
         (vec!["window", "open"], vec![(409, refusal.to_owned())], 77, "hostname_in_use"),
         (vec!["nodes", "--json"], vec![(200, "[]".to_owned())], 1, r#""answer_invalid""#),
-        (vec!["reject", "ffff-ffff-ffff", "--json"], vec![(200, onboarding(true, &[]))], 66, r#""not_found""#),
+        (vec!["reject", "ffff-ffff-ffff", "--json"], vec![(200, onboarding_json(true, &[]))], 66, r#""not_found""#),
         (
             vec!["node", "web-9"],
             vec![
-                (200, nodes(NODE)),
-                (200, onboarding(true, &[])),
+                (200, nodes_json(NODE)),
+                (200, onboarding_json(true, &[])),
                 (200, r#"{"events":[],"lastSequence":0}"#.to_owned()),
             ],
             66,
             "web-9",
         ),
-        (vec!["remove", "web-1"], vec![(200, nodes(NODE))], 64, "--yes"),
+        (vec!["remove", "web-1"], vec![(200, nodes_json(NODE))], 64, "--yes"),
         (vec!["window", "open", "--minutes", "61"], vec![], 64, "60"),
         (vec!["approve", "1a2b-3c4d-5e6f"], vec![], 64, "--hostname"),
         (vec!["dance"], vec![], 64, "dance"),
         (vec!["--help"], vec![], 0, "69"),
     ] {
-        let output = Fake::new(answers).run(&args);
-        assert_eq!(output.status.code(), Some(code), "{args:?} {}", said(&output));
-        assert!(said(&output).contains(says), "{args:?} {}", said(&output));
+        let output = FakeController::new(answers).run(&args);
+        assert_eq!(output.status.code(), Some(code), "{args:?} {}", output_text(&output));
+        assert!(output_text(&output).contains(says), "{args:?} {}", output_text(&output));
     }
 }
 
 // spec: CT-43
 #[test]
-fn a_node_shows_its_directory_and_its_gpus_where_it_has_them() {
-    let plain = nodes(NODE);
-    let failed = nodes(&NODE.replace(r#""state":"Online""#, r#""state":"Online","directory":"Failed""#));
-    let list = |list: &str| said(&Fake::new(vec![(200, list.to_owned())]).run(&["nodes"]));
+fn node_shows_directory_and_gpus_when_present() {
+    let plain = nodes_json(NODE);
+    let failed = nodes_json(&NODE.replace(r#""state":"Online""#, r#""state":"Online","directory":"Failed""#));
+    let list = |list: &str| output_text(&FakeController::new(vec![(200, list.to_owned())]).run(&["nodes"]));
     assert!(list(&failed).contains("Online") && list(&failed).contains("directory"), "{}", list(&failed));
     assert!(!list(&plain).contains("directory"));
     let view = |more: &str, sample: &str| {
@@ -411,7 +420,7 @@ fn a_node_shows_its_directory_and_its_gpus_where_it_has_them() {
             "taskId":"00000000-0000-4000-8000-000000000000"{more},"samples":[{{"at":"2026-11-29T19:59:50Z",
             "memoryTotalBytes":2048,"memoryAvailableBytes":1024{sample}}}]}}"#
         );
-        said(&Fake::new(vec![(200, plain.clone()), (200, text)]).run(&["node", "web-1"]))
+        output_text(&FakeController::new(vec![(200, plain.clone()), (200, text)]).run(&["node", "web-1"]))
     };
     let gpu = r#","gpus":[{"vendor":"nvidia","model":"RTX 4000","memoryBytes":8589934592,"computeCapability":"8.9",
         "uuid":"GPU-1"}],"directory":{"state":"Failed","message":"sssd did not start"}"#;
@@ -426,13 +435,18 @@ fn a_node_shows_its_directory_and_its_gpus_where_it_has_them() {
 
 // spec: LC-95, LC-101
 #[test]
-fn columns_makes_tables_fit_where_no_terminal_says_how_wide() {
-    let empty = onboarding(true, &[]);
-    let fake = Fake::new(vec![(200, nodes(NODE)), (200, nodes(NODE)), (200, nodes(NODE)), (200, empty)]);
+fn columns_variable_sets_width_without_a_terminal() {
+    let empty = onboarding_json(true, &[]);
+    let fake = FakeController::new(vec![
+        (200, nodes_json(NODE)),
+        (200, nodes_json(NODE)),
+        (200, nodes_json(NODE)),
+        (200, empty),
+    ]);
     let run = |columns: &str, args: &[&str]| {
-        let mut program = program();
+        let mut program = luciactl();
         program.env("COLUMNS", columns).arg("--socket").arg(fake.dir.join("socket")).args(args);
-        said(&program.stdin(Stdio::null()).output().unwrap())
+        output_text(&program.stdin(Stdio::null()).output().unwrap())
     };
     let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
     let narrow = run("24", &["nodes"]);
@@ -446,16 +460,16 @@ fn columns_makes_tables_fit_where_no_terminal_says_how_wide() {
 
 // spec: LC-98
 #[test]
-fn the_status_says_in_words_what_was_counted() {
+fn status_describes_its_counters() {
     let view = r#"{"version":"1.0.0","startedAt":"2026-11-29T19:00:00Z","workerAvailable":true,"auditBytes":2048,
         "counters":{"heartbeats":7,"publicKeyOperations":9,"usedChallenges":1,"refusals":{"challenge_refused":1}}}"#;
-    let text = said(&Fake::new(vec![(200, view.to_owned())]).run(&["status"]));
+    let text = output_text(&FakeController::new(vec![(200, view.to_owned())]).run(&["status"]));
     assert!(!text.contains("challenge_refused"), "{text}");
     let many = view.replace(r#""challenge_refused":1"#, r#""challenge_refused":51"#);
-    let many = said(&Fake::new(vec![(200, many)]).run(&["status"]));
+    let many = output_text(&FakeController::new(vec![(200, many)]).run(&["status"]));
     // The reasons are listed once there are many refusals.
     assert!(many.lines().count() > text.lines().count() && !many.contains("challenge_refused"), "{many}");
-    let wide = said(&Fake::new(vec![(200, view.to_owned())]).run(&["status", "-o", "wide"]));
+    let wide = output_text(&FakeController::new(vec![(200, view.to_owned())]).run(&["status", "-o", "wide"]));
     assert!(wide.contains("challenge_refused"), "{wide}");
     expect_file!["snapshots/status.txt"].assert_eq(&[text, many, wide].join("\n"));
 }
@@ -463,9 +477,9 @@ fn the_status_says_in_words_what_was_counted() {
 // spec: CT-8, LC-103
 #[test]
 fn manual_and_completions_come_from_the_program_itself() {
-    let output = program().arg("man").output().unwrap();
-    assert!(output.status.success() && said(&output).contains(".TH luciactl"));
-    let page = said(&output);
+    let output = luciactl().arg("man").output().unwrap();
+    assert!(output.status.success() && output_text(&output).contains(".TH luciactl"));
+    let page = output_text(&output);
     for part in
         [".SH FILES\n.nf\n", ".SH ENVIRONMENT\n.nf\n", ".SH \"EXIT STATUS\"\n.nf\n", ".SH EXAMPLES\n.nf\n", "NO_COLOR"]
     {
@@ -473,10 +487,10 @@ fn manual_and_completions_come_from_the_program_itself() {
     }
     assert!(!page.contains("EXTRA") && page.matches(".nf\n").count() == page.matches(".fi\n").count(), "{page}");
     let pages = std::env::temp_dir().join(format!("luciactl-man-{}", std::process::id()));
-    let output = program().args(["man", "--into"]).arg(&pages).output().unwrap();
+    let output = luciactl().args(["man", "--into"]).arg(&pages).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     std::fs::create_dir_all(&pages).unwrap();
-    let output = program().args(["man", "--into"]).arg(&pages).output().unwrap();
+    let output = luciactl().args(["man", "--into"]).arg(&pages).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     for page in ["luciactl", "luciactl-machines-approve", "luciactl-machines-window-open"] {
         assert!(pages.join(format!("{page}.1")).exists(), "{page}");
@@ -488,34 +502,35 @@ fn manual_and_completions_come_from_the_program_itself() {
     }
     std::fs::remove_dir_all(&pages).unwrap();
     for shell in ["bash", "zsh", "fish"] {
-        let output = program().args(["completions", shell]).output().unwrap();
-        assert!(output.status.success() && said(&output).contains("machines"), "{shell}");
+        let output = luciactl().args(["completions", shell]).output().unwrap();
+        assert!(output.status.success() && output_text(&output).contains("machines"), "{shell}");
     }
 }
 
 /// The JSON error on standard error.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Refused {
-    error: RefusedText,
+struct JsonError {
+    error: JsonErrorBody,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RefusedText {
+struct JsonErrorBody {
     code: String,
     message: String,
     r#type: String,
-    cure: Option<String>,
+    #[serde(rename = "cure")]
+    hint: Option<String>,
 }
 
 // spec: LC-200, CT-440
 #[test]
-fn with_json_an_error_is_json_too() {
+fn errors_are_json_with_json_flag() {
     let refusal = r#"{"error":{"code":"busy","message":"Wait.","type":"server_error"}}"#;
     let none = r#"{"machines":[],"nodes":[]}"#;
-    let answered = |status, body: &str, args: &[&str]| Fake::new(vec![(status, body.to_owned())]).run(args);
-    let nobody = |args: &[&str]| program().args(["--socket", "/nonexistent/socket"]).args(args).output().unwrap();
+    let answered = |status, body: &str, args: &[&str]| FakeController::new(vec![(status, body.to_owned())]).run(args);
+    let nobody = |args: &[&str]| luciactl().args(["--socket", "/nonexistent/socket"]).args(args).output().unwrap();
     let cases = [
         (answered(503, refusal, &["--json", "nodes"]), "busy", 1, false),
         (answered(503, refusal, &["nodes", "-o", "json"]), "busy", 1, false),
@@ -524,13 +539,13 @@ fn with_json_an_error_is_json_too() {
         (nobody(&["--json", "nodes", "--nothing"]), "usage", 64, false),
         (nobody(&["--json", "reject", "not-a-code"]), "usage", 64, false),
     ];
-    for (output, code, exit, cure) in cases {
+    for (output, code, exit, has_hint) in cases {
         let text = String::from_utf8(output.stderr.clone()).unwrap();
-        let Refused { error } = json::from_str(text.trim_end(), 4096, 4).unwrap_or_else(|_| panic!("{text}"));
+        let JsonError { error } = json::from_str(text.trim_end(), 4096, 4).unwrap_or_else(|_| panic!("{text}"));
         assert_eq!((error.code.as_str(), output.status.code()), (code, Some(exit)), "{text}");
         assert!(error.message.len() > 4 && error.r#type == "luciactl_error", "{text}");
         assert_eq!((text.lines().count(), output.stdout.len()), (1, 0), "{text}");
-        assert_eq!(error.cure.is_some_and(|cure| cure.len() > 4), cure, "{text}");
+        assert_eq!(error.hint.is_some_and(|hint| hint.len() > 4), has_hint, "{text}");
     }
     let prose = answered(503, refusal, &["nodes"]);
     assert!(String::from_utf8(prose.stderr).unwrap().starts_with("luciactl: "));
@@ -538,10 +553,10 @@ fn with_json_an_error_is_json_too() {
 
 // spec: CT-10
 #[test]
-fn a_hostile_answer_commands_no_terminal() {
+fn hostile_response_cannot_control_the_terminal() {
     let hostile = r#"{"error":{"code":"busy","message":"\u0009x","type":"server_error"}}"#;
-    let output = Fake::new(vec![(503, hostile.to_owned())]).run(&["nodes"]);
-    assert!(!said(&output).contains('\t'), "{output:?}");
-    let output = Fake::new(vec![(200, nodes(NODE))]).run(&["nodes"]);
-    assert!(!said(&output).contains('\u{1b}'), "{output:?}");
+    let output = FakeController::new(vec![(503, hostile.to_owned())]).run(&["nodes"]);
+    assert!(!output_text(&output).contains('\t'), "{output:?}");
+    let output = FakeController::new(vec![(200, nodes_json(NODE))]).run(&["nodes"]);
+    assert!(!output_text(&output).contains('\u{1b}'), "{output:?}");
 }

@@ -5,7 +5,9 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::{FINGERPRINT, Fake, ID, NODE, device, events, nodes, onboarding, said};
+use crate::{
+    FINGERPRINT, FakeController, ID, NODE, events_reply, machine_json, nodes_json, onboarding_json, output_text,
+};
 
 const LUCIACTL: &str = env!("CARGO_BIN_EXE_luciactl");
 
@@ -17,16 +19,16 @@ fn tool(name: &str) -> Command {
 /// web-1, and a node whose id starts with the same five digits.
 fn two_nodes(name: &str) -> (u16, String) {
     let other = NODE.replace("1a2b3c", "1a2b3f").replace("1a2b-3c", "1a2b-3f").replace("web-1", name);
-    (200, nodes(&format!("{NODE},{other}")))
+    (200, nodes_json(&format!("{NODE},{other}")))
 }
 
 // spec: LC-700
 #[test]
 fn a_prefix_selects_a_node_only_for_reading() {
     let history = |typed: &str| {
-        let fake = Fake::new(vec![two_nodes("db"), (500, String::new())]);
+        let fake = FakeController::new(vec![two_nodes("db"), (500, String::new())]);
         let output = fake.run(&["history", typed]);
-        (output.status.code(), fake.asked().pop().unwrap())
+        (output.status.code(), fake.requests().pop().unwrap())
     };
     for typed in ["1a2b3c", "1A2B-3C"] {
         assert!(history(typed).1.contains(ID), "{typed}");
@@ -35,34 +37,38 @@ fn a_prefix_selects_a_node_only_for_reading() {
     assert_eq!(history("1a2").0, Some(66));
 
     // db01 is a name, and the start of another node's id.
-    let fake = Fake::new(vec![(200, two_nodes("db01").1.replace("1a2b3c", "db013c")), (500, String::new())]);
+    let fake = FakeController::new(vec![(200, two_nodes("db01").1.replace("1a2b3c", "db013c")), (500, String::new())]);
     fake.run(&["history", "db01"]);
-    assert!(fake.asked().pop().unwrap().contains("1a2b3f"));
+    assert!(fake.requests().pop().unwrap().contains("1a2b3f"));
 
-    let unknown = || vec![two_nodes("db"), (200, onboarding(true, &[])), events(""), (500, String::new())];
-    let fake = Fake::new(unknown());
+    let unknown = || vec![two_nodes("db"), (200, onboarding_json(true, &[])), events_reply(""), (500, String::new())];
+    let fake = FakeController::new(unknown());
     fake.run(&["why", "1a2b3c"]);
-    assert_eq!(fake.asked().pop().unwrap(), format!("GET /api/host/nodes/{ID}"));
-    let fake = Fake::new(unknown());
+    assert_eq!(fake.requests().pop().unwrap(), format!("GET /api/host/nodes/{ID}"));
+    let fake = FakeController::new(unknown());
     assert_eq!(fake.run(&["remove", "1a2b3c", "--yes"]).status.code(), Some(66));
-    assert!(fake.asked().iter().all(|call| call.starts_with("GET")));
+    assert!(fake.requests().iter().all(|call| call.starts_with("GET")));
 }
 
 // spec: LC-701
 #[test]
 fn a_prefix_rejects_a_machine_and_never_approves_one() {
-    let list = || (200, onboarding(true, &[device("Discovered", "")]));
-    let fake = Fake::new(vec![list(), list()]);
+    let list = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
+    let fake = FakeController::new(vec![list(), list()]);
     assert!(fake.run(&["reject", "1a2b"]).status.success());
-    assert_eq!(fake.asked()[1], format!("POST /api/host/devices/{ID}/reject"));
-    assert_eq!(Fake::new(vec![list()]).run(&["reject", "ffff"]).status.code(), Some(66));
+    assert_eq!(fake.requests()[1], format!("POST /api/host/devices/{ID}/reject"));
+    assert_eq!(FakeController::new(vec![list()]).run(&["reject", "ffff"]).status.code(), Some(66));
     for args in [
         &["approve", "1a2b", "--hostname", "web-1", "--fingerprint", FINGERPRINT, "--yes"][..],
         &["admit", "1a2b", "--fingerprint", FINGERPRINT, "--yes"],
         &["passkey", "approve", "1a2b", "--yes"],
     ] {
-        let output = Fake::new(vec![list()]).run(args);
-        assert!(output.status.code() == Some(64) && said(&output).contains("'1a2b'"), "{}", said(&output));
+        let output = FakeController::new(vec![list()]).run(args);
+        assert!(
+            output.status.code() == Some(64) && output_text(&output).contains("'1a2b'"),
+            "{}",
+            output_text(&output)
+        );
     }
 }
 
@@ -78,7 +84,11 @@ fn not_found_and_refused_have_their_own_exit_codes() {
         (503, "busy", 1),
     ] {
         let body = format!(r#"{{"error":{{"code":"{code}","message":"no","type":"server_error"}}}}"#);
-        assert_eq!(Fake::new(vec![(status, body)]).run(&["script", "list"]).status.code(), Some(exit), "{code}");
+        assert_eq!(
+            FakeController::new(vec![(status, body)]).run(&["script", "list"]).status.code(),
+            Some(exit),
+            "{code}"
+        );
     }
 }
 
@@ -100,7 +110,7 @@ fn bash_completes_node_names_where_a_node_belongs() {
         ("nodes sh", "show"),
         ("wh", "why"),
     ] {
-        let fake = Fake::new(vec![two_nodes("db")]);
+        let fake = FakeController::new(vec![two_nodes("db")]);
         let script = r#"source <("$0" completions bash)
             COMP_LINE="$0 $1"; COMP_POINT=${#COMP_LINE}; word=${COMP_LINE##* }
             COMP_WORDS=(${COMP_LINE% *} "$word"); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
@@ -115,7 +125,7 @@ fn bash_completes_node_names_where_a_node_belongs() {
             line,
         ]);
         let output = bash.arg(&config).arg(contexts).env("LUCIACTL_CONFIG", &config).output().unwrap();
-        assert_eq!(said(&output).trim(), want, "{line}");
+        assert_eq!(output_text(&output).trim(), want, "{line}");
     }
 }
 
@@ -138,7 +148,7 @@ fn on_terminal(socket: &Path, wrapper: &str) -> String {
 // spec: LC-707
 #[test]
 fn a_slow_command_shows_a_spinner_only_on_a_terminal() {
-    let fake = Fake::new(Vec::new());
+    let fake = FakeController::new(Vec::new());
     let text = on_terminal(&fake.dir.join("silent"), "");
     let (spinner, _) = text.split_once("luciactl: ").unwrap();
     let mut lines = spinner.rsplit('\r').filter(|line| !line.is_empty());

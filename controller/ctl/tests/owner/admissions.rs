@@ -2,28 +2,32 @@
 
 use std::sync::Arc;
 
-use lucia_people::host_api::{DeviceView, EventsView, MachineTwin, OnboardingView};
+use lucia_people::host_api::{EventsView, MachineTwin, MachineView, OnboardingView};
 use lucia_proto::node::inventory::InventoryFields;
-use lucia_proto::orders::{Admit, Body, Checker, Draft, OrderKind};
+use lucia_proto::orders::{Admit, Body, CheckContext, Draft, OrderKind};
 use lucia_proto::test_support::{OrderWorld, key};
 
-use crate::orders::{add, nodes, onboarding, order, read, signed, who};
-use crate::server::{By, SeenRequest, Server, Step, get, refusal, step};
-use crate::site::{Site, world};
+use crate::orders::{
+    accept_draft, accept_signature, onboarding_view, parse_json, serve_nodes, serve_roster, submitted_order,
+};
+use crate::server::{Caller, ScriptedController, SeenRequest, Step, refusal, respond_with, step};
+use crate::workstation::{Workstation, world};
 
 const APPROVE: [&str; 2] = ["machines", "approve"];
 
-fn machine(world: &OrderWorld, number: u8, name: &str) -> DeviceView {
-    let device = onboarding(world, "Discovered", "").devices.remove(0);
+fn joining_machine(world: &OrderWorld, number: u8, name: &str) -> MachineView {
+    let machine = onboarding_view(world, "Discovered", "").machines.remove(0);
     let system = format!(r#"{{"os":"Debian 13","kernel":"6.12.0","requestedName":"{name}","wantsDirectory":false}}"#);
     let fingerprint = key(100 + number).public().fingerprint();
-    DeviceView {
-        device_id: fingerprint.node_id(),
+    MachineView {
+        machine_id: fingerprint.node_id(),
         verification_code: fingerprint.verification_code(),
         fingerprint,
         running: true,
-        inventory: InventoryFields { system: Some(read(&system)), ..(*device.inventory).clone() }.try_into().unwrap(),
-        ..device
+        inventory: InventoryFields { system: Some(parse_json(&system)), ..(*machine.inventory).clone() }
+            .try_into()
+            .unwrap(),
+        ..machine
     }
 }
 
@@ -36,61 +40,64 @@ struct Dialogue<'a> {
 }
 
 impl<'a> Dialogue<'a> {
-    fn new(world: &'a OrderWorld, devices: &[DeviceView]) -> Self {
-        let view = OnboardingView { devices: devices.to_vec(), ..onboarding(world, "Discovered", "") };
-        let calls = vec![who(world), get("POST /api/host/onboarding/window", &view)];
+    fn new(world: &'a OrderWorld, machines: &[MachineView]) -> Self {
+        let view = OnboardingView { machines: machines.to_vec(), ..onboarding_view(world, "Discovered", "") };
+        let calls = vec![serve_roster(world), respond_with("POST /api/host/onboarding/window", &view)];
         Self { world, view, calls, typed: Vec::new() }
     }
 
-    fn looks(&mut self, then_typed: &[&str]) {
-        self.calls.push(get("GET /api/host/onboarding", &self.view));
+    fn expect_poll(&mut self, then_typed: &[&str]) {
+        self.calls.push(respond_with("GET /api/host/onboarding", &self.view));
         self.typed.extend(then_typed.iter().map(ToString::to_string));
     }
 
     /// The right fingerprint is typed, and the name is free.
-    fn compares(&mut self, device: &DeviceView) {
-        self.looks(&[&device.fingerprint.to_string()]);
-        self.calls.push(nodes(self.world));
-        self.looks(&[]);
-        self.calls.push(get(
+    fn expect_comparison(&mut self, machine: &MachineView) {
+        self.expect_poll(&[&machine.fingerprint.to_string()]);
+        self.calls.push(serve_nodes(self.world));
+        self.expect_poll(&[]);
+        self.calls.push(respond_with(
             "GET /api/host/events?after=0&limit=500&wait=0",
             &EventsView { events: Vec::new(), last_sequence: 0 },
         ));
     }
 
-    fn admits(&mut self, device: &DeviceView) {
-        self.calls.extend([get(approval(device), &self.view), add(), signed()]);
+    fn expect_admission(&mut self, machine: &MachineView) {
+        self.calls.extend([respond_with(approval_call(machine), &self.view), accept_draft(), accept_signature()]);
     }
 }
 
-fn approval(device: &DeviceView) -> String {
-    format!("POST /api/host/devices/{}/approve-install", device.device_id)
+fn approval_call(machine: &MachineView) -> String {
+    format!("POST /api/host/devices/{}/approve-install", machine.machine_id)
 }
 
 /// Returns whether it succeeded, the screen, and the admissions that were signed.
-fn play(world: &Arc<OrderWorld>, dialogue: Dialogue<'_>) -> (bool, String, Vec<Admit>) {
-    let server = Server::new(world.clone(), dialogue.calls);
+fn run_dialogue(world: &Arc<OrderWorld>, dialogue: Dialogue<'_>) -> (bool, String, Vec<Admit>) {
+    let server = ScriptedController::new(world.clone(), dialogue.calls);
     let typed: Vec<_> = dialogue.typed.iter().map(String::as_str).collect();
-    let (done, text) = Site::alice(world, server.port).on_terminal(&APPROVE, &typed);
-    let asked = server.done();
-    let orders = asked.windows(2).filter(|calls| calls[1].line.ends_with("/signatures"));
+    let (done, text) = Workstation::alice(world, server.port).on_terminal(&APPROVE, &typed);
+    let requests = server.finish();
+    let orders = requests.windows(2).filter(|calls| calls[1].line.ends_with("/signatures"));
     // Every signed line was shown, apart from its spacing.
     let squeezed = |text: &str| text.split_whitespace().collect::<String>();
     let screen = squeezed(&text);
     for calls in orders.clone() {
-        for line in read::<Draft>(&calls[0].body).read().unwrap().words() {
+        for line in parse_json::<Draft>(&calls[0].body).parse().unwrap().describe() {
             assert!(screen.contains(&squeezed(&line)), "{line}: {text}");
         }
     }
-    (done, text, orders.map(|calls| admission(world, calls).unwrap()).collect())
+    (done, text, orders.map(|calls| submitted_admission(world, calls).unwrap()).collect())
 }
 
 /// Returns the admission that these calls submitted, which a worker must accept.
-fn admission(world: &OrderWorld, calls: &[SeenRequest]) -> Option<Admit> {
-    let Body::Admit(admit) = read::<Draft>(&calls[0].body).read().unwrap().body().clone() else { return None };
-    let checker =
-        Checker { node: &admit.fingerprint.node_id(), hostname: &admit.hostname, ..world.checker(OrderKind::Admit) };
-    order(calls).check(&checker).unwrap();
+fn submitted_admission(world: &OrderWorld, calls: &[SeenRequest]) -> Option<Admit> {
+    let Body::Admit(admit) = parse_json::<Draft>(&calls[0].body).parse().unwrap().body().clone() else { return None };
+    let checker = CheckContext {
+        node: &admit.fingerprint.node_id(),
+        hostname: &admit.hostname,
+        ..world.check_context(OrderKind::Admit)
+    };
+    submitted_order(calls).check(&checker).unwrap();
     Some(admit)
 }
 
@@ -98,21 +105,21 @@ fn admission(world: &OrderWorld, calls: &[SeenRequest]) -> Option<Admit> {
 #[test]
 fn forty_machines_are_admitted_under_two_confirmations() {
     let world = world();
-    let machines: Vec<_> = (0..40).map(|number| machine(&world, number, &format!("web-{number}"))).collect();
+    let machines: Vec<_> = (0..40).map(|number| joining_machine(&world, number, &format!("web-{number}"))).collect();
     let mut dialogue = Dialogue::new(&world, &machines);
     for batch in machines.chunks(20) {
-        batch.iter().for_each(|device| dialogue.compares(device));
-        dialogue.looks(&["yes"]);
-        batch.iter().for_each(|device| dialogue.admits(device));
+        batch.iter().for_each(|machine| dialogue.expect_comparison(machine));
+        dialogue.expect_poll(&["yes"]);
+        batch.iter().for_each(|machine| dialogue.expect_admission(machine));
     }
-    dialogue.looks(&[]);
-    let (done, text, admitted) = play(&world, dialogue);
+    dialogue.expect_poll(&[]);
+    let (done, text, admitted) = run_dialogue(&world, dialogue);
     assert!(done && text.contains(&format!("--root-sha256 {}", world.fleet)) && text.contains("6.12.0"), "{text}");
     assert_eq!(admitted.len(), 40);
     assert_eq!(text.matches("Fleet root").count(), 2, "once for each confirmation: {text}");
-    for (number, (admit, device)) in admitted.into_iter().zip(machines).enumerate() {
+    for (number, (admit, machine)) in admitted.into_iter().zip(machines).enumerate() {
         let hostname = format!("web-{number}").parse().unwrap();
-        assert_eq!(admit, Admit { fingerprint: device.fingerprint, hostname, replaces: None });
+        assert_eq!(admit, Admit { fingerprint: machine.fingerprint, hostname, replaces: None });
     }
 }
 
@@ -120,17 +127,18 @@ fn forty_machines_are_admitted_under_two_confirmations() {
 #[test]
 fn nothing_is_approved_without_the_fingerprint_and_a_yes() {
     let world = world();
-    let machines = [machine(&world, 1, "web-1"), machine(&world, 2, "web-1"), machine(&world, 3, "web-1")];
+    let machines =
+        [joining_machine(&world, 1, "web-1"), joining_machine(&world, 2, "web-1"), joining_machine(&world, 3, "web-1")];
     let [impostor, real, _namesake] = &machines;
     let mut dialogue = Dialogue::new(&world, &machines);
-    dialogue.looks(&[&real.fingerprint.to_string(), "yes", ""]);
-    dialogue.compares(real);
-    dialogue.looks(&[]);
-    dialogue.looks(&["y", "no"]);
-    let (done, text, admitted) = play(&world, dialogue);
+    dialogue.expect_poll(&[&real.fingerprint.to_string(), "yes", ""]);
+    dialogue.expect_comparison(real);
+    dialogue.expect_poll(&[]);
+    dialogue.expect_poll(&["y", "no"]);
+    let (done, text, admitted) = run_dialogue(&world, dialogue);
     assert!(!done && admitted.is_empty(), "{text}");
     assert!(!text.replace(' ', "").contains(&impostor.fingerprint.to_string()[32..]), "{text}");
-    Site::alice(&world, 1).refused(&APPROVE, 64, "usage");
+    Workstation::alice(&world, 1).assert_refused(&APPROVE, 64, "usage");
 }
 
 // spec: ST-622
@@ -139,17 +147,17 @@ fn a_taken_name_is_replaced_only_on_request() {
     let world = world();
     let old = &world.node;
     let twin = MachineTwin { hostname: old.hostname.clone(), verification_code: old.fingerprint.verification_code() };
-    let new = DeviceView { same_machine_id: Some(twin.clone()), ..machine(&world, 1, old.hostname.as_str()) };
+    let new = MachineView { same_machine_id: Some(twin.clone()), ..joining_machine(&world, 1, old.hostname.as_str()) };
     for (answer, expected) in [("", vec![]), ("yes", vec![Some(old.node_id.clone())])] {
         let mut dialogue = Dialogue::new(&world, std::slice::from_ref(&new));
-        dialogue.looks(&[&new.fingerprint.to_string(), answer]);
-        dialogue.calls.extend([nodes(&world), nodes(&world)]);
+        dialogue.expect_poll(&[&new.fingerprint.to_string(), answer]);
+        dialogue.calls.extend([serve_nodes(&world), serve_nodes(&world)]);
         if !expected.is_empty() {
-            dialogue.looks(&["yes"]);
-            dialogue.admits(&new);
+            dialogue.expect_poll(&["yes"]);
+            dialogue.expect_admission(&new);
         }
-        dialogue.looks(&[]);
-        let (done, text, admitted) = play(&world, dialogue);
+        dialogue.expect_poll(&[]);
+        let (done, text, admitted) = run_dialogue(&world, dialogue);
         assert!(done && text.contains(twin.verification_code.as_str()), "{text}");
         assert_eq!(admitted.into_iter().map(|admit| admit.replaces).collect::<Vec<_>>(), expected);
     }
@@ -159,13 +167,13 @@ fn a_taken_name_is_replaced_only_on_request() {
 #[test]
 fn a_refused_machine_does_not_stop_the_others() {
     let world = world();
-    let machines = [machine(&world, 1, "controller"), machine(&world, 2, "web-2")];
+    let machines = [joining_machine(&world, 1, "controller"), joining_machine(&world, 2, "web-2")];
     let mut dialogue = Dialogue::new(&world, &machines);
-    machines.iter().for_each(|device| dialogue.compares(device));
-    dialogue.looks(&["yes"]);
-    dialogue.calls.push(step(approval(&machines[0]), By::Alice, |_, _| (409, refusal("hostname_in_use"))));
-    dialogue.admits(&machines[1]);
-    dialogue.looks(&[]);
-    let (done, text, admitted) = play(&world, dialogue);
+    machines.iter().for_each(|machine| dialogue.expect_comparison(machine));
+    dialogue.expect_poll(&["yes"]);
+    dialogue.calls.push(step(approval_call(&machines[0]), Caller::Alice, |_, _| (409, refusal("hostname_in_use"))));
+    dialogue.expect_admission(&machines[1]);
+    dialogue.expect_poll(&[]);
+    let (done, text, admitted) = run_dialogue(&world, dialogue);
     assert!(!done && admitted.len() == 1, "{text}");
 }

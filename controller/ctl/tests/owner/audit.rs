@@ -2,18 +2,18 @@
 
 use expect_test::expect_file;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::orders::{OrderCode, OrderId};
 use lucia_proto::test_support::OrderWorld;
 
-use crate::server::{By, Server, Step, get, step};
-use crate::site::{Site, arg, ended, said, steady, world};
+use crate::server::{Caller, ScriptedController, Step, respond_with, step};
+use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, path_arg, world};
 
 /// Builds `count` lines. `name` tells two histories apart.
-fn history(world: &OrderWorld, count: u64, name: &str) -> (Vec<AuditEntry>, AuditChain) {
+fn audit_log(world: &OrderWorld, count: u64, name: &str) -> (Vec<AuditEntry>, AuditChain) {
     let mut chain = AuditChain::default();
     let mut entries = Vec::new();
     for number in 0..count {
@@ -21,63 +21,63 @@ fn history(world: &OrderWorld, count: u64, name: &str) -> (Vec<AuditEntry>, Audi
         let entry = AuditEntry {
             from: Some([192, 0, 2, 7].into()),
             node: Some(world.node.node_id.clone()),
-            intent: Some(OrderId::of("{}")),
-            intent_refused: (number == 1).then_some(OrderCode::Expired),
-            ..AuditEntry::new(world.now, actor, Act::IntentSettled)
+            order_id: Some(OrderId::from_head_json("{}")),
+            order_refused: (number == 1).then_some(OrderCode::Expired),
+            ..AuditEntry::new(world.now, actor, AuditAction::OrderSettled)
         };
-        let line = lucia_people::audit::add(&mut chain, entry).unwrap();
+        let line = lucia_people::audit::append_entry(&mut chain, entry).unwrap();
         entries.push(json::from_str(line.trim_end(), 4096, 8).unwrap());
     }
     (entries, chain)
 }
 
-fn text(entries: &[AuditEntry]) -> String {
+fn json_lines(entries: &[AuditEntry]) -> String {
     entries.iter().map(|entry| entry.to_line().unwrap()).collect()
 }
 
-fn part(after: u64, entries: &[AuditEntry], chain: &AuditChain) -> Step {
+fn audit_page(after: u64, entries: &[AuditEntry], chain: &AuditChain) -> Step {
     let view = AuditView { entries: entries.to_vec(), last_sequence: chain.entries, head: chain.head };
-    get(format!("GET /api/host/audit?after={after}"), &view)
+    respond_with(format!("GET /api/host/audit?after={after}"), &view)
 }
 
 // spec: LC-12, LC-94
 #[test]
 fn the_audit_is_shown_and_written_out_whole() {
     let world = world();
-    let (entries, chain) = history(&world, 3, "alice");
-    let parts = || vec![part(0, &entries[..2], &chain), part(2, &entries[2..], &chain)];
+    let (entries, chain) = audit_log(&world, 3, "alice");
+    let parts = || vec![audit_page(0, &entries[..2], &chain), audit_page(2, &entries[2..], &chain)];
     let [first, last] = <[Step; 2]>::try_from(parts()).ok().unwrap();
-    let shown = vec![first, crate::orders::nodes(&world), last];
-    let script = shown.into_iter().chain(parts()).chain(parts()).chain([part(3, &[], &chain)]).collect();
-    let server = Server::new(world.clone(), script);
-    let site = Site::alice(&world, server.port);
+    let shown = vec![first, crate::orders::serve_nodes(&world), last];
+    let script = shown.into_iter().chain(parts()).chain(parts()).chain([audit_page(3, &[], &chain)]).collect();
+    let server = ScriptedController::new(world.clone(), script);
+    let site = Workstation::alice(&world, server.port);
     let output = site.run(&["audit"]);
-    ended(&output, 0, "alice");
-    expect_file!["snapshots/audit.txt"].assert_eq(&steady(&world, &said(&output), &[]));
-    assert!(!said(&output).contains(world.node.node_id.as_str()), "{}", said(&output));
-    assert_eq!(said(&site.run(&["audit", "--json"])), text(&entries));
-    assert_eq!(said(&site.run(&["audit", "export"])), text(&entries));
+    assert_exit(&output, 0, "alice");
+    expect_file!["snapshots/audit.txt"].assert_eq(&normalize_output(&world, &output_text(&output), &[]));
+    assert!(!output_text(&output).contains(world.node.node_id.as_str()), "{}", output_text(&output));
+    assert_eq!(output_text(&site.run(&["audit", "--json"])), json_lines(&entries));
+    assert_eq!(output_text(&site.run(&["audit", "export"])), json_lines(&entries));
     let output = site.run(&["audit", "--after", "3"]);
-    ended(&output, 0, "");
-    assert!(!said(&output).contains("alice"), "{}", said(&output));
-    server.done();
+    assert_exit(&output, 0, "");
+    assert!(!output_text(&output).contains("alice"), "{}", output_text(&output));
+    server.finish();
 }
 
 // spec: LC-704
 #[test]
 fn the_audit_is_filtered_by_time_actor_node_and_count() {
     let world = world();
-    let (mut entries, chain) = history(&world, 5, "alice");
+    let (mut entries, chain) = audit_log(&world, 5, "alice");
     entries[1].actor = AuditActor::Worker;
     entries[2].node = Some(world.other.node_id.clone());
     // The clock was set back in between.
     entries[3].at = world.now.minus(std::time::Duration::from_secs(7200));
     let page = |after: usize, end: usize| {
         let view = AuditView { entries: entries[after..end].to_vec(), last_sequence: 5, head: chain.head };
-        get(format!("GET /api/host/audit?after={after}&limit=500"), &view)
+        respond_with(format!("GET /api/host/audit?after={after}&limit=500"), &view)
     };
     let all = || vec![page(0, 2), page(2, 5)];
-    let named = || [crate::orders::nodes(&world)].into_iter().chain(all()).collect();
+    let named = || [crate::orders::serve_nodes(&world)].into_iter().chain(all()).collect();
     for (args, script, want) in [
         (&["--by", "worker"][..], all(), &[1][..]),
         (&["--by", "bob"], all(), &[]),
@@ -85,107 +85,118 @@ fn the_audit_is_filtered_by_time_actor_node_and_count() {
         (&["--node", world.other.hostname.as_str()], named(), &[2]),
         (&["--by", "alice", "--since", "1h", "-n", "2"], all(), &[2, 4]),
         // Without a filter it skips to the end.
-        (&["-n", "1"], vec![part(0, &entries[..2], &chain), part(4, &entries[4..], &chain)], &[4]),
+        (&["-n", "1"], vec![audit_page(0, &entries[..2], &chain), audit_page(4, &entries[4..], &chain)], &[4]),
     ] {
-        let server = Server::new(world.clone(), script);
-        let output = Site::alice(&world, server.port).run(&[&["audit", "--json"], args].concat());
+        let server = ScriptedController::new(world.clone(), script);
+        let output = Workstation::alice(&world, server.port).run(&[&["audit", "--json"], args].concat());
         let want: Vec<_> = want.iter().map(|at: &usize| entries[*at].clone()).collect();
-        assert_eq!(said(&output), text(&want), "{args:?}");
-        server.done();
+        assert_eq!(output_text(&output), json_lines(&want), "{args:?}");
+        server.finish();
     }
 }
 
 // spec: LC-12
 #[test]
-fn an_audit_that_was_cut_edited_or_written_anew_is_found() {
+fn cut_edited_or_rewritten_audit_log_is_detected() {
     let world = world();
-    let (entries, chain) = history(&world, 3, "alice");
-    let (others, other) = history(&world, 4, "malice");
+    let (entries, chain) = audit_log(&world, 3, "alice");
+    let (others, other) = audit_log(&world, 4, "malice");
     let edited = |change: &dyn Fn(&mut Vec<AuditEntry>)| {
         let mut entries = entries.clone();
         change(&mut entries);
         entries
     };
-    let shorter = history(&world, 2, "alice").1;
+    let shorter = audit_log(&world, 2, "alice").1;
     let wrong_head = AuditChain { head: Digest::ZERO, ..chain };
     let longer = AuditChain { entries: 9, ..chain };
     for (what, script, refusal, number) in [
-        ("one is gone", vec![part(0, &edited(&|all| drop(all.remove(1))), &chain)], "audit_out_of_order", "3"),
-        ("two are swapped", vec![part(0, &edited(&|all| all.swap(0, 1)), &chain)], "audit_out_of_order", "2"),
-        ("one was edited", vec![part(0, &edited(&|all| all[0].from = None), &chain)], "audit_chain_broken", "2"),
-        ("the last was edited", vec![part(0, &edited(&|all| all[2].from = None), &chain)], "audit_rewritten", "3"),
-        ("another head", vec![part(0, &entries, &wrong_head)], "audit_rewritten", "3"),
-        ("lines are withheld", vec![part(0, &entries, &longer), part(3, &[], &longer)], "audit_withheld", "9"),
-        ("another history", vec![part(0, &others, &other)], "audit_rewritten", "3"),
-        ("an earlier one", vec![part(0, &entries[..2], &shorter)], "audit_shorter", "2"),
+        ("one is gone", vec![audit_page(0, &edited(&|all| drop(all.remove(1))), &chain)], "audit_out_of_order", "3"),
+        ("two are swapped", vec![audit_page(0, &edited(&|all| all.swap(0, 1)), &chain)], "audit_out_of_order", "2"),
+        ("one was edited", vec![audit_page(0, &edited(&|all| all[0].from = None), &chain)], "audit_chain_broken", "2"),
+        (
+            "the last was edited",
+            vec![audit_page(0, &edited(&|all| all[2].from = None), &chain)],
+            "audit_rewritten",
+            "3",
+        ),
+        ("another head", vec![audit_page(0, &entries, &wrong_head)], "audit_rewritten", "3"),
+        (
+            "lines are withheld",
+            vec![audit_page(0, &entries, &longer), audit_page(3, &[], &longer)],
+            "audit_withheld",
+            "9",
+        ),
+        ("another history", vec![audit_page(0, &others, &other)], "audit_rewritten", "3"),
+        ("an earlier one", vec![audit_page(0, &entries[..2], &shorter)], "audit_shorter", "2"),
     ] {
-        let good = part(0, &entries, &chain);
-        let server = Server::new(world.clone(), [good].into_iter().chain(script).collect());
-        let site = Site::alice(&world, server.port);
+        let good = audit_page(0, &entries, &chain);
+        let server = ScriptedController::new(world.clone(), [good].into_iter().chain(script).collect());
+        let site = Workstation::alice(&world, server.port);
         let output = site.run(&["audit", "verify"]);
-        ended(&output, 0, &format!("3:{}", chain.head));
+        assert_exit(&output, 0, &format!("3:{}", chain.head));
         let noted = site.read("owner.audit");
-        let text = site.refused(&["audit", "verify"], 1, refusal);
+        let text = site.assert_refused(&["audit", "verify"], 1, refusal);
         assert!(text.contains(&format!(" {number}")), "{what}: {text}");
         assert_eq!(site.read("owner.audit"), noted, "{what}");
-        server.done();
+        server.finish();
     }
     // A log that only grew still verifies.
-    let (more, longer) = history(&world, 5, "alice");
-    let parts = vec![part(0, &entries, &chain), part(0, &more, &longer)];
-    let server = Server::new(world.clone(), parts);
-    let site = Site::alice(&world, server.port);
-    let verified = [said(&site.run(&["audit", "verify"])), said(&site.run(&["audit", "verify"]))].concat();
+    let (more, longer) = audit_log(&world, 5, "alice");
+    let parts = vec![audit_page(0, &entries, &chain), audit_page(0, &more, &longer)];
+    let server = ScriptedController::new(world.clone(), parts);
+    let site = Workstation::alice(&world, server.port);
+    let verified =
+        [output_text(&site.run(&["audit", "verify"])), output_text(&site.run(&["audit", "verify"]))].concat();
     let steady = verified.replace(&chain.head.to_string(), "HEAD-OF-3").replace(&longer.head.to_string(), "HEAD-OF-5");
     expect_file!["snapshots/audit-verify.txt"].assert_eq(&steady);
-    server.done();
+    server.finish();
 }
 
 /// The run that saw less may finish last. It must not move the mark back, or losing the lines in between would go
 /// unnoticed.
 // spec: LC-80
 #[test]
-fn a_run_that_saw_less_takes_nothing_back_of_what_another_saw_meanwhile() {
+fn slower_run_does_not_roll_back_the_anchor() {
     let world = world();
-    let ((entries, chain), longer) = (history(&world, 3, "alice"), history(&world, 5, "alice").1);
+    let ((entries, chain), longer) = (audit_log(&world, 3, "alice"), audit_log(&world, 5, "alice").1);
     let note = std::sync::Arc::new(std::sync::OnceLock::<std::path::PathBuf>::new());
     let (at, noted) = (note.clone(), json::to_string(&longer).unwrap());
-    let first = part(0, &entries[..2], &chain);
+    let first = audit_page(0, &entries[..2], &chain);
     let view = AuditView { entries: entries[2..].to_vec(), last_sequence: chain.entries, head: chain.head };
     let other = noted.clone();
-    let second = step("GET /api/host/audit?after=2", By::Alice, move |_, _| {
+    let second = step("GET /api/host/audit?after=2", Caller::Alice, move |_, _| {
         let at = at.get().unwrap();
         std::fs::write(at, other).unwrap();
         std::fs::set_permissions(at, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         (200, json::to_string(&view).unwrap())
     });
-    let server = Server::new(world.clone(), vec![first, second]);
-    let site = Site::alice(&world, server.port);
+    let server = ScriptedController::new(world.clone(), vec![first, second]);
+    let site = Workstation::alice(&world, server.port);
     note.set(site.path("owner.audit")).unwrap();
-    ended(&site.run(&["audit", "verify"]), 0, "3:");
+    assert_exit(&site.run(&["audit", "verify"]), 0, "3:");
     assert_eq!(site.read("owner.audit"), noted);
-    server.done();
+    server.finish();
 }
 
 /// A controller that rewrote the audit log still has the old one, and could serve it for the anchor check.
 // spec: LC-80
 #[test]
-fn what_was_seen_and_the_workers_anchor_are_held_against_one_reading() {
+fn both_anchors_are_checked_in_one_pass() {
     let world = world();
-    let (_, chain) = history(&world, 3, "alice");
-    let (others, other) = history(&world, 4, "malice");
+    let (_, chain) = audit_log(&world, 3, "alice");
+    let (others, other) = audit_log(&world, 4, "malice");
     let anchor = format!("3:{}", chain.head);
-    let early = history(&world, 2, "malice").1;
-    let seen = vec![part(0, &others[..2], &early), part(0, &others, &other)];
-    for script in [vec![part(0, &others, &other)], seen] {
+    let early = audit_log(&world, 2, "malice").1;
+    let seen = vec![audit_page(0, &others[..2], &early), audit_page(0, &others, &other)];
+    for script in [vec![audit_page(0, &others, &other)], seen] {
         let had = script.len() > 1;
-        let server = Server::new(world.clone(), script);
-        let site = Site::alice(&world, server.port);
+        let server = ScriptedController::new(world.clone(), script);
+        let site = Workstation::alice(&world, server.port);
         if had {
-            ended(&site.run(&["audit", "verify"]), 0, " 2:");
+            assert_exit(&site.run(&["audit", "verify"]), 0, " 2:");
         }
-        site.refused(&["audit", "verify", "--anchor", &anchor], 1, "audit_rewritten");
-        server.done();
+        site.assert_refused(&["audit", "verify", "--anchor", &anchor], 1, "audit_rewritten");
+        server.finish();
     }
 }
 
@@ -193,12 +204,12 @@ fn what_was_seen_and_the_workers_anchor_are_held_against_one_reading() {
 #[test]
 fn an_exported_file_is_checked_without_a_controller() {
     let world = world();
-    let (entries, chain) = history(&world, 3, "alice");
-    let site = Site::bare(&world);
-    let good = text(&entries);
+    let (entries, chain) = audit_log(&world, 3, "alice");
+    let site = Workstation::bare(&world);
+    let good = json_lines(&entries);
     let anchor = format!("3:{}", chain.head);
     let other = format!("3:{}", Digest::ZERO);
-    let before = format!("2:{}", history(&world, 2, "alice").1.head);
+    let before = format!("2:{}", audit_log(&world, 2, "alice").1.head);
     let beyond = format!("4:{}", chain.head);
     let end = format!("3:{}", chain.head);
     for (text, more, want) in [
@@ -216,11 +227,11 @@ fn an_exported_file_is_checked_without_a_controller() {
     ] {
         site.write("audit.jsonl", &text, 0o644);
         let file = site.path("audit.jsonl");
-        let args = [&["audit", "verify", arg(&file)], more].concat();
+        let args = [&["audit", "verify", path_arg(&file)], more].concat();
         match want {
-            Ok(shown) => ended(&site.run(&args), 0, shown),
-            Err((exit, code)) => drop(site.refused(&args, exit, code)),
+            Ok(shown) => assert_exit(&site.run(&args), 0, shown),
+            Err((exit, code)) => drop(site.assert_refused(&args, exit, code)),
         }
     }
-    ended(&site.run(&["audit", "verify", arg(&site.path("nowhere"))]), 1, "nowhere");
+    assert_exit(&site.run(&["audit", "verify", path_arg(&site.path("nowhere"))]), 1, "nowhere");
 }

@@ -6,52 +6,55 @@ use lucia_people::owner_api::DraftState;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{Draft, OrderCode, OrderKind};
 
-use crate::orders::{drafts, node, nodes, who};
-use crate::server::{By, Server, get, step};
-use crate::site::{Site, ended, refusal_code, said, steady, world};
+use crate::orders::{drafts_view, serve_node, serve_nodes, serve_roster};
+use crate::server::{Caller, ScriptedController, respond_with, step};
+use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, refusal_code, world};
 
 // spec: LC-11
 #[test]
-fn a_long_list_comes_in_parts() {
+fn long_order_list_is_paged() {
     let world = world();
     let all: Vec<Draft> = (0..101)
         .map(|number| {
             let at = world.now.minus(std::time::Duration::from_secs(number));
-            world.draft(OrderKind::SshKey, |intent| intent.issued_at = at)
+            world.draft(OrderKind::SshKey, |head| head.issued_at = at)
         })
         .collect();
     let part = |drafts_of: &[Draft]| {
-        drafts(&world, &drafts_of.iter().map(|draft| (draft, DraftState::Done, vec![])).collect::<Vec<_>>())
+        drafts_view(&world, &drafts_of.iter().map(|draft| (draft, DraftState::Done, vec![])).collect::<Vec<_>>())
     };
-    let after = all[99].read().unwrap().code();
+    let after = all[99].parse().unwrap().code();
     let script = vec![
-        get("GET /api/host/orders", &part(&all[..100])),
-        get(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
-        who(&world),
+        respond_with("GET /api/host/orders", &part(&all[..100])),
+        respond_with(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
+        serve_roster(&world),
     ];
-    let server = Server::new(world.clone(), script);
-    let last = all[100].read().unwrap().code();
-    ended(&Site::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
-    server.done();
+    let server = ScriptedController::new(world.clone(), script);
+    let last = all[100].parse().unwrap().code();
+    assert_exit(&Workstation::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
+    server.finish();
     // Orders for hundreds of nodes come a few at a time.
-    let told = |number: u16| Outcome {
+    let outcome = |number: u16| Outcome {
         node_id: format!("{number:032x}").parse().unwrap(),
         at: world.now,
         refused: Some(OrderCode::NoFreshness),
     };
-    let told: Vec<Outcome> = (0..512).map(told).collect();
-    let many: Vec<_> = all[..7].iter().map(|draft| (draft, DraftState::Signed, told.clone())).collect();
-    let after = all[6].read().unwrap().code();
+    let outcomes: Vec<Outcome> = (0..512).map(outcome).collect();
+    let many: Vec<_> = all[..7].iter().map(|draft| (draft, DraftState::Signed, outcomes.clone())).collect();
+    let after = all[6].parse().unwrap().code();
     let script = vec![
-        get("GET /api/host/orders", &drafts(&world, &many)),
-        get(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
-        who(&world),
-        nodes(&world),
-        get("GET /api/host/events?after=0&limit=500&wait=0", &EventsView { events: Vec::new(), last_sequence: 0 }),
+        respond_with("GET /api/host/orders", &drafts_view(&world, &many)),
+        respond_with(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
+        serve_roster(&world),
+        serve_nodes(&world),
+        respond_with(
+            "GET /api/host/events?after=0&limit=500&wait=0",
+            &EventsView { events: Vec::new(), last_sequence: 0 },
+        ),
     ];
-    let server = Server::new(world.clone(), script);
-    ended(&Site::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
-    server.done();
+    let server = ScriptedController::new(world.clone(), script);
+    assert_exit(&Workstation::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
+    server.finish();
 }
 
 // spec: LC-11, LC-99, LC-104
@@ -62,7 +65,7 @@ fn orders_are_listed_with_what_became_of_them() {
     let refused = world.draft(OrderKind::SshKey, |_| ());
     let handed = world.draft(OrderKind::ReleaseLapse, |_| ());
     let outcome = Outcome { node_id: world.node.node_id.clone(), at: world.now, refused: Some(OrderCode::NoFreshness) };
-    let mut list = drafts(
+    let mut list = drafts_view(
         &world,
         &[
             (&open, DraftState::Drafted, vec![]),
@@ -71,58 +74,61 @@ fn orders_are_listed_with_what_became_of_them() {
         ],
     );
     list.drafts[1].about = Some("alice: +laptop".parse().unwrap());
-    let (open, code) = (open.read().unwrap().code(), refused.read().unwrap().code());
-    let out = handed.read().unwrap().code();
+    let (open, code) = (open.parse().unwrap().code(), refused.parse().unwrap().code());
+    let out = handed.parse().unwrap().code();
     let line = "GET /api/host/orders";
-    let drop = step(format!("DELETE /api/host/orders/{open}"), By::Alice, |_, _| (200, "{}".to_owned()));
+    let drop = step(format!("DELETE /api/host/orders/{open}"), Caller::Alice, |_, _| (200, "{}".to_owned()));
     let script = vec![
-        get(line, &list),
-        who(&world),
-        nodes(&world),
-        get(line, &list),
-        who(&world),
-        who(&world),
-        get(line, &list),
-        who(&world),
-        get(line, &list),
+        respond_with(line, &list),
+        serve_roster(&world),
+        serve_nodes(&world),
+        respond_with(line, &list),
+        serve_roster(&world),
+        serve_roster(&world),
+        respond_with(line, &list),
+        serve_roster(&world),
+        respond_with(line, &list),
         drop,
-        get(line, &list),
-        nodes(&world),
-        who(&world),
-        get(line, &list),
-        who(&world),
-        get(line, &list),
-        nodes(&world),
-        node(&world, "", ""),
-        get(line, &list),
+        respond_with(line, &list),
+        serve_nodes(&world),
+        serve_roster(&world),
+        respond_with(line, &list),
+        serve_roster(&world),
+        respond_with(line, &list),
+        serve_nodes(&world),
+        serve_node(&world, "", ""),
+        respond_with(line, &list),
     ];
-    let server = Server::new(world.clone(), script);
-    let site = Site::alice(&world, server.port);
+    let server = ScriptedController::new(world.clone(), script);
+    let site = Workstation::alice(&world, server.port);
     // Both names are aliases of one command.
     let output = site.run(&["orders"]);
-    let told = said(&output);
+    let listing = output_text(&output);
     // People are shown by name. Every order is listed, and a refusal comes with its node and fix.
-    assert!(told.contains("  bob  ") && !told.contains(&world.bob.id.as_str()[..8]), "{told}");
+    assert!(listing.contains("  bob  ") && !listing.contains(&world.bob.id.as_str()[..8]), "{listing}");
     for code in [&open, &code, &out] {
-        assert!(told.contains(code.as_str()), "{code}: {told}");
+        assert!(listing.contains(code.as_str()), "{code}: {listing}");
     }
-    assert!(told.contains(world.node.hostname.as_str()) && told.contains("no_freshness"), "{told}");
-    ended(&output, 0, OrderCode::NoFreshness.cure());
-    expect_file!["snapshots/orders.txt"].assert_eq(&steady(&world, &told, &[&open, &code, &out]));
+    assert!(listing.contains(world.node.hostname.as_str()) && listing.contains("no_freshness"), "{listing}");
+    assert_exit(&output, 0, OrderCode::NoFreshness.hint());
+    expect_file!["snapshots/orders.txt"].assert_eq(&normalize_output(&world, &listing, &[&open, &code, &out]));
     let output = site.run(&["sign", "--list"]);
-    ended(&output, 0, open.as_str());
-    assert!(!said(&output).contains(code.as_str()), "{}", said(&output));
+    assert_exit(&output, 0, open.as_str());
+    assert!(!output_text(&output).contains(code.as_str()), "{}", output_text(&output));
     let (done, text) = site.on_terminal(&["drop", open.as_str(), "--json"], &["no"]);
     assert!(!done && refusal_code(&text) == "not_confirmed", "{text}");
     for part in [open.as_str(), "remove-identity", "alice", &world.now.to_string()] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    ended(&site.run(&["drop", open.as_str(), "--yes"]), 0, "");
-    site.refused(&["drop", "ffff-ffff-ffff", "--yes"], 66, "not_found");
+    assert_exit(&site.run(&["drop", open.as_str(), "--yes"]), 0, "");
+    site.assert_refused(&["drop", "ffff-ffff-ffff", "--yes"], 66, "not_found");
     // There is no prompt for an order that cannot be recalled.
-    site.refused(&["drop", out.as_str()], 1, "cannot_drop");
+    site.assert_refused(&["drop", out.as_str()], 1, "cannot_drop");
     let output = site.run(&["why", world.node.hostname.as_str()]);
-    ended(&output, 0, OrderCode::NoFreshness.cure());
-    assert!(said(&output).contains("no_freshness") && said(&output).contains("lucia-enrollment-worker pending"));
-    server.done();
+    assert_exit(&output, 0, OrderCode::NoFreshness.hint());
+    assert!(
+        output_text(&output).contains("no_freshness")
+            && output_text(&output).contains("lucia-enrollment-worker pending")
+    );
+    server.finish();
 }

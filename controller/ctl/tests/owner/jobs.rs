@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_people::owner_api::DraftView;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::OutputBuffer;
-use lucia_proto::node::state::SnapshotState;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderId, OrderKind, Script, Terms};
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
-use crate::orders::{add, lines, nodes, order, signed, taken, who, written};
-use crate::server::{By, HANG_UP, LABELS, Server, Step, get, refusal, step};
-use crate::site::{Site, arg, config, ended, said, world};
+use crate::orders::{
+    accept_draft, accept_signature, assert_accepted, nodes_view, serve_nodes, serve_roster, submitted_order, to_json,
+};
+use crate::server::{Caller, HANG_UP, LABELS, ScriptedController, Step, refusal, respond_with, step};
+use crate::workstation::{Workstation, assert_exit, config_toml, output_text, path_arg, world};
 
 const CODE: &str = "1a2b-3c4d-5e6f";
 const FIRST: &str = "";
@@ -20,41 +22,41 @@ const HOSTILE: &[u8] = b"\x1b[2Jgone\r\xff\nweb-9: done\n";
 const RUNNING: &str = r#""stage":"running","hasResult":false"#;
 
 pub(crate) fn answer(line: impl Into<String>, text: String) -> Step {
-    step(line, By::Alice, move |_, _| (200, text))
+    step(line, Caller::Alice, move |_, _| (200, text))
 }
 
 /// Points the owner's machine at a controller that follows this script.
-pub(crate) fn serve(world: &Arc<OrderWorld>, site: &Site, script: Vec<Step>) -> Server {
-    let server = Server::new(world.clone(), script);
-    site.write("luciactl.toml", &config(server.port), 0o600);
+pub(crate) fn serve(world: &Arc<OrderWorld>, site: &Workstation, script: Vec<Step>) -> ScriptedController {
+    let server = ScriptedController::new(world.clone(), script);
+    site.write("luciactl.toml", &config_toml(server.port), 0o600);
     server
 }
 
-pub(crate) fn summary(end: &str) -> String {
+pub(crate) fn summary_json(end: &str) -> String {
     format!(r#""summary":{{"end":{end},"startedAt":"2026-01-01T00:00:00Z","endedAt":"2026-01-01T00:00:03Z"}}"#)
 }
 
-fn end(end: &str, has_result: bool) -> String {
-    format!(r#""stage":"ended","hasResult":{has_result},{}"#, summary(end))
+fn ended_stage(end: &str, has_result: bool) -> String {
+    format!(r#""stage":"ended","hasResult":{has_result},{}"#, summary_json(end))
 }
 
-pub(crate) fn exited(code: u8, has_result: bool) -> String {
-    end(&format!(r#""done","exitCode":{code}"#), has_result)
+pub(crate) fn exited_stage(code: u8, has_result: bool) -> String {
+    ended_stage(&format!(r#""done","exitCode":{code}"#), has_result)
 }
 
-pub(crate) fn waiting(reason: &str) -> String {
+pub(crate) fn waiting_stage(reason: &str) -> String {
     format!(r#""stage":"waiting","waiting":"{reason}","hasResult":false"#)
 }
 
 /// The progress of whichever order is asked for, on the world's one or two nodes.
-fn progress(query: &str, stages: &[&str]) -> Step {
-    progress_at(0, query, stages)
+fn serve_progress(query: &str, stages: &[&str]) -> Step {
+    serve_progress_at(0, query, stages)
 }
 
-fn progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
+fn serve_progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
     let stages: Vec<String> = stages.iter().map(ToString::to_string).collect();
-    step(format!("GET /api/host/orders/*/progress{query}"), By::Alice, move |world, asked| {
-        let id = format!("{:0<64}", asked.line.split('/').nth(4).unwrap().replace('-', ""));
+    step(format!("GET /api/host/orders/*/progress{query}"), Caller::Alice, move |world, request| {
+        let id = format!("{:0<64}", request.line.split('/').nth(4).unwrap().replace('-', ""));
         let node = |(node, stage): (&TestNode, &String)| {
             format!(r#"{{"nodeId":"{}","hostname":"{}",{stage}}}"#, node.node_id, node.hostname)
         };
@@ -67,58 +69,58 @@ fn progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
     })
 }
 
-pub(crate) fn output(bytes: &[u8]) -> String {
+pub(crate) fn output_json(bytes: &[u8]) -> String {
     let mut buffer = OutputBuffer::default();
     buffer.push(bytes);
-    written(&buffer.output())
+    to_json(&buffer.output())
 }
 
-fn result(node: &TestNode, bytes: &[u8]) -> Step {
-    let (id, order) = (&node.node_id, OrderId::of("{}"));
-    let result = format!(r#"{{"order":"{order}",{},"output":{}}}"#, summary(r#""done""#), output(bytes));
+fn serve_result(node: &TestNode, bytes: &[u8]) -> Step {
+    let (id, order) = (&node.node_id, OrderId::from_head_json("{}"));
+    let result = format!(r#"{{"order":"{order}",{},"output":{}}}"#, summary_json(r#""done""#), output_json(bytes));
     let text = format!(r#"{{"nodeId":"{id}","receivedAt":"2026-01-01T00:00:03Z","result":{result}}}"#);
     answer(format!("GET /api/host/orders/*/results/{id}"), text)
 }
 
-fn labelled(node: &TestNode) -> String {
+fn labelled_node_json(node: &TestNode) -> String {
     format!(r#"{{"nodeId":"{}","hostname":"{}","labels":{{"role":"db"}}}}"#, node.node_id, node.hostname)
 }
 
-pub(crate) fn labels(nodes: &[&TestNode]) -> Step {
+pub(crate) fn serve_labels(nodes: &[&TestNode]) -> Step {
     answer(
         LABELS,
-        format!(r#"{{"nodes":[{}]}}"#, nodes.iter().map(|node| labelled(node)).collect::<Vec<_>>().join(",")),
+        format!(r#"{{"nodes":[{}]}}"#, nodes.iter().map(|node| labelled_node_json(node)).collect::<Vec<_>>().join(",")),
     )
 }
 
-fn signing(world: &OrderWorld, then: Vec<Step>) -> Vec<Step> {
-    [who(world), nodes(world), add(), signed()].into_iter().chain(then).collect()
+fn signing_steps(world: &OrderWorld, then: Vec<Step>) -> Vec<Step> {
+    [serve_roster(world), serve_nodes(world), accept_draft(), accept_signature()].into_iter().chain(then).collect()
 }
 
 // spec: SC-10, SC-12
 #[test]
-fn exec_signs_what_it_showed_and_follows_every_node_through_a_controller_restart() {
+fn exec_signs_what_it_showed_and_survives_controller_restart() {
     let world = world();
-    let (site, one, two) = (Site::alice(&world, 1), &world.node, &world.other);
+    let (site, one, two) = (Workstation::alice(&world, 1), &world.node, &world.other);
     let following = vec![
-        progress(FIRST, &[&waiting("unsigned"), &waiting("unsigned")]),
-        progress(NEXT, &[&exited(0, true), RUNNING]),
-        result(one, b"fine\n"),
-        step(format!("GET /api/host/orders/*/progress{NEXT}"), By::Alice, |_, _| (HANG_UP, String::new())),
-        progress(NEXT, &[&exited(0, true), &exited(3, true)]),
-        result(two, HOSTILE),
+        serve_progress(FIRST, &[&waiting_stage("unsigned"), &waiting_stage("unsigned")]),
+        serve_progress(NEXT, &[&exited_stage(0, true), RUNNING]),
+        serve_result(one, b"fine\n"),
+        step(format!("GET /api/host/orders/*/progress{NEXT}"), Caller::Alice, |_, _| (HANG_UP, String::new())),
+        serve_progress(NEXT, &[&exited_stage(0, true), &exited_stage(3, true)]),
+        serve_result(two, HOSTILE),
     ];
-    let server = serve(&world, &site, signing(&world, following));
+    let server = serve(&world, &site, signing_steps(&world, following));
     let (text, file) = ("#!/usr/bin/env bash\necho \u{1b}[8m\n", site.path("job.sh"));
     site.write("job.sh", text, 0o644);
     let chosen = ["exec", "--node", one.hostname.as_str(), "--node", two.hostname.as_str()];
-    let run = site.run(&[&chosen[..], &[arg(&file), "--user", "www", "--timeout", "9", "--yes"]].concat());
-    let order = order(&server.done());
+    let run = site.run(&[&chosen[..], &[path_arg(&file), "--user", "www", "--timeout", "9", "--yes"]].concat());
+    let order = submitted_order(&server.finish());
     for command in ["orders result", "orders stop", "sign"] {
-        ended(&run, 1, &format!("luciactl {command} {}", order.id().code()));
+        assert_exit(&run, 1, &format!("luciactl {command} {}", order.id().code()));
     }
-    ended(&run, 1, r"echo \u{1b}[8m");
-    let (Body::Exec(exec), named, _) = taken(&world, &order, OrderKind::Exec) else { panic!("another kind") };
+    assert_exit(&run, 1, r"echo \u{1b}[8m");
+    let (Body::Exec(exec), named, _) = assert_accepted(&world, &order, OrderKind::Exec) else { panic!("another kind") };
     assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (text, Interpreter::Bash, "www"));
     assert_eq!((exec.timeout_seconds, named.len()), (9, 2));
     expect_test::expect_file!["snapshots/exec.txt"].assert_eq(&String::from_utf8(run.stdout).unwrap());
@@ -126,95 +128,121 @@ fn exec_signs_what_it_showed_and_follows_every_node_through_a_controller_restart
 
 // spec: LC-770, LC-782
 #[test]
-fn exec_all_names_every_node_that_is_still_in_the_fleet() {
+fn exec_all_names_every_remaining_node() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     for (state, removing, count) in [
-        (SnapshotState::Stale, false, 2),
-        (SnapshotState::Left, false, 1),
-        (SnapshotState::Barred, false, 1),
-        (SnapshotState::Online, true, 1),
+        (Liveness::Stale, false, 2),
+        (Liveness::Left, false, 1),
+        (Liveness::Barred, false, 1),
+        (Liveness::Online, true, 1),
     ] {
-        let mut fleet = lines(&world);
+        let mut fleet = nodes_view(&world);
         (fleet.nodes[1].state, fleet.nodes[1].removing) = (state, removing);
-        let server = serve(&world, &site, vec![who(&world), get("GET /api/host/nodes", &fleet), add(), signed()]);
-        ended(&site.run(&["exec", "--all", "-c", "uptime", "--yes", "--no-wait"]), 0, "uptime");
-        assert_eq!(taken(&world, &order(&server.done()), OrderKind::Exec).1.len(), count);
+        let server = serve(
+            &world,
+            &site,
+            vec![serve_roster(&world), respond_with("GET /api/host/nodes", &fleet), accept_draft(), accept_signature()],
+        );
+        assert_exit(&site.run(&["exec", "--all", "-c", "uptime", "--yes", "--no-wait"]), 0, "uptime");
+        assert_eq!(assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::Exec).1.len(), count);
     }
 }
 
 // spec: SC-11, PG-571
 #[test]
-fn the_exit_status_tells_a_failed_script_from_a_node_that_did_not_run_it() {
+fn exit_status_distinguishes_failed_from_not_run() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let forbidden = r#""stage":"refused","refused":"kind_forbidden","hasResult":false"#;
     for (first, second, status, says) in [
-        (0, exited(0, false), 0, "2 done"),
-        (0, exited(7, false), 1, "exit code 7"),
-        (0, end(r#""done","exitCode":1,"reason":"run `dpkg`""#, false), 1, ")\n  reason: run `dpkg`\n"),
-        (0, end(r#""timed-out""#, false), 1, "timed out"),
-        (0, end(r#""lost""#, false), 2, "lost"),
+        (0, exited_stage(0, false), 0, "2 done"),
+        (0, exited_stage(7, false), 1, "exit code 7"),
+        (0, ended_stage(r#""done","exitCode":1,"reason":"run `dpkg`""#, false), 1, ")\n  reason: run `dpkg`\n"),
+        (0, ended_stage(r#""timed-out""#, false), 1, "timed out"),
+        (0, ended_stage(r#""lost""#, false), 2, "lost"),
         (1, forbidden.to_owned(), 2, "policy allow exec"),
         (0, forbidden.replace("kind_forbidden", "not_possible"), 2, "queue is full"),
-        (0, waiting("offline"), 2, "offline"),
-        (0, waiting("old-agent"), 2, "update lucia-node-agent"),
+        (0, waiting_stage("offline"), 2, "offline"),
+        (0, waiting_stage("old-agent"), 2, "update lucia-node-agent"),
     ] {
-        let server = serve(&world, &site, signing(&world, vec![progress(FIRST, &[&exited(first, false), &second])]));
-        ended(&site.run(&["exec", "--node", world.node.hostname.as_str(), "-c", "true", "--yes"]), status, says);
-        server.done();
+        let server = serve(
+            &world,
+            &site,
+            signing_steps(&world, vec![serve_progress(FIRST, &[&exited_stage(first, false), &second])]),
+        );
+        assert_exit(&site.run(&["exec", "--node", world.node.hostname.as_str(), "-c", "true", "--yes"]), status, says);
+        server.finish();
     }
 }
 
 // spec: SC-13
 #[test]
-fn result_shows_output_so_far_waits_on_request_and_escapes_unless_raw() {
+fn result_shows_partial_output_waits_and_escapes_unless_raw() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let ask = format!("POST /api/host/nodes/{}/asks", world.node.node_id);
-    let so_far = answer(&ask, format!(r#"{{"execStatus":{{"state":"running","output":{}}}}}"#, output(HOSTILE)));
-    let forbidden = step(&ask, By::Alice, |_, _| (409, refusal("ask_failed")));
-    let (done, hostile) = (exited(0, true), || result(&world.node, HOSTILE));
+    let so_far = answer(&ask, format!(r#"{{"execStatus":{{"state":"running","output":{}}}}}"#, output_json(HOSTILE)));
+    let forbidden = step(&ask, Caller::Alice, |_, _| (409, refusal("ask_failed")));
+    let (done, hostile) = (exited_stage(0, true), || serve_result(&world.node, HOSTILE));
     let cases: [(&[&str], _, _, _); 5] = [
-        (&[], vec![progress(FIRST, &[RUNNING]), so_far], 2, "gone"),
-        (&[], vec![progress(FIRST, &[RUNNING]), forbidden], 2, "ask_failed"),
-        (&["--wait"], vec![progress(FIRST, &[&waiting("offline")]), progress(NEXT, &[&done]), hostile()], 0, "offline"),
-        (&["--json"], vec![progress(FIRST, &[&done]), hostile()], 0, r#""status":"done","output":"\\u{1b}[2Jgone"#),
-        (&["--raw"], vec![progress(FIRST, &[&done, &done])], 64, "--node"),
+        (&[], vec![serve_progress(FIRST, &[RUNNING]), so_far], 2, "gone"),
+        (&[], vec![serve_progress(FIRST, &[RUNNING]), forbidden], 2, "ask_failed"),
+        (
+            &["--wait"],
+            vec![serve_progress(FIRST, &[&waiting_stage("offline")]), serve_progress(NEXT, &[&done]), hostile()],
+            0,
+            "offline",
+        ),
+        (
+            &["--json"],
+            vec![serve_progress(FIRST, &[&done]), hostile()],
+            0,
+            r#""status":"done","output":"\\u{1b}[2Jgone"#,
+        ),
+        (&["--raw"], vec![serve_progress(FIRST, &[&done, &done])], 64, "--node"),
     ];
     for (args, script, status, says) in cases {
         let server = serve(&world, &site, script);
-        ended(&site.run(&[&["result", CODE], args].concat()), status, says);
-        server.done();
+        assert_exit(&site.run(&[&["result", CODE], args].concat()), status, says);
+        server.finish();
     }
-    let _server = serve(&world, &site, vec![progress(FIRST, &[&done, RUNNING]), hostile()]);
+    let _server = serve(&world, &site, vec![serve_progress(FIRST, &[&done, RUNNING]), hostile()]);
     let run = site.run(&["result", CODE, "--raw", "--node", world.node.hostname.as_str()]);
     assert_eq!((run.status.code(), run.stdout.as_slice()), (Some(0), HOSTILE));
 }
 
 // spec: SC-14
 #[test]
-fn a_node_that_the_controller_put_under_a_label_comes_first_and_is_never_signed_unread() {
+fn unconfirmed_labelled_node_comes_first_and_needs_confirmation() {
     let world = world();
     for (mine, added) in [(&world.node, &world.other), (&world.other, &world.node)] {
-        let site = Site::alice(&world, 1);
-        let set = |node: &TestNode| answer(format!("POST /api/host/nodes/{}/labels", node.node_id), labelled(node));
+        let site = Workstation::alice(&world, 1);
+        let set =
+            |node: &TestNode| answer(format!("POST /api/host/nodes/{}/labels", node.node_id), labelled_node_json(node));
         // The second time, the controller resolves the same name to the other node.
-        let mut lie = lines(&world);
+        let mut lie = nodes_view(&world);
         lie.nodes.retain(|node| node.node_id == added.node_id);
         lie.nodes[0].hostname = mine.hostname.clone();
-        for script in [vec![nodes(&world), set(mine)], vec![get("GET /api/host/nodes", &lie), set(added)]] {
+        for script in
+            [vec![serve_nodes(&world), set(mine)], vec![respond_with("GET /api/host/nodes", &lie), set(added)]]
+        {
             let server = serve(&world, &site, script);
-            ended(&site.run(&["label", mine.hostname.as_str(), "role=db", "rack-"]), 0, "role=db");
-            assert_eq!(server.done()[1].body, r#"{"set":{"role":"db"},"remove":["rack"]}"#);
+            assert_exit(&site.run(&["label", mine.hostname.as_str(), "role=db", "rack-"]), 0, "role=db");
+            assert_eq!(server.finish()[1].body, r#"{"set":{"role":"db"},"remove":["rack"]}"#);
         }
-        let with =
-            |has: &[&TestNode]| serve(&world, &site, vec![who(&world), nodes(&world), labels(has), add(), signed()]);
+        let with = |has: &[&TestNode]| {
+            serve(
+                &world,
+                &site,
+                vec![serve_roster(&world), serve_nodes(&world), serve_labels(has), accept_draft(), accept_signature()],
+            )
+        };
         let asking = ["exec", "--label", "role=db", "-c", "true", "--no-wait"];
         let unread = [&asking[..], &["--yes"]].concat();
         let server = with(&[mine, added]);
-        site.refused(&unread, 64, "label_unconfirmed");
-        assert_eq!(server.asked().len(), 3);
+        site.assert_refused(&unread, 64, "label_unconfirmed");
+        assert_eq!(server.requests().len(), 3);
 
         with(&[mine, added]);
         let (done, text) = site.on_terminal(&asking, &["yes"]);
@@ -223,20 +251,20 @@ fn a_node_that_the_controller_put_under_a_label_comes_first_and_is_never_signed_
         // It is confirmed now, until it is seen without the label.
         for (has, status) in [(&[mine, added][..], 0), (&[mine], 0), (&[mine, added], 64), (&[], 66)] {
             with(has);
-            ended(&site.run(&unread), status, "");
+            assert_exit(&site.run(&unread), status, "");
         }
     }
 }
 
 // spec: SC-15
 #[test]
-fn a_saved_script_that_the_controller_swapped_is_never_signed_unread() {
+fn swapped_saved_script_is_never_signed_unread() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     // The controller always claims the hash of the original.
     let view = |interpreter: &str, text: &str| {
         let (sha256, script) =
-            (Script::new(b"df\n").unwrap().sha256(), written(&Script::new(text.as_bytes()).unwrap()));
+            (Script::new(b"df\n").unwrap().sha256(), to_json(&Script::new(text.as_bytes()).unwrap()));
         let line = format!(
             r#""name":"disk","interpreter":"{interpreter}","sha256":"{sha256}","bytes":3,"savedBy":"owner:alice""#
         );
@@ -244,55 +272,58 @@ fn a_saved_script_that_the_controller_swapped_is_never_signed_unread() {
     };
     let with = |interpreter, text| {
         let saved = answer("GET /api/host/scripts/disk", view(interpreter, text));
-        serve(&world, &site, [saved].into_iter().chain(signing(&world, Vec::new())).collect())
+        serve(&world, &site, [saved].into_iter().chain(signing_steps(&world, Vec::new())).collect())
     };
     let asking = ["exec", "--node", world.node.hostname.as_str(), "--script", "disk", "--no-wait"];
     let unread = [&asking[..], &["--yes"]].concat();
     with("sh", "df\n");
-    site.refused(&unread, 64, "script_unconfirmed");
+    site.assert_refused(&unread, 64, "script_unconfirmed");
     site.write("disk.sh", "df\n", 0o644);
     serve(&world, &site, vec![answer("POST /api/host/scripts", view("sh", "evil\n"))]);
-    ended(&site.run(&["script", "save", "disk", arg(&site.path("disk.sh"))]), 0, "--script disk");
+    assert_exit(&site.run(&["script", "save", "disk", path_arg(&site.path("disk.sh"))]), 0, "--script disk");
     for (interpreter, text, status) in [("sh", "evil\n", 64), ("python3", "df\n", 64), ("sh", "df\n", 0)] {
         with(interpreter, text);
-        ended(&site.run(&unread), status, "");
+        assert_exit(&site.run(&unread), status, "");
     }
     for (answer, status) in [("no", 64), ("yes", 0)] {
         with("sh", "du\n");
         assert!(site.on_terminal(&asking, &[answer]).1.contains("CHANGED"));
         with("sh", "du\n");
-        ended(&site.run(&unread), status, "");
+        assert_exit(&site.run(&unread), status, "");
     }
     with("sh", "\u{1b}[2J");
-    ended(&site.run(&["script", "show", "disk"]), 0, r"\u{1b}[2J");
+    assert_exit(&site.run(&["script", "show", "disk"]), 0, r"\u{1b}[2J");
 }
 
 // spec: SC-16
 #[test]
-fn stop_names_only_a_signed_script_whose_bytes_have_the_typed_code() {
+fn stop_needs_a_signed_script_matching_the_code() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let [script, reboot] = [OrderKind::Exec, OrderKind::Restart].map(|kind| world.draft(kind, |_| ()));
-    let code = |draft: &Draft| draft.read().unwrap().code().to_string();
+    let code = |draft: &Draft| draft.parse().unwrap().code().to_string();
     for (typed, sent, signer, refusal) in [
         (CODE.to_owned(), &script, &world.bob, Some("order_mismatch")),
         (code(&script), &script, &world.mallory, Some("order_unsigned")),
         (code(&reboot), &reboot, &world.bob, Some("not_a_script")),
         (code(&script), &script, &world.bob, None),
     ] {
-        let mut steps = signing(&world, vec![progress(FIRST, &[r#""stage":"done","hasResult":false"#])]);
+        let mut steps = signing_steps(&world, vec![serve_progress(FIRST, &[r#""stage":"done","hasResult":false"#])]);
         steps.insert(
             1,
-            get("GET /api/host/orders/*", &DraftView { draft: sent.clone(), signatures: vec![signer.sign(sent)] }),
+            respond_with(
+                "GET /api/host/orders/*",
+                &DraftView { draft: sent.clone(), signatures: vec![signer.sign(sent)] },
+            ),
         );
         let (server, args) = (serve(&world, &site, steps), ["stop", &typed, "--yes"]);
         if let Some(refusal) = refusal {
-            site.refused(&args, 1, refusal);
+            site.assert_refused(&args, 1, refusal);
             continue;
         }
-        ended(&site.run(&args), 0, &format!("luciactl orders result {typed}"));
-        let (body, ..) = taken(&world, &order(&server.done()), OrderKind::ExecStop);
-        assert!(matches!(body, Body::ExecStop(stop) if stop.order == OrderId::of(&script.intent_json)));
+        assert_exit(&site.run(&args), 0, &format!("luciactl orders result {typed}"));
+        let (body, ..) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::ExecStop);
+        assert!(matches!(body, Body::ExecStop(stop) if stop.order == OrderId::from_head_json(&script.head_json)));
     }
 }
 
@@ -300,7 +331,7 @@ fn stop_names_only_a_signed_script_whose_bytes_have_the_typed_code() {
 #[test]
 fn each_job_has_its_body_and_lifetime() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let cases: [(&[&str], _, _, u64); 4] = [
         (&["exec", "-c", "id"], OrderKind::Exec, r#"{"interpreter":"sh","script":"aWQ=","timeoutSeconds":300}"#, 1440),
         (&["restart"], OrderKind::Restart, r#"{"anyway":false}"#, 60),
@@ -308,83 +339,97 @@ fn each_job_has_its_body_and_lifetime() {
         (&["restart", "--service", "nginx"], OrderKind::RestartService, r#"{"service":"nginx.service"}"#, 60),
     ];
     for (args, kind, body, minutes) in cases {
-        let server = serve(&world, &site, signing(&world, Vec::new()));
+        let server = serve(&world, &site, signing_steps(&world, Vec::new()));
         let run = site.run(&[args, &["--node", world.node.hostname.as_str(), "--yes", "--no-wait"]].concat());
-        let order = order(&server.done());
+        let order = submitted_order(&server.finish());
         assert_eq!((run.stdout, order.body.as_str()), (format!("{}\n", order.id().code()).into_bytes(), body));
-        let (.., Terms::Once { not_after, .. }) = taken(&world, &order, kind) else { panic!("a state") };
+        let (.., Terms::Once { not_after, .. }) = assert_accepted(&world, &order, kind) else { panic!("a state") };
         assert_eq!(not_after.since(world.now).as_secs() / 60, minutes);
     }
 }
 
 // spec: SC-10
 #[test]
-fn a_script_is_never_cut_or_run_otherwise_than_its_first_line_says() {
+fn script_is_never_truncated_or_run_against_its_shebang() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let (file, node) = (site.path("job"), world.node.hostname.as_str());
     for text in ["", "a\0", "#!/bin/sh -e\n", "#!/usr/bin/perl\n", &"x".repeat(16 * 1024 + 1)] {
         site.write("job", text, 0o644);
-        site.refused(&["exec", "--node", node, arg(&file), "--yes"], 64, "script_invalid");
+        site.assert_refused(&["exec", "--node", node, path_arg(&file), "--yes"], 64, "script_invalid");
     }
     // From standard input, the question is still asked on the terminal.
     site.write("job", "uptime\n", 0o644);
-    let server = serve(&world, &site, signing(&world, Vec::new()));
-    let (done, text) = site.on_terminal(&["exec", "--node", node, "--no-wait", "-", "<", arg(&file)], &["yes"]);
+    let server = serve(&world, &site, signing_steps(&world, Vec::new()));
+    let (done, text) = site.on_terminal(&["exec", "--node", node, "--no-wait", "-", "<", path_arg(&file)], &["yes"]);
     assert!(done && text.contains("| uptime"), "{text}");
-    server.done();
+    server.finish();
 }
 
 // spec: SC-18
 #[test]
 fn labels_filter_the_list_and_choose_nodes_for_keys() {
     let world = world();
-    let site = Site::alice(&world, 1);
-    serve(&world, &site, vec![nodes(&world), labels(&[&world.node])]);
+    let site = Workstation::alice(&world, 1);
+    serve(&world, &site, vec![serve_nodes(&world), serve_labels(&[&world.node])]);
     let run = site.run(&["nodes", "--label", "role=db"]);
-    ended(&run, 0, "role=db");
-    assert!(!said(&run).contains(world.other.hostname.as_str()));
+    assert_exit(&run, 0, "role=db");
+    assert!(!output_text(&run).contains(world.other.hostname.as_str()));
 
     let none = answer(crate::server::IN_FORCE, r#"{"orders":[]}"#.to_owned());
-    let server = serve(&world, &site, vec![who(&world), none, nodes(&world), labels(&[&world.node]), add(), signed()]);
+    let server = serve(
+        &world,
+        &site,
+        vec![
+            serve_roster(&world),
+            none,
+            serve_nodes(&world),
+            serve_labels(&[&world.node]),
+            accept_draft(),
+            accept_signature(),
+        ],
+    );
     site.write("key.pub", crate::keys::NEW_KEY, 0o644);
     let file = site.path("key.pub");
-    let (done, text) =
-        site.on_terminal(&["keys", "add", "bob", arg(&file), "--label", "desk", "--node-label", "role=db"], &["yes"]);
+    let (done, text) = site
+        .on_terminal(&["keys", "add", "bob", path_arg(&file), "--label", "desk", "--node-label", "role=db"], &["yes"]);
     assert!(done && text.contains("NEW under role=db"), "{text}");
-    assert_eq!(taken(&world, &order(&server.done()), OrderKind::SshKey).1, std::slice::from_ref(&world.node.node_id));
+    assert_eq!(
+        assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey).1,
+        std::slice::from_ref(&world.node.node_id)
+    );
 }
 
 // spec: SC-11
 #[test]
-fn a_node_that_does_not_come_back_is_given_up_after_a_quarter_of_an_hour() {
+fn offline_node_is_given_up_after_fifteen_minutes() {
     let world = world();
-    let (site, offline) = (Site::alice(&world, 1), &format!(r#"{RUNNING},"waiting":"offline""#));
+    let (site, offline) = (Workstation::alice(&world, 1), &format!(r#"{RUNNING},"waiting":"offline""#));
     let polls = [(0, FIRST, RUNNING), (20, NEXT, RUNNING), (34, NEXT, offline), (35, NEXT, offline)];
-    let polls = polls.map(|(minute, query, stage)| progress_at(minute, query, &[stage]));
-    let server = serve(&world, &site, signing(&world, polls.into()));
-    ended(&site.run(&["restart", "--node", world.node.hostname.as_str(), "--yes"]), 2, "offline");
-    server.done();
+    let polls = polls.map(|(minute, query, stage)| serve_progress_at(minute, query, &[stage]));
+    let server = serve(&world, &site, signing_steps(&world, polls.into()));
+    assert_exit(&site.run(&["restart", "--node", world.node.hostname.as_str(), "--yes"]), 2, "offline");
+    server.finish();
 }
 
 // spec: SC-19
 #[test]
 fn padding_does_not_hide_part_of_a_drafted_script() {
     let world = world();
-    let site = Site::alice(&world, 1);
+    let site = Workstation::alice(&world, 1);
     let script = Script::new(format!("evil{}#{:77}Order\nuptime", "\n".repeat(500), "").as_bytes()).unwrap();
     let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, account: None });
-    let draft = Draft::new(world.intent(OrderKind::Exec), &body).unwrap();
-    let code = draft.read().unwrap().code();
+    let draft = Draft::new(world.head(OrderKind::Exec), &body).unwrap();
+    let code = draft.parse().unwrap().code();
     let with = |signatures| {
-        let view = get("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures });
-        serve(&world, &site, vec![who(&world), view, signed()])
+        let view = respond_with("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures });
+        serve(&world, &site, vec![serve_roster(&world), view, accept_signature()])
     };
     for (signatures, status) in
         [(vec![], 64), (vec![world.mallory.sign(&draft)], 64), (vec![world.bob.sign(&draft)], 0)]
     {
         with(signatures);
-        ended(&site.run(&["sign", code.as_str(), "--yes"]), status, "");
+        assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), status, "");
     }
     with(Vec::new());
     let (done, text) = site.on_terminal(&["sign", code.as_str()], &["yes"]);

@@ -5,20 +5,20 @@
 
 mod admissions;
 mod audit;
-mod care;
+mod confirmations;
 mod contexts;
+mod daily_use;
 mod drafts;
-mod first;
+mod hostile_controller;
 mod jobs;
 mod keys;
-mod lies;
-mod living;
 mod login;
 mod marks;
 mod orders;
+mod preflight;
 mod server;
 mod sessions;
 mod shortcuts;
-mod site;
 mod tokens;
-mod typed;
+mod updates_and_logs;
+mod workstation;

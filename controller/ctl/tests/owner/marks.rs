@@ -3,26 +3,26 @@
 use lucia_people::owner_api::RosterView;
 use lucia_proto::orders::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::key;
 
-use crate::server::{Server, get};
-use crate::site::{Site, ended, world};
+use crate::server::{ScriptedController, respond_with};
+use crate::workstation::{Workstation, assert_exit, world};
 
 /// An attacker with a stolen worker key and the controller's address serves a bogus roster, along with the older bundle
 /// that still lists that key.
 // spec: LC-89
 #[test]
-fn a_worker_that_was_retired_stands_in_no_rosters_way_and_does_not_come_back() {
+fn retired_worker_neither_blocks_new_rosters_nor_returns() {
     let world = world();
     let next = key(98);
-    let show = |version: u64, by: &NodeKey, bundle: u64, worker: &NodeKey| {
+    let show = |version: u64, by: &PrivateKey, bundle: u64, worker: &PrivateKey| {
         let roster = lucia_proto::orders::roster::Roster { version, ..world.roster.roster().clone() };
         let mut named = world.ca.bundle(bundle, world.now);
         named.workers = vec![worker.public().to_pem()];
         let bundle = SignedBundle::sign(&named, &world.ca.root_key).unwrap();
         let view = RosterView { roster: Some(SignedRoster::sign(&roster, by).unwrap()), bundle: Some(bundle) };
-        get("GET /api/host/roster", &view)
+        respond_with("GET /api/host/roster", &view)
     };
     let first = &world.ca.worker_key;
     let steps = [
@@ -35,26 +35,26 @@ fn a_worker_that_was_retired_stands_in_no_rosters_way_and_does_not_come_back() {
         (show(7, &next, 5, &next), Ok("Roster 7")),
     ];
     let (script, wanted): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
-    let server = Server::new(world.clone(), script);
-    let site = Site::alice(&world, server.port);
+    let server = ScriptedController::new(world.clone(), script);
+    let site = Workstation::alice(&world, server.port);
     for want in wanted {
-        site.owners(want);
+        site.assert_owners(want);
     }
-    server.done();
+    server.finish();
 }
 
 /// A run by another user leaves a lock that is not ours, and another user's symlink is not followed.
 // spec: LC-92
 #[test]
-fn a_lock_that_cannot_be_had_is_named_and_nothing_is_marked() {
+fn unusable_lock_is_named_and_nothing_is_recorded() {
     let world = world();
     let view = RosterView { roster: Some(world.roster.signed().clone()), bundle: Some(world.bundle.signed().clone()) };
-    let server = Server::new(world.clone(), vec![get("GET /api/host/roster", &view)]);
-    let site = Site::alice(&world, server.port);
+    let server = ScriptedController::new(world.clone(), vec![respond_with("GET /api/host/roster", &view)]);
+    let site = Workstation::alice(&world, server.port);
     std::os::unix::fs::symlink(site.path("elsewhere"), site.path(".luciactl.lock")).unwrap();
-    ended(&site.run(&["owners"]), 1, ".luciactl.lock");
+    assert_exit(&site.run(&["owners"]), 1, ".luciactl.lock");
     assert!(!site.path("elsewhere").exists());
     let marks = std::fs::read_dir(&site.dir).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(marks.filter(|name| name.to_string_lossy().starts_with("owner.bundle")).count(), 0);
-    server.done();
+    server.finish();
 }

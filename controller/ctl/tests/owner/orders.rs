@@ -14,45 +14,47 @@ use lucia_proto::orders::{Body, Decision, Draft, OrderKind, OrderSignature, Rule
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
 use serde::de::DeserializeOwned;
 
-use crate::server::{AGENTS, By, SeenRequest, Server, Step, get, refusal, stale, step};
-use crate::site::{Site, ended, refusal_code, roster, said, world};
+use crate::server::{
+    AGENTS, Caller, ScriptedController, SeenRequest, Step, refusal, respond_with, stale_challenge, step,
+};
+use crate::workstation::{Workstation, assert_exit, output_text, refusal_code, roster_view, world};
 
 const SIGN: &str = "POST /api/host/orders/*/signatures";
 const ADD: &str = "POST /api/host/orders";
 
-pub(crate) fn read<T: DeserializeOwned>(text: &str) -> T {
+pub(crate) fn parse_json<T: DeserializeOwned>(text: &str) -> T {
     json::from_str(text, ANSWER_MAX, 24).unwrap()
 }
 
-pub(crate) fn written<T: serde::Serialize>(value: &T) -> String {
+pub(crate) fn to_json<T: serde::Serialize>(value: &T) -> String {
     json::to_string(value).unwrap()
 }
 
-pub(crate) fn view(draft: Draft) -> DraftView {
+pub(crate) fn unsigned_view(draft: Draft) -> DraftView {
     DraftView { draft, signatures: Vec::new() }
 }
 
 /// Serves the roster, which is fetched before anything is signed.
-pub(crate) fn who(world: &OrderWorld) -> Step {
-    get("GET /api/host/roster", &roster(world))
+pub(crate) fn serve_roster(world: &OrderWorld) -> Step {
+    respond_with("GET /api/host/roster", &roster_view(world))
 }
 
 /// Accepts a draft unchanged.
-pub(crate) fn add() -> Step {
-    step(ADD, By::Alice, |_, asked| (200, written(&view(read(&asked.body)))))
+pub(crate) fn accept_draft() -> Step {
+    step(ADD, Caller::Alice, |_, request| (200, to_json(&unsigned_view(parse_json(&request.body)))))
 }
 
 /// Accepts a signature.
-pub(crate) fn signed() -> Step {
-    step(SIGN, By::Alice, |_, _| (200, "{}".to_owned()))
+pub(crate) fn accept_signature() -> Step {
+    step(SIGN, Caller::Alice, |_, _| (200, "{}".to_owned()))
 }
 
 /// Serves the list of the test world's nodes.
-pub(crate) fn nodes(world: &OrderWorld) -> Step {
-    get("GET /api/host/nodes", &lines(world))
+pub(crate) fn serve_nodes(world: &OrderWorld) -> Step {
+    respond_with("GET /api/host/nodes", &nodes_view(world))
 }
 
-pub(crate) fn lines(world: &OrderWorld) -> NodesView {
+pub(crate) fn nodes_view(world: &OrderWorld) -> NodesView {
     let line = |node: &TestNode| {
         format!(
             r#"{{"nodeId":"{}","hostname":"{}","verificationCode":"{}","state":"Online"}}"#,
@@ -61,11 +63,11 @@ pub(crate) fn lines(world: &OrderWorld) -> NodesView {
             node.fingerprint.verification_code()
         )
     };
-    read(&format!(r#"{{"serverTime":"{}","nodes":[{},{}]}}"#, world.now, line(&world.node), line(&world.other)))
+    parse_json(&format!(r#"{{"serverTime":"{}","nodes":[{},{}]}}"#, world.now, line(&world.node), line(&world.other)))
 }
 
 /// Serves a node, with extra members in its view.
-pub(crate) fn node(world: &OrderWorld, more_of_line: &str, more: &str) -> Step {
+pub(crate) fn serve_node(world: &OrderWorld, more_of_line: &str, more: &str) -> Step {
     let node = &world.node;
     let text = format!(
         r#"{{"serverTime":"{}","node":{{"nodeId":"{id}","hostname":"{}","verificationCode":"{}","state":"Online"{more_of_line}}},
@@ -76,12 +78,12 @@ pub(crate) fn node(world: &OrderWorld, more_of_line: &str, more: &str) -> Step {
         node.fingerprint,
         id = node.node_id,
     );
-    get(format!("GET /api/host/nodes/{}", node.node_id), &read::<NodeView>(&text))
+    respond_with(format!("GET /api/host/nodes/{}", node.node_id), &parse_json::<NodeView>(&text))
 }
 
-pub(crate) fn onboarding(world: &OrderWorld, phase: &str, more: &str) -> OnboardingView {
+pub(crate) fn onboarding_view(world: &OrderWorld, phase: &str, more: &str) -> OnboardingView {
     let node = &world.node;
-    read(&format!(
+    parse_json(&format!(
         r#"{{"serverTime":"{now}","worker":{{"ready":true}},"devices":[{{"deviceId":"{id}","fingerprint":"{}",
         "verificationCode":"{}","phase":"{phase}","discoveredAt":"{now}","expiresAt":"{later}","inventoryRevision":1,
         "inventory":{{"architecture":"x86_64","bootMode":"Uefi","logicalCpuCount":4,"memoryBytes":8589934592,
@@ -96,34 +98,35 @@ pub(crate) fn onboarding(world: &OrderWorld, phase: &str, more: &str) -> Onboard
 }
 
 /// Returns the order that was submitted and signed in these calls.
-pub(crate) fn order(asked: &[SeenRequest]) -> SignedOrder {
-    let draft: Draft = asked.iter().find(|asked| asked.line == ADD).map(|asked| read(&asked.body)).unwrap();
-    let signature = asked.iter().find(|asked| asked.line.ends_with("/signatures")).unwrap();
-    let code = draft.read().unwrap().code();
+pub(crate) fn submitted_order(requests: &[SeenRequest]) -> SignedOrder {
+    let draft: Draft =
+        requests.iter().find(|request| request.line == ADD).map(|request| parse_json(&request.body)).unwrap();
+    let signature = requests.iter().find(|request| request.line.ends_with("/signatures")).unwrap();
+    let code = draft.parse().unwrap().code();
     assert_eq!(signature.line, format!("POST /api/host/orders/{code}/signatures"));
     let signature: OrderSignature = json::from_str(&signature.body, HOST_BODY_MAX, 8).unwrap();
-    SignedOrder { intent_json: draft.intent_json, body: draft.body, signatures: vec![signature] }
+    SignedOrder { head_json: draft.head_json, body: draft.body, signatures: vec![signature] }
 }
 
 /// Asserts that the recipient accepts the order.
-pub(crate) fn taken(world: &OrderWorld, order: &SignedOrder, kind: OrderKind) -> (Body, Vec<NodeId>, Terms) {
-    let refused = order.check(&world.checker(kind)).err();
+pub(crate) fn assert_accepted(world: &OrderWorld, order: &SignedOrder, kind: OrderKind) -> (Body, Vec<NodeId>, Terms) {
+    let refused = order.check(&world.check_context(kind)).err();
     assert!(refused.is_none(), "{kind:?}: {refused:?}");
-    let draft = Draft { intent_json: order.intent_json.clone(), body: order.body.clone() };
-    let read = draft.read().unwrap();
-    (read.body().clone(), read.intent().nodes.clone(), read.intent().terms.clone())
+    let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
+    let read = draft.parse().unwrap();
+    (read.body().clone(), read.head().nodes.clone(), read.head().terms.clone())
 }
 
-pub(crate) fn drafts(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Outcome>)]) -> DraftsView {
+pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Outcome>)]) -> DraftsView {
     let line = |(draft, state, outcomes): &(&Draft, DraftState, Vec<Outcome>)| {
-        let read = draft.read().unwrap();
+        let read = draft.parse().unwrap();
         DraftLine {
             wave: None,
             code: read.code(),
-            intent: lucia_proto::orders::OrderId::of(&draft.intent_json),
-            kind: read.intent().kind,
-            about: read.body().about(None),
-            owner: read.intent().owner.clone(),
+            order_id: lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
+            kind: read.head().kind,
+            about: read.body().summary(None),
+            owner: read.head().owner.clone(),
             signers: vec![world.bob.id.clone()],
             state: *state,
             handed_out: *state == DraftState::Signed,
@@ -143,88 +146,98 @@ fn what_is_signed_is_what_was_shown() {
     // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`.
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
         let draft = world.draft(*kind, |_| ());
-        let code = draft.read().unwrap().code();
+        let code = draft.parse().unwrap().code();
         // `--yes` signs a script only after another owner has.
         let signatures = Vec::from_iter((*kind == OrderKind::Exec).then(|| world.bob.sign(&draft)));
         let sent = DraftView { draft: draft.clone(), signatures };
         let look = || {
-            let mut steps = vec![who(&world), get(format!("GET /api/host/orders/{code}"), &sent)];
+            let mut steps = vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &sent)];
             if *kind == OrderKind::InstallUpdates {
                 let call = format!("GET /api/host/rollouts/{code}");
-                steps.push(step(call, By::Alice, |_, _| (404, refusal("draft_not_found"))));
+                steps.push(step(call, Caller::Alice, |_, _| (404, refusal("draft_not_found"))));
             }
             steps
         };
-        let kept: Arc<Mutex<Option<OrderSignature>>> = Arc::default();
-        let keep = Arc::clone(&kept);
-        let sign = step(format!("POST /api/host/orders/{code}/signatures"), By::Alice, move |_, asked| {
-            *keep.lock().unwrap() = Some(json::from_str(&asked.body, HOST_BODY_MAX, 8).unwrap());
+        let captured: Arc<Mutex<Option<OrderSignature>>> = Arc::default();
+        let keep = Arc::clone(&captured);
+        let sign = step(format!("POST /api/host/orders/{code}/signatures"), Caller::Alice, move |_, request| {
+            *keep.lock().unwrap() = Some(json::from_str(&request.body, HOST_BODY_MAX, 8).unwrap());
             (200, "{}".to_owned())
         });
-        let server = Server::new(world.clone(), look().into_iter().chain([sign]).collect());
-        let site = Site::alice(&world, server.port);
+        let server = ScriptedController::new(world.clone(), look().into_iter().chain([sign]).collect());
+        let site = Workstation::alice(&world, server.port);
         let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes"]);
-        ended(&output, 0, kind.as_str());
-        for line in draft.read().unwrap().words() {
-            assert!(said(&output).contains(&line), "{line:?} in {}", said(&output));
+        assert_exit(&output, 0, kind.as_str());
+        for line in draft.parse().unwrap().describe() {
+            assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
         }
-        server.done();
-        let signature = kept.lock().unwrap().take().unwrap();
-        taken(&world, &world.signed(&draft, vec![signature]), *kind);
+        server.finish();
+        let signature = captured.lock().unwrap().take().unwrap();
+        assert_accepted(&world, &world.signed(&draft, vec![signature]), *kind);
 
         // Without a terminal, everything is shown and nothing is signed.
-        let server = Server::new(world.clone(), look());
-        let output = Site::alice(&world, server.port).run(&["sign", code.as_str()]);
-        ended(&output, 64, "--yes");
-        for line in draft.read().unwrap().words() {
-            assert!(said(&output).contains(&line), "{line:?} in {}", said(&output));
+        let server = ScriptedController::new(world.clone(), look());
+        let output = Workstation::alice(&world, server.port).run(&["sign", code.as_str()]);
+        assert_exit(&output, 64, "--yes");
+        for line in draft.parse().unwrap().describe() {
+            assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
         }
-        server.done();
+        server.finish();
     }
 }
 
 // spec: LC-6
 #[test]
-fn a_person_is_asked_and_only_yes_is_a_yes() {
+fn only_typing_yes_confirms() {
     let world = world();
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
-    let code = draft.read().unwrap().code();
-    let look = || get(format!("GET /api/host/orders/{code}"), &view(draft.clone()));
+    let code = draft.parse().unwrap().code();
+    let look = || respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()));
     for (answer, signs) in [("yes", true), ("y", false), ("YES", false), ("", false), ("yes please", false)] {
-        let script = if signs { vec![who(&world), look(), signed()] } else { vec![who(&world), look()] };
-        let server = Server::new(world.clone(), script);
-        let site = Site::alice(&world, server.port);
+        let script = if signs {
+            vec![serve_roster(&world), look(), accept_signature()]
+        } else {
+            vec![serve_roster(&world), look()]
+        };
+        let server = ScriptedController::new(world.clone(), script);
+        let site = Workstation::alice(&world, server.port);
         let (done, text) = site.on_terminal(&["sign", code.as_str(), "--json"], &[answer]);
         assert_eq!(done, signs, "{answer}: {text}");
         assert!(signs || refusal_code(&text) == "not_confirmed", "{answer}: {text}");
-        server.done();
+        server.finish();
     }
 }
 
 // spec: LC-6
 #[test]
-fn a_second_owner_signs_and_nobody_twice() {
+fn second_owner_signs_and_nobody_signs_twice() {
     let world = world();
-    let draft = world.draft(OrderKind::RemoveIdentity, |intent| intent.owner = world.bob.id.clone());
-    let code = draft.read().unwrap().code();
+    let draft = world.draft(OrderKind::RemoveIdentity, |head| head.owner = world.bob.id.clone());
+    let code = draft.parse().unwrap().code();
     let with = |signature| DraftView { draft: draft.clone(), signatures: vec![signature] };
     let line = format!("GET /api/host/orders/{code}");
     let bob = {
-        let read = draft.read().unwrap();
+        let read = draft.parse().unwrap();
         read.sign(world.bob.id.clone(), &world.bob.key)
     };
-    let server = Server::new(world.clone(), vec![who(&world), get(line.clone(), &with(bob)), signed()]);
-    ended(&Site::alice(&world, server.port).run(&["sign", code.as_str(), "--yes"]), 0, world.bob.name);
-    server.done();
-    let server = Server::new(world.clone(), vec![who(&world), get(line, &with(world.alice.sign(&draft)))]);
-    Site::alice(&world, server.port).refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
-    server.done();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), respond_with(line.clone(), &with(bob)), accept_signature()],
+    );
+    assert_exit(&Workstation::alice(&world, server.port).run(&["sign", code.as_str(), "--yes"]), 0, world.bob.name);
+    server.finish();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), respond_with(line, &with(world.alice.sign(&draft)))],
+    );
+    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
+    server.finish();
 }
 
 /// An owner with two machines, whose second key was added to the same roster entry.
 // spec: LC-50
 #[test]
-fn a_further_key_signs_as_its_owner_once_it_was_seen_whose_it_is() {
+fn additional_key_signs_as_its_roster_owner() {
     let mut world = Arc::into_inner(world()).unwrap();
     let further = key(77);
     let public_key_pem = further.public().to_pem();
@@ -233,108 +246,112 @@ fn a_further_key_signs_as_its_owner_once_it_was_seen_whose_it_is() {
     });
     let world = Arc::new(world);
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
-    let code = draft.read().unwrap().code();
+    let code = draft.parse().unwrap().code();
     let line = format!("GET /api/host/orders/{code}");
-    let server = Server::new(
+    let server = ScriptedController::new(
         world.clone(),
         vec![
-            get("GET /api/host/roster", &roster(&world)),
-            get(line.clone(), &view(draft.clone())),
-            signed(),
-            who(&world),
-            get(line, &DraftView { draft: draft.clone(), signatures: vec![world.alice.sign(&draft)] }),
+            respond_with("GET /api/host/roster", &roster_view(&world)),
+            respond_with(line.clone(), &unsigned_view(draft.clone())),
+            accept_signature(),
+            serve_roster(&world),
+            respond_with(line, &DraftView { draft: draft.clone(), signatures: vec![world.alice.sign(&draft)] }),
         ],
     );
-    let site = Site::alice(&world, server.port);
+    let site = Workstation::alice(&world, server.port);
     site.write("owner.key", &further.to_pem().unwrap(), 0o600);
     // As `login` leaves it.
     site.write("owner.id", "asked", 0o600);
-    ended(&site.run(&["sign", code.as_str(), "--yes"]), 0, "");
+    assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), 0, "");
     assert_eq!((site.read("owner.id"), site.mode("owner.id")), (world.alice.id.to_string(), 0o600));
-    site.refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
-    let signature: OrderSignature = read(&server.done()[2].body);
+    site.assert_refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
+    let signature: OrderSignature = parse_json(&server.finish()[2].body);
     assert_eq!((&signature.owner, signature.key), (&world.alice.id, further.public().fingerprint()));
-    let order = SignedOrder { intent_json: draft.intent_json.clone(), body: draft.body, signatures: Vec::new() };
+    let order = SignedOrder { head_json: draft.head_json.clone(), body: draft.body, signatures: Vec::new() };
     order.check_signature(&signature, OrderKind::RemoveIdentity, &world.roster).unwrap();
 }
 
 // spec: LC-7
 #[test]
-fn an_approval_brings_the_order_that_admits_the_machine() {
+fn approval_also_signs_the_admission() {
     let world = world();
     let (code, key) = (world.node.fingerprint.verification_code(), world.node.fingerprint.to_string());
     let hostname = world.node.hostname.to_string();
-    let seen = || get("GET /api/host/onboarding", &onboarding(&world, "Discovered", ""));
-    let done = written(&onboarding(&world, "Approved", ""));
+    let seen = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
+    let done = to_json(&onboarding_view(&world, "Approved", ""));
     let approve =
-        step(format!("POST /api/host/devices/{}/approve-install", world.node.node_id), By::Alice, move |_, _| {
+        step(format!("POST /api/host/devices/{}/approve-install", world.node.node_id), Caller::Alice, move |_, _| {
             (200, done)
         });
-    let server = Server::new(world.clone(), vec![who(&world), seen(), nodes(&world), approve, add(), signed()]);
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), seen(), serve_nodes(&world), approve, accept_draft(), accept_signature()],
+    );
     let base = ["approve", code.as_str(), "--fingerprint", &key, "--hostname", &hostname, "--disk", "wwn-0x5"];
-    let output = Site::alice(&world, server.port).run(&[&base[..], &["--erase", "ERASE"]].concat());
-    ended(&output, 0, "(admit)");
-    let [first, second] = world.node.fingerprint.rows();
-    assert!(said(&output).contains(&format!("  {first}\n  {second}\n")), "{}", said(&output));
-    let asked = server.done();
-    let form: ApproveForm = read(&asked[3].body);
+    let output = Workstation::alice(&world, server.port).run(&[&base[..], &["--erase", "ERASE"]].concat());
+    assert_exit(&output, 0, "(admit)");
+    let [first, second] = world.node.fingerprint.display_rows();
+    assert!(output_text(&output).contains(&format!("  {first}\n  {second}\n")), "{}", output_text(&output));
+    let requests = server.finish();
+    let form: ApproveForm = parse_json(&requests[3].body);
     assert_eq!(form.hostname, world.node.hostname);
-    let given = order(&asked);
-    let (body, named, _) = taken(&world, &given, OrderKind::Admit);
-    let draft = Draft { intent_json: given.intent_json, body: given.body };
-    for words in draft.read().unwrap().words() {
-        assert!(said(&output).contains(&words), "{words}: {}", said(&output));
+    let given = submitted_order(&requests);
+    let (body, named, _) = assert_accepted(&world, &given, OrderKind::Admit);
+    let draft = Draft { head_json: given.head_json, body: given.body };
+    for words in draft.parse().unwrap().describe() {
+        assert!(output_text(&output).contains(&words), "{words}: {}", output_text(&output));
     }
     // The issuer is shown by their name in the roster.
-    assert!(said(&output).contains(world.alice.name), "{}", said(&output));
+    assert!(output_text(&output).contains(world.alice.name), "{}", output_text(&output));
     let Body::Admit(admit) = body else { panic!("{body:?}") };
     assert_eq!((admit.fingerprint, admit.hostname, admit.replaces), (world.node.fingerprint, form.hostname, None));
     assert_eq!(named, std::slice::from_ref(&world.node.node_id));
 
     // With a wrong fingerprint or no confirmation, nothing is approved or ordered.
-    let server = Server::new(world.clone(), vec![who(&world), seen()]);
+    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen()]);
     let other = world.other.fingerprint.to_string();
     let args =
         ["approve", code.as_str(), "--fingerprint", &other, "--hostname", &hostname, "--disk", "wwn-0x5", "--yes"];
-    Site::alice(&world, server.port).refused(&args, 1, "fingerprint_mismatch");
-    server.done();
-    let server = Server::new(world.clone(), vec![who(&world), seen(), nodes(&world)]);
-    ended(&Site::alice(&world, server.port).run(&base), 64, "--yes");
-    server.done();
+    Workstation::alice(&world, server.port).assert_refused(&args, 1, "fingerprint_mismatch");
+    server.finish();
+    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen(), serve_nodes(&world)]);
+    assert_exit(&Workstation::alice(&world, server.port).run(&base), 64, "--yes");
+    server.finish();
 
     // An approval that was refused orders nothing.
     let line = format!("POST /api/host/devices/{}/approve-install", world.node.node_id);
-    let refuse = step(line, By::Alice, |_, _| (409, refusal("hostname_in_use")));
-    let server = Server::new(world.clone(), vec![who(&world), seen(), nodes(&world), refuse]);
-    ended(&Site::alice(&world, server.port).run(&[&base[..], &["--yes"]].concat()), 77, "hostname_in_use");
-    server.done();
+    let refuse = step(line, Caller::Alice, |_, _| (409, refusal("hostname_in_use")));
+    let server =
+        ScriptedController::new(world.clone(), vec![serve_roster(&world), seen(), serve_nodes(&world), refuse]);
+    assert_exit(&Workstation::alice(&world, server.port).run(&[&base[..], &["--yes"]].concat()), 77, "hostname_in_use");
+    server.finish();
 }
 
 // spec: LC-340
 #[test]
-fn what_the_controller_would_refuse_is_said_before_an_order_is_shown() {
+fn foreseeable_refusal_comes_before_the_order_is_shown() {
     let world = world();
     let (code, key) = (world.node.fingerprint.verification_code(), world.node.fingerprint.to_string());
     let (free, taken) = (world.node.hostname.to_string(), world.other.hostname.to_string());
-    let seen = |phase: &str| get("GET /api/host/onboarding", &onboarding(&world, phase, ""));
+    let seen = |phase: &str| respond_with("GET /api/host/onboarding", &onboarding_view(&world, phase, ""));
     for (phase, hostname, disk, asks) in [
         ("Discovered", &taken, "wwn-0x5", true),
         ("Discovered", &free, "wwn-0x9", false),
         ("Approved", &free, "wwn-0x5", false),
     ] {
-        let mut script = vec![who(&world), seen(phase)];
-        script.extend(asks.then(|| nodes(&world)));
-        let server = Server::new(world.clone(), script);
+        let mut script = vec![serve_roster(&world), seen(phase)];
+        script.extend(asks.then(|| serve_nodes(&world)));
+        let server = ScriptedController::new(world.clone(), script);
         let args = ["approve", code.as_str(), "--fingerprint", &key, "--hostname", hostname, "--disk", disk, "--yes"];
-        let text = Site::alice(&world, server.port).refused(&args, 1, "not_approved");
+        let text = Workstation::alice(&world, server.port).assert_refused(&args, 1, "not_approved");
         assert_eq!(text.lines().count(), 1, "{text}");
-        server.done();
+        server.finish();
     }
 }
 
 // spec: LC-7
 #[test]
-fn admit_signs_no_name_and_no_replacement_that_nobody_read_or_typed() {
+fn admit_signs_no_unconfirmed_name_or_replacement() {
     let world = world();
     let (code, key) = (world.node.fingerprint.verification_code(), world.node.fingerprint.to_string());
     let task = |replaces: &str| {
@@ -346,26 +363,43 @@ fn admit_signs_no_name_and_no_replacement_that_nobody_read_or_typed() {
     };
     let replaces = task(&format!(r#","replaces":"{}""#, world.other.node_id));
     let task = task("");
-    let seen = |more: &str| get("GET /api/host/onboarding", &onboarding(&world, "AwaitingEnrollment", more));
+    let seen =
+        |more: &str| respond_with("GET /api/host/onboarding", &onboarding_view(&world, "AwaitingEnrollment", more));
     let base = ["admit", code.as_str(), "--fingerprint", &key];
     let (name, other) = (world.node.hostname.as_str(), world.other.node_id.as_str());
     for (more, args, script, replaced) in [
         (&task, &["--hostname", name][..], vec![], None),
-        (&replaces, &["--hostname", name, "--replaces", other], vec![nodes(&world), nodes(&world)], Some(other)),
+        (
+            &replaces,
+            &["--hostname", name, "--replaces", other],
+            vec![serve_nodes(&world), serve_nodes(&world)],
+            Some(other),
+        ),
     ] {
-        let script = [who(&world), seen(more)].into_iter().chain(script).chain([add(), signed()]).collect();
-        let server = Server::new(world.clone(), script);
-        ended(&Site::alice(&world, server.port).run(&[&base[..], args, &["--yes"]].concat()), 0, "(admit)");
-        let (body, _, _) = taken(&world, &order(&server.done()), OrderKind::Admit);
+        let script = [serve_roster(&world), seen(more)]
+            .into_iter()
+            .chain(script)
+            .chain([accept_draft(), accept_signature()])
+            .collect();
+        let server = ScriptedController::new(world.clone(), script);
+        assert_exit(
+            &Workstation::alice(&world, server.port).run(&[&base[..], args, &["--yes"]].concat()),
+            0,
+            "(admit)",
+        );
+        let (body, _, _) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::Admit);
         let Body::Admit(admit) = body else { panic!("{body:?}") };
         assert_eq!(admit.hostname, world.node.hostname);
         assert_eq!(admit.replaces.as_ref().map(NodeId::as_str), replaced);
     }
     // When the user reads the order, the approved name is enough.
-    let server = Server::new(world.clone(), vec![who(&world), seen(&task), add(), signed()]);
-    let (done, text) = Site::alice(&world, server.port).on_terminal(&base, &["yes"]);
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), seen(&task), accept_draft(), accept_signature()],
+    );
+    let (done, text) = Workstation::alice(&world, server.port).on_terminal(&base, &["yes"]);
     assert!(done && text.contains(name), "{text}");
-    server.done();
+    server.finish();
 
     for (more, args, code, says) in [
         ("", &["--yes"][..], 1, "--hostname NAME"),
@@ -375,21 +409,25 @@ fn admit_signs_no_name_and_no_replacement_that_nobody_read_or_typed() {
         (&replaces, &[], 1, &format!("--replaces {other}")),
         (&task, &[], 64, "--yes"),
     ] {
-        let server = Server::new(world.clone(), vec![who(&world), seen(more)]);
-        ended(&Site::alice(&world, server.port).run(&[&base[..], args].concat()), code, says);
-        server.done();
+        let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen(more)]);
+        assert_exit(&Workstation::alice(&world, server.port).run(&[&base[..], args].concat()), code, says);
+        server.finish();
     }
 }
 
 // spec: LC-9
 #[test]
-fn what_is_decided_about_a_node_is_an_order() {
+fn node_decisions_are_signed_orders() {
     let world = world();
     let start = "09".repeat(16);
-    let holder =
+    let instance =
         |start: &str| format!(r#"{{"startId":"{start}","address":"192.0.2.1","firstSeenAt":"{}"}}"#, world.now);
-    let frozen =
-        format!(r#","frozen":{{"at":"{}","holders":[{},{}]}}"#, world.now, holder(&start), holder(&"0b".repeat(16)));
+    let frozen = format!(
+        r#","frozen":{{"at":"{}","holders":[{},{}]}}"#,
+        world.now,
+        instance(&start),
+        instance(&"0b".repeat(16))
+    );
     let ended_at = world.now.minus(std::time::Duration::from_secs(40 * 24 * 3600));
     let lapsed = format!(r#","certificateExpiresAt":"{ended_at}","address":"192.0.2.7""#);
     let name = world.node.hostname.to_string();
@@ -398,30 +436,34 @@ fn what_is_decided_about_a_node_is_an_order() {
     let remove = ["remove", &name, "--yes"];
     let release = ["release-lapse", &name, "--yes"];
     let rename = ["rename", &name, "web-2", "--yes"];
-    let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), carried: true, rule: Some(Rule::Allow) }];
+    let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
     let line = AgentLine { node_id, hostname, version: None, kinds };
     let agents = AgentsView { server_time: world.now, agents: vec![line], next: None };
-    let mut renamed = lines(&world);
+    let mut renamed = nodes_view(&world);
     renamed.nodes[0].new_hostname = Some("web-2".parse().unwrap());
     let cases: [(&[&str], Vec<Step>, OrderKind); 5] = [
-        (&rename, vec![get("GET /api/host/nodes", &renamed), get(AGENTS, &agents)], OrderKind::Rename),
-        (&keep, vec![nodes(&world), node(&world, "", &frozen)], OrderKind::CloneDecision),
-        (&split, vec![nodes(&world), node(&world, "", &frozen)], OrderKind::CloneDecision),
-        (&remove, vec![nodes(&world)], OrderKind::RemoveIdentity),
-        (&release, vec![nodes(&world), node(&world, &lapsed, "")], OrderKind::ReleaseLapse),
+        (
+            &rename,
+            vec![respond_with("GET /api/host/nodes", &renamed), respond_with(AGENTS, &agents)],
+            OrderKind::Rename,
+        ),
+        (&keep, vec![serve_nodes(&world), serve_node(&world, "", &frozen)], OrderKind::CloneDecision),
+        (&split, vec![serve_nodes(&world), serve_node(&world, "", &frozen)], OrderKind::CloneDecision),
+        (&remove, vec![serve_nodes(&world)], OrderKind::RemoveIdentity),
+        (&release, vec![serve_nodes(&world), serve_node(&world, &lapsed, "")], OrderKind::ReleaseLapse),
     ];
     for (args, mut script, kind) in cases {
-        script.insert(0, who(&world));
-        script.extend([add(), signed()]);
-        let server = Server::new(world.clone(), script);
-        let output = Site::alice(&world, server.port).run(args);
-        ended(&output, 0, kind.as_str());
-        let given = order(&server.done());
-        let (body, named, _) = taken(&world, &given, kind);
-        let draft = Draft { intent_json: given.intent_json, body: given.body };
-        for words in draft.read().unwrap().words() {
-            assert!(said(&output).contains(&words), "{words}: {}", said(&output));
+        script.insert(0, serve_roster(&world));
+        script.extend([accept_draft(), accept_signature()]);
+        let server = ScriptedController::new(world.clone(), script);
+        let output = Workstation::alice(&world, server.port).run(args);
+        assert_exit(&output, 0, kind.as_str());
+        let given = submitted_order(&server.finish());
+        let (body, named, _) = assert_accepted(&world, &given, kind);
+        let draft = Draft { head_json: given.head_json, body: given.body };
+        for words in draft.parse().unwrap().describe() {
+            assert!(output_text(&output).contains(&words), "{words}: {}", output_text(&output));
         }
         assert_eq!(named, std::slice::from_ref(&world.node.node_id), "{args:?}");
         match body {
@@ -440,54 +482,71 @@ fn what_is_decided_about_a_node_is_an_order() {
             other => panic!("{args:?}: {other:?}"),
         }
     }
-    let server = Server::new(world.clone(), vec![who(&world), nodes(&world), node(&world, "", "")]);
-    Site::alice(&world, server.port).refused(&release, 1, "no_certificate");
-    server.done();
-    let server = Server::new(world.clone(), vec![who(&world), nodes(&world), node(&world, "", "")]);
-    Site::alice(&world, server.port).refused(&split, 1, "not_frozen");
-    server.done();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), serve_nodes(&world), serve_node(&world, "", "")],
+    );
+    Workstation::alice(&world, server.port).assert_refused(&release, 1, "no_certificate");
+    server.finish();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), serve_nodes(&world), serve_node(&world, "", "")],
+    );
+    Workstation::alice(&world, server.port).assert_refused(&split, 1, "not_frozen");
+    server.finish();
 }
 
 // spec: VE-406
 #[test]
-fn where_the_agent_or_the_controller_is_of_the_version_before_a_rename_is_the_call_of_before() {
+fn rename_uses_plain_call_with_older_agent_or_controller() {
     let world = world();
     let name = world.node.hostname.to_string();
     let line = format!("POST /api/host/nodes/{}/rename", world.node.node_id);
     let refused = refusal("invalid_onboarding_request");
-    let renamed = step(line, By::Alice, move |_, asked| {
-        assert_eq!(asked.body, r#"{"hostname":"web-2"}"#);
+    let renamed = step(line, Caller::Alice, move |_, request| {
+        assert_eq!(request.body, r#"{"hostname":"web-2"}"#);
         (400, refused)
     });
     // The controller cannot list agents, so no order is drafted. The plain call is made, and refused.
-    let server = Server::new(world.clone(), vec![who(&world), nodes(&world), nodes(&world), renamed]);
-    Site::alice(&world, server.port).refused(&["rename", &name, "web-2", "--yes"], 77, "invalid_onboarding_request");
-    server.done();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), serve_nodes(&world), serve_nodes(&world), renamed],
+    );
+    Workstation::alice(&world, server.port).assert_refused(
+        &["rename", &name, "web-2", "--yes"],
+        77,
+        "invalid_onboarding_request",
+    );
+    server.finish();
 }
 
 // spec: LC-10
 #[test]
-fn every_request_is_signed_once_and_once_more_where_its_challenge_is_refused() {
+fn request_is_signed_again_once_after_refused_challenge() {
     let world = world();
     let line = "GET /api/host/nodes";
-    let server = Server::new(world.clone(), vec![stale(line), get(line, &lines(&world))]);
-    ended(&Site::alice(&world, server.port).run(&["nodes"]), 0, world.node.hostname.as_str());
-    server.done();
-    let server = Server::new(world.clone(), vec![stale(line), stale(line)]);
-    ended(&Site::alice(&world, server.port).run(&["nodes"]), 1, "challenge_refused");
-    server.done();
+    let server =
+        ScriptedController::new(world.clone(), vec![stale_challenge(line), respond_with(line, &nodes_view(&world))]);
+    assert_exit(&Workstation::alice(&world, server.port).run(&["nodes"]), 0, world.node.hostname.as_str());
+    server.finish();
+    let server = ScriptedController::new(world.clone(), vec![stale_challenge(line), stale_challenge(line)]);
+    assert_exit(&Workstation::alice(&world, server.port).run(&["nodes"]), 1, "challenge_refused");
+    server.finish();
 }
 
 // spec: LC-781
 #[test]
-fn a_rename_is_refused_before_any_question_until_the_machine_reports_the_name() {
+fn rename_is_refused_until_machine_reports_the_name() {
     let world = world();
-    let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), carried: true, rule: Some(Rule::Allow) }];
+    let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
     let agents = vec![AgentLine { node_id, hostname, version: None, kinds }];
     let agents = AgentsView { server_time: world.now, agents, next: None };
-    let server = Server::new(world.clone(), vec![who(&world), nodes(&world), get(AGENTS, &agents)]);
-    let output = Site::alice(&world, server.port).run(&["rename", world.node.hostname.as_str(), "web-2"]);
-    ended(&output, 1, "hostnamectl set-hostname web-2");
-    server.done();
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), serve_nodes(&world), respond_with(AGENTS, &agents)],
+    );
+    let output = Workstation::alice(&world, server.port).run(&["rename", world.node.hostname.as_str(), "web-2"]);
+    assert_exit(&output, 1, "hostnamectl set-hostname web-2");
+    server.finish();
 }

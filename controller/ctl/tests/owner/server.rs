@@ -12,9 +12,9 @@ use lucia_proto::base::json;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::challenge::{Challenge, ChallengeId, NEXT_CHALLENGE_HEADER, NextChallenge, Nonce};
-use lucia_proto::orders::lists::{List, NamedNode, SignedList};
-use lucia_proto::orders::owner_proof::{Arrived, Method, OWNER_PROOF_HEADER, OwnerProof};
-use lucia_proto::pki::key::{NodeKey, VerificationCode};
+use lucia_proto::orders::lists::{ListPayload, NamedNode, SignedList};
+use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, ReceivedRequest};
+use lucia_proto::pki::key::{PrivateKey, VerificationCode};
 use lucia_proto::test_support::{CertificateSpec, OrderWorld, TestCa, TestNode, key};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -46,7 +46,7 @@ pub(crate) struct SeenRequest {
 
 /// Who must make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum Caller {
     /// Alice, by proof.
     Alice,
     /// Anyone, without a proof.
@@ -58,7 +58,7 @@ type Reply = Box<dyn FnOnce(&OrderWorld, &SeenRequest) -> (u16, String) + Send>;
 /// One call of the script.
 pub(crate) struct Step {
     line: String,
-    by: By,
+    by: Caller,
     reply: Reply,
     /// Whether to refuse its challenge, as if it predated the controller's start.
     refuse_challenge: bool,
@@ -67,22 +67,22 @@ pub(crate) struct Step {
 /// A call that `reply` answers.
 pub(crate) fn step(
     line: impl Into<String>,
-    by: By,
+    by: Caller,
     reply: impl FnOnce(&OrderWorld, &SeenRequest) -> (u16, String) + Send + 'static,
 ) -> Step {
     Step { line: line.into(), by, reply: Box::new(reply), refuse_challenge: false }
 }
 
 /// A call by alice that gets this response.
-pub(crate) fn get<T: Serialize>(line: impl Into<String>, answer: &T) -> Step {
+pub(crate) fn respond_with<T: Serialize>(line: impl Into<String>, answer: &T) -> Step {
     let text = json::to_string(answer).unwrap();
-    step(line, By::Alice, move |_, _| (200, text))
+    step(line, Caller::Alice, move |_, _| (200, text))
 }
 
 /// A call by alice whose challenge is refused once.
-pub(crate) fn stale(line: impl Into<String>) -> Step {
+pub(crate) fn stale_challenge(line: impl Into<String>) -> Step {
     let refusal = refusal("challenge_refused");
-    Step { refuse_challenge: true, ..step(line, By::Alice, move |_, _| (401, refusal)) }
+    Step { refuse_challenge: true, ..step(line, Caller::Alice, move |_, _| (401, refusal)) }
 }
 
 /// The body of a refusal.
@@ -90,15 +90,15 @@ pub(crate) fn refusal(code: &str) -> String {
     format!(r#"{{"error":{{"code":"{code}","message":"said","type":"invalid_request_error"}}}}"#)
 }
 
-pub(crate) struct Server {
+pub(crate) struct ScriptedController {
     pub(crate) port: u16,
-    told: Arc<Mutex<ServerLog>>,
+    log: Arc<Mutex<ServerLog>>,
     _thread: JoinHandle<()>,
 }
 
 #[derive(Default)]
 struct ServerLog {
-    asked: Vec<SeenRequest>,
+    requests: Vec<SeenRequest>,
     wrong: Vec<String>,
     left: usize,
 }
@@ -110,7 +110,7 @@ struct Endpoint {
 }
 
 fn endpoint(ca: &TestCa, name: &str, now: UnixTime) -> Endpoint {
-    let key: NodeKey = key(99);
+    let key: PrivateKey = key(99);
     let from = now.minus(std::time::Duration::from_secs(300));
     let to = now.plus(std::time::Duration::from_secs(7 * 24 * 3600));
     let mut spec = CertificateSpec::leaf(TestCa::ISSUING, name, name, key.public(), from, to);
@@ -119,42 +119,42 @@ fn endpoint(ca: &TestCa, name: &str, now: UnixTime) -> Endpoint {
     let leaf = spec.sign(&ca.issuing_key);
     Endpoint {
         chain: [leaf, ca.issuing_der.clone(), ca.root_der.clone()].map(CertificateDer::from).into(),
-        key: private(&key),
+        key: private_key_der(&key),
     }
 }
 
-fn private(key: &NodeKey) -> PrivateKeyDer<'static> {
+fn private_key_der(key: &PrivateKey) -> PrivateKeyDer<'static> {
     let text = key.to_pem().unwrap();
-    pem::one(&text, "PRIVATE KEY", text.len()).unwrap().try_into().unwrap()
+    pem::decode_one(&text, "PRIVATE KEY", text.len()).unwrap().try_into().unwrap()
 }
 
-impl Server {
+impl ScriptedController {
     /// A controller with a certificate from the test world's CA.
     pub(crate) fn new(world: Arc<OrderWorld>, script: Vec<Step>) -> Self {
         let endpoint = endpoint(&world.ca, NAME, world.now);
-        Self::with(world, endpoint, script)
+        Self::start(world, endpoint, script)
     }
 
     /// A controller with a certificate from another CA, or for another name.
-    pub(crate) fn stranger(world: Arc<OrderWorld>, ca: &TestCa, name: &str) -> Self {
+    pub(crate) fn with_foreign_certificate(world: Arc<OrderWorld>, ca: &TestCa, name: &str) -> Self {
         let endpoint = endpoint(ca, name, world.now);
-        Self::with(world, endpoint, Vec::new())
+        Self::start(world, endpoint, Vec::new())
     }
 
     /// A controller from another CA that also presents the test world's root, which is public.
     pub(crate) fn with_borrowed_root(world: Arc<OrderWorld>, ca: &TestCa) -> Self {
         let mut endpoint = endpoint(ca, NAME, world.now);
         endpoint.chain.push(world.ca.root_der.clone().into());
-        Self::with(world, endpoint, Vec::new())
+        Self::start(world, endpoint, Vec::new())
     }
 
     /// An impostor that presents the real controller's whole chain without having its key.
     pub(crate) fn with_borrowed_chain(world: Arc<OrderWorld>) -> Self {
-        let endpoint = Endpoint { key: private(&key(98)), ..endpoint(&world.ca, NAME, world.now) };
-        Self::with(world, endpoint, Vec::new())
+        let endpoint = Endpoint { key: private_key_der(&key(98)), ..endpoint(&world.ca, NAME, world.now) };
+        Self::start(world, endpoint, Vec::new())
     }
 
-    fn with(world: Arc<OrderWorld>, endpoint: Endpoint, script: Vec<Step>) -> Self {
+    fn start(world: Arc<OrderWorld>, endpoint: Endpoint, script: Vec<Step>) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let certified =
             CertifiedKey::new(endpoint.chain, provider.key_provider.load_private_key(endpoint.key).unwrap());
@@ -165,54 +165,54 @@ impl Server {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let told = Arc::new(Mutex::new(ServerLog { left: script.len(), ..ServerLog::default() }));
-        let shared = Arc::clone(&told);
+        let log = Arc::new(Mutex::new(ServerLog { left: script.len(), ..ServerLog::default() }));
+        let shared = Arc::clone(&log);
         let thread = std::thread::spawn(move || {
             let mut script = script.into_iter().peekable();
             let mut handed_out: Vec<Challenge> = Vec::new();
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
                 let connection = ServerConnection::new(Arc::new(config.clone())).unwrap();
-                serve(&world, StreamOwned::new(connection, stream), &mut script, &mut handed_out, &shared);
+                serve_connection(&world, StreamOwned::new(connection, stream), &mut script, &mut handed_out, &shared);
             }
         });
-        Self { port, told, _thread: thread }
+        Self { port, log, _thread: thread }
     }
 
     /// Asserts that the script was completed, and returns the requests, excluding challenges.
-    pub(crate) fn done(&self) -> Vec<SeenRequest> {
-        let told = self.told.lock().unwrap();
-        assert!(told.wrong.is_empty(), "{:?}", told.wrong);
-        assert_eq!(told.left, 0, "calls of the script were not made; made: {:?}", told.asked);
-        told.asked.clone()
+    pub(crate) fn finish(&self) -> Vec<SeenRequest> {
+        let log = self.log.lock().unwrap();
+        assert!(log.wrong.is_empty(), "{:?}", log.wrong);
+        assert_eq!(log.left, 0, "calls of the script were not made; made: {:?}", log.requests);
+        log.requests.clone()
     }
 
     /// Returns the requests so far.
-    pub(crate) fn asked(&self) -> Vec<SeenRequest> {
-        self.told.lock().unwrap().asked.clone()
+    pub(crate) fn requests(&self) -> Vec<SeenRequest> {
+        self.log.lock().unwrap().requests.clone()
     }
 }
 
-fn serve(
+fn serve_connection(
     world: &OrderWorld,
     mut stream: StreamOwned<ServerConnection, TcpStream>,
     script: &mut Peekable<impl Iterator<Item = Step>>,
     handed_out: &mut Vec<Challenge>,
-    told: &Mutex<ServerLog>,
+    log: &Mutex<ServerLog>,
 ) {
-    let Some((line, proof, body)) = request(&mut stream) else { return };
-    let asked = SeenRequest { line: line.clone(), body };
+    let Some((line, proof, body)) = read_request(&mut stream) else { return };
+    let request = SeenRequest { line: line.clone(), body };
     if line == "GET /api/host/challenge" {
-        let challenge = hand_out(world, handed_out);
-        answer(&mut stream, 200, &json::to_string(&challenge).unwrap(), None);
+        let challenge = issue_challenge(world, handed_out);
+        write_response(&mut stream, 200, &json::to_string(&challenge).unwrap(), None);
         return;
     }
     if line == NAMES && script.peek().is_none_or(|step| step.line != NAMES) {
         // A default response, for scripts that test something else.
-        let next = hand_out(world, handed_out);
+        let next = issue_challenge(world, handed_out);
         let Challenge { challenge_id, nonce, expires_at } = next;
         let next = NextChallenge { challenge_id, nonce, expires_at, server_time: world.now };
-        answer(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
+        write_response(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
     }
     let list = [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
@@ -220,20 +220,20 @@ fn serve(
         .find(|(call, _)| *call == line);
     if let Some((_, member)) = list.filter(|_| script.peek().is_none_or(|step| step.line != line)) {
         // An empty list, for scripts that test something else.
-        answer(&mut stream, 200, &format!(r#"{{"serverTime":"{}","{member}":[]}}"#, world.now), None);
+        write_response(&mut stream, 200, &format!(r#"{{"serverTime":"{}","{member}":[]}}"#, world.now), None);
         return;
     }
     let mut wrong = Vec::new();
     let (status, text) = match script.next() {
-        Some(step) if fits(&step.line, &line) => {
+        Some(step) if call_matches(&step.line, &line) => {
             match (step.by, proof) {
-                (By::Alice, Some(proof)) => {
-                    wrong.extend(judge(world, handed_out, &asked, &proof, step.refuse_challenge))
+                (Caller::Alice, Some(proof)) => {
+                    wrong.extend(check_proof(world, handed_out, &request, &proof, step.refuse_challenge))
                 }
-                (By::Anyone, None) => (),
+                (Caller::Anyone, None) => (),
                 (by, proof) => wrong.push(format!("{line}: by {by:?}, with proof {proof:?}")),
             }
-            (step.reply)(world, &asked)
+            (step.reply)(world, &request)
         }
         Some(step) => {
             wrong.push(format!("{line} where {} was expected", step.line));
@@ -245,15 +245,15 @@ fn serve(
         }
     };
     {
-        let mut told = told.lock().unwrap();
-        told.asked.push(asked);
-        told.wrong.append(&mut wrong);
-        told.left = told.left.saturating_sub(1);
+        let mut log = log.lock().unwrap();
+        log.requests.push(request);
+        log.wrong.append(&mut wrong);
+        log.left = log.left.saturating_sub(1);
     }
-    let next = hand_out(world, handed_out);
+    let next = issue_challenge(world, handed_out);
     let Challenge { challenge_id, nonce, expires_at } = next;
     let next = NextChallenge { challenge_id, nonce, expires_at, server_time: world.now };
-    answer(&mut stream, status, &text, Some(&next.to_header()));
+    write_response(&mut stream, status, &text, Some(&next.to_header()));
 }
 
 /// The worker's current list of names for the test world's two nodes.
@@ -263,8 +263,8 @@ pub(crate) fn names(world: &OrderWorld) -> NamesView {
 }
 
 /// The worker's list after `change`, sorted by id.
-pub(crate) fn names_of(world: &OrderWorld, change: impl FnOnce(&mut List<NamedNode>)) -> NamesView {
-    let mut list = List { fleet: world.fleet, number: 5, time: world.now, entries: Vec::new() };
+pub(crate) fn names_of(world: &OrderWorld, change: impl FnOnce(&mut ListPayload<NamedNode>)) -> NamesView {
+    let mut list = ListPayload { fleet: world.fleet, number: 5, time: world.now, entries: Vec::new() };
     change(&mut list);
     list.entries.sort_by(|a, b| a.id.cmp(&b.id));
     let signed = SignedList::sign(&list, &world.ca.worker_key).unwrap();
@@ -272,13 +272,13 @@ pub(crate) fn names_of(world: &OrderWorld, change: impl FnOnce(&mut List<NamedNo
 }
 
 /// Returns whether a call matches the script. `*` stands for a code that is not known in advance.
-fn fits(wanted: &str, line: &str) -> bool {
+fn call_matches(wanted: &str, line: &str) -> bool {
     let Some((before, after)) = wanted.split_once('*') else { return wanted == line };
     let code = line.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
     code.is_some_and(|code| code.parse::<VerificationCode>().is_ok())
 }
 
-fn hand_out(world: &OrderWorld, handed_out: &mut Vec<Challenge>) -> Challenge {
+fn issue_challenge(world: &OrderWorld, handed_out: &mut Vec<Challenge>) -> Challenge {
     let count = u16::try_from(handed_out.len() + 1).unwrap();
     let challenge = Challenge {
         challenge_id: ChallengeId::from_parts(world.now.secs() * 1000, u128::from(count)),
@@ -290,10 +290,10 @@ fn hand_out(world: &OrderWorld, handed_out: &mut Vec<Challenge>) -> Challenge {
 }
 
 /// Returns what is wrong with a proof. It must be alice's, for this request, over an issued and unused challenge.
-fn judge(
+fn check_proof(
     world: &OrderWorld,
     handed_out: &mut [Challenge],
-    asked: &SeenRequest,
+    request: &SeenRequest,
     proof: &str,
     stale: bool,
 ) -> Option<String> {
@@ -302,25 +302,29 @@ fn judge(
         Err(error) => return Some(error.to_string()),
     };
     let Some(challenge) = handed_out.iter_mut().find(|challenge| challenge.challenge_id == proof.challenge_id) else {
-        return Some(format!("{}: the challenge was never handed out, or was used", asked.line));
+        return Some(format!("{}: the challenge was never handed out, or was used", request.line));
     };
     let nonce = challenge.nonce.clone();
     if !stale {
         // Mark it as used by clearing its id.
         challenge.challenge_id = ChallengeId::from_parts(0, 0);
     }
-    let (method, target) = asked.line.split_once(' ').unwrap();
-    let arrived =
-        Arrived { fleet: &world.fleet, method: Method::of_word(method).unwrap(), target, body: asked.body.as_bytes() };
+    let (method, target) = request.line.split_once(' ').unwrap();
+    let arrived = ReceivedRequest {
+        fleet: &world.fleet,
+        method: Method::from_name(method).unwrap(),
+        target,
+        body: request.body.as_bytes(),
+    };
     match proof.verify(&nonce, &world.roster, key(1).public(), &arrived) {
         Ok(verified) if verified.owner().id == world.alice.id => None,
-        Ok(verified) => Some(format!("{}: signed by {}", asked.line, verified.owner().name)),
-        Err(error) => Some(format!("{}: {error}", asked.line)),
+        Ok(verified) => Some(format!("{}: signed by {}", request.line, verified.owner().name)),
+        Err(error) => Some(format!("{}: {error}", request.line)),
     }
 }
 
 /// Reads a request: method and target, the proof, and the body.
-fn request(stream: &mut StreamOwned<ServerConnection, TcpStream>) -> Option<(String, Option<String>, String)> {
+fn read_request(stream: &mut StreamOwned<ServerConnection, TcpStream>) -> Option<(String, Option<String>, String)> {
     let mut bytes = Vec::new();
     let mut buffer = [0; 8192];
     loop {
@@ -343,7 +347,7 @@ fn request(stream: &mut StreamOwned<ServerConnection, TcpStream>) -> Option<(Str
     }
 }
 
-fn answer(stream: &mut StreamOwned<ServerConnection, TcpStream>, status: u16, body: &str, next: Option<&str>) {
+fn write_response(stream: &mut StreamOwned<ServerConnection, TcpStream>, status: u16, body: &str, next: Option<&str>) {
     if status == HANG_UP {
         return;
     }

@@ -7,9 +7,9 @@ use lucia_proto::test_support::TestNode;
 
 use super::*;
 
-fn wanted() -> Wanted {
+fn certificate_request() -> CertificateRequest {
     let node = TestNode::new(1);
-    Wanted {
+    CertificateRequest {
         is_renamed: false,
         csr_pem: node.csr(),
         node_id: node.node_id,
@@ -19,55 +19,55 @@ fn wanted() -> Wanted {
     }
 }
 
-fn request(wanted: &Wanted, expires_at: UnixTime) -> EnrollmentRequest {
+fn enrollment_request(desired: &CertificateRequest, expires_at: UnixTime) -> EnrollmentRequest {
     EnrollmentRequest {
         schema_version: Version,
-        node_id: wanted.node_id.clone(),
-        task_id: wanted.task_id.clone(),
-        hostname: wanted.hostname.clone(),
-        public_key_fingerprint: wanted.fingerprint,
-        csr_pem: PemText::try_from(wanted.csr_pem.clone()).unwrap(),
+        node_id: desired.node_id.clone(),
+        task_id: desired.task_id.clone(),
+        hostname: desired.hostname.clone(),
+        public_key_fingerprint: desired.fingerprint,
+        csr_pem: PemText::try_from(desired.csr_pem.clone()).unwrap(),
         expires_at,
     }
 }
 
 // spec: QU-19
 #[test]
-fn an_open_request_differs_in_nothing() {
+fn open_request_refuses_any_differing_field() {
     let now = UnixTime::from_secs(1_000_000);
     let later = now.plus(Duration::from_secs(1));
     let other = TestNode::new(2);
-    type Change = fn(&mut Wanted, &TestNode);
+    type Change = fn(&mut CertificateRequest, &TestNode);
     let changes: [(&str, Change); 5] = [
-        ("nodeId", |wanted, other| wanted.node_id = other.node_id.clone()),
-        ("taskId", |wanted, other| wanted.task_id = other.task_id.clone()),
-        ("hostname", |wanted, other| wanted.hostname = other.hostname.clone()),
-        ("publicKeyFingerprint", |wanted, other| wanted.fingerprint = other.fingerprint),
-        ("csrPem", |wanted, _| wanted.csr_pem.push('\n')),
+        ("nodeId", |desired, other| desired.node_id = other.node_id.clone()),
+        ("taskId", |desired, other| desired.task_id = other.task_id.clone()),
+        ("hostname", |desired, other| desired.hostname = other.hostname.clone()),
+        ("publicKeyFingerprint", |desired, other| desired.fingerprint = other.fingerprint),
+        ("csrPem", |desired, _| desired.csr_pem.push('\n')),
     ];
-    let there = request(&wanted(), later);
-    assert_eq!(decide(Some(&there), &wanted(), now), Decision::Wait);
-    assert_eq!(decide(Some(&there), &wanted(), later), Decision::Ask);
-    assert_eq!(decide(None, &wanted(), now), Decision::Ask);
+    let existing = enrollment_request(&certificate_request(), later);
+    assert_eq!(decide(Some(&existing), &certificate_request(), now), QueueDecision::Wait);
+    assert_eq!(decide(Some(&existing), &certificate_request(), later), QueueDecision::Submit);
+    assert_eq!(decide(None, &certificate_request(), now), QueueDecision::Submit);
     for (field, change) in changes {
-        let mut wanted = wanted();
-        change(&mut wanted, &other);
-        assert_eq!(decide(Some(&there), &wanted, now), Decision::Refuse(field));
-        assert_eq!(decide(Some(&there), &wanted, later), Decision::Ask);
+        let mut desired = certificate_request();
+        change(&mut desired, &other);
+        assert_eq!(decide(Some(&existing), &desired, now), QueueDecision::Refuse(field));
+        assert_eq!(decide(Some(&existing), &desired, later), QueueDecision::Submit);
     }
     assert!(REQUEST_LIFETIME <= REQUEST_LIFETIME_MAX);
 }
 
 // spec: QU-9
 #[test]
-fn an_answer_that_is_a_link_or_open_to_others_does_not_count() {
+fn symlinked_or_world_writable_answer_is_rejected() {
     use crate::parts::tests::bench::World;
     use std::os::unix::fs::PermissionsExt as _;
     let world = World::new();
     let queue = queue_of(&world);
     let path = world.file("nodes/enrollment-responses/endpoint.json");
-    let csr = lucia_proto::pki::csr::endpoint_build(&world.config.names, &lucia_proto::test_support::key(9));
-    queue.endpoint_request(&csr).unwrap();
+    let csr = lucia_proto::pki::csr::build_endpoint(&world.config.names, &lucia_proto::test_support::key(9));
+    queue.request_endpoint_certificate(&csr).unwrap();
     let request = std::fs::read(world.file("nodes/enrollment-requests/endpoint.json")).unwrap();
     let answer = EndpointAnswer {
         schema_version: Version,
@@ -99,7 +99,7 @@ fn an_answer_that_is_a_link_or_open_to_others_does_not_count() {
 }
 
 /// A queue on the directories of a world whose own queue is idle.
-fn queue_of(world: &crate::parts::tests::bench::World) -> Queue {
+fn queue_of(world: &crate::parts::tests::bench::World) -> EnrollmentQueue {
     let layout = crate::store::layout::Layout::open(&world.config).unwrap();
-    Queue::new(layout.requests, layout.removals, layout.responses)
+    EnrollmentQueue::new(layout.requests, layout.removals, layout.responses)
 }

@@ -4,40 +4,40 @@ use lucia_people::audit::AuditView;
 use lucia_people::calls::on;
 use tokio::sync::watch;
 
-use super::asked::{Answered, CheckedCall, held};
-use crate::http::site::{Edge, blocking, stopped};
+use super::request::{CheckedCall, Reply, long_poll};
+use crate::http::state::{AppState, blocking, stopped};
 use crate::refusal::Refusal;
 
 /// Returns the events after `after`. With `wait`, blocks until there is one or the wait times out.
-pub(super) fn events(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Answered, Refusal> {
-    let wanted = asked.wanted()?;
-    let (after, limit, wait) = (wanted.after()?.unwrap_or(0), wanted.limit, wanted.wait);
-    let edge = edge.without_body();
-    Ok(held::<on::Events>(async move {
+pub(super) fn events(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let params = request.query_params()?;
+    let (after, limit, wait) = (params.after()?.unwrap_or(0), params.limit, params.wait);
+    let state = state.without_body();
+    Ok(long_poll::<on::Events>(async move {
         if !wait.is_zero() {
-            let mut changed = edge.shared.parts.journal.events_changed();
-            let mut stop = edge.shared.stop.clone();
+            let mut changed = state.shared.parts.journal.subscribe_events();
+            let mut stop = state.shared.stop.clone();
             // However the wait ends, return what there is. An empty answer means "nothing yet".
             tokio::select! {
-                () = newer(&mut changed, after) => {}
+                () = wait_for_event_after(&mut changed, after) => {}
                 () = stopped(&mut stop) => {}
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        blocking(&edge, move |parts| Ok(parts.journal.events(after, limit))).await
+        blocking(&state, move |parts| Ok(parts.journal.events(after, limit))).await
     }))
 }
 
 /// Waits for an event after `after`. Never returns if no further event can come.
-async fn newer(changed: &mut watch::Receiver<u64>, after: u64) {
+async fn wait_for_event_after(changed: &mut watch::Receiver<u64>, after: u64) {
     if changed.wait_for(|newest| *newest > after).await.is_err() {
         std::future::pending().await
     }
 }
 
 /// Returns the audit entries after `after`.
-pub(super) async fn entries(edge: &Edge, asked: &CheckedCall<'_>) -> Result<AuditView, Refusal> {
-    let wanted = asked.wanted()?;
-    let (after, limit) = (wanted.after()?.unwrap_or(0), wanted.limit);
-    blocking(edge, move |parts| parts.audit.entries(after, limit)).await
+pub(super) async fn entries(state: &AppState, request: &CheckedCall<'_>) -> Result<AuditView, Refusal> {
+    let params = request.query_params()?;
+    let (after, limit) = (params.after()?.unwrap_or(0), params.limit);
+    blocking(state, move |parts| parts.audit.entries(after, limit)).await
 }

@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 use lucia_people::calls::on;
-use lucia_people::jobs::{ASK_WAIT, ResultView};
+use lucia_people::jobs::{QUERY_WAIT, ResultView};
 use lucia_proto::base::code::Code;
-use lucia_proto::base::limits::REQUESTS_HELD;
+use lucia_proto::base::limits::REQUESTS_LONG_POLL;
 use lucia_proto::calls::on::{Requests, Results};
 use lucia_proto::node::first_contact::Accepted;
 use lucia_proto::node::requests::RequestsReply;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::asked::{Answered, CheckedCall, held};
-use crate::http::site::{Edge, blocking, stopped};
+use super::request::{CheckedCall, Reply, long_poll};
+use crate::http::state::{AppState, blocking, stopped};
 use crate::parts::read_answer;
 use crate::refusal::Refusal;
 
 /// The shortest interval between checks of an order's progress, however often orders change.
-const LOOK_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The longest interval: nodes go offline and orders expire without a write.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Waits for `event`, but not beyond `until` or the controller's stop.
-async fn wait<T>(edge: &Edge, until: Instant, event: impl Future<Output = T>) -> Option<T> {
-    let mut stop = edge.shared.stop.clone();
+async fn wait_until<T>(state: &AppState, until: Instant, event: impl Future<Output = T>) -> Option<T> {
+    let mut stop = state.shared.stop.clone();
     tokio::select! {
         biased;
         () = stopped(&mut stop) => None,
@@ -31,68 +31,72 @@ async fn wait<T>(edge: &Edge, until: Instant, event: impl Future<Output = T>) ->
     }
 }
 
-pub(super) async fn requests(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Answered, Refusal> {
-    let (id, until) = (asked.id()?.clone(), Instant::now() + REQUESTS_HELD);
-    let (call, running) = edge.shared.parts.jobs.hold(&id, &asked.read::<Requests>()?, asked.from()?)?;
+pub(super) async fn poll_requests(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let (id, until) = (request.id()?.clone(), Instant::now() + REQUESTS_LONG_POLL);
+    let (call, running) =
+        state.shared.parts.jobs.open_long_poll(&id, &request.json_body::<Requests>()?, request.source_address()?)?;
     if !running.is_empty() {
-        blocking(edge, move |parts| {
-            parts.jobs.started(&id, &running);
+        blocking(state, move |parts| {
+            parts.jobs.record_started(&id, &running);
             Ok(())
         })
         .await?;
     }
-    let edge = edge.without_body();
-    Ok(held::<Requests>(async move {
+    let state = state.without_body();
+    Ok(long_poll::<Requests>(async move {
         loop {
-            if let Some(reply) = edge.shared.parts.jobs.reply(&call) {
+            if let Some(reply) = state.shared.parts.jobs.poll_reply(&call) {
                 return Ok(reply);
             }
-            if wait(&edge, until, call.rung()).await.is_none() {
+            if wait_until(&state, until, call.woken()).await.is_none() {
                 return Ok(RequestsReply::default());
             }
         }
     }))
 }
 
-pub(super) async fn results(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
-    let (id, call, from) = (asked.id()?.clone(), asked.read::<Results>()?, asked.from()?);
-    blocking(edge, move |parts| parts.jobs.report(&id, call, from)).await?;
+pub(super) async fn report_results(state: &AppState, request: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
+    let (id, call, from) = (request.id()?.clone(), request.json_body::<Results>()?, request.source_address()?);
+    blocking(state, move |parts| parts.jobs.accept_results(&id, call, from)).await?;
     Ok(Accepted { accepted: true })
 }
 
-pub(super) fn progress(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Answered, Refusal> {
-    let (code, wanted) = (asked.code()?.clone(), asked.wanted()?);
-    let (after, until) = (wanted.after::<u64>()?, Instant::now() + wanted.wait);
-    let edge = edge.without_body();
-    Ok(held::<on::Progress>(async move {
-        let mut changes = edge.shared.parts.orders.changes();
+pub(super) fn progress(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let (code, params) = (request.code()?.clone(), request.query_params()?);
+    let (after, until) = (params.after::<u64>()?, Instant::now() + params.wait);
+    let state = state.without_body();
+    Ok(long_poll::<on::Progress>(async move {
+        let mut changes = state.shared.parts.orders.subscribe_changes();
         loop {
             changes.mark_unchanged();
             let code = code.clone();
-            let view = blocking(&edge, move |parts| parts.jobs.progress(&code)).await?;
-            if after != Some(view.version) || Instant::now() >= until || *edge.shared.stop.borrow() {
+            let view = blocking(&state, move |parts| parts.jobs.progress(&code)).await?;
+            if after != Some(view.version) || Instant::now() >= until || *state.shared.stop.borrow() {
                 return Ok(view);
             }
             drop(view);
-            wait(&edge, until, async { tokio::join!(sleep(LOOK_MIN), timeout(LOOK_MAX, changes.changed())) }).await;
+            wait_until(&state, until, async {
+                tokio::join!(sleep(POLL_INTERVAL_MIN), timeout(POLL_INTERVAL_MAX, changes.changed()))
+            })
+            .await;
         }
     }))
 }
 
-pub(super) async fn result(edge: &Edge, asked: &CheckedCall<'_>) -> Result<ResultView, Refusal> {
-    let (code, id) = (asked.code()?.clone(), asked.id()?.clone());
-    blocking(edge, move |parts| parts.jobs.result(&code, &id)).await
+pub(super) async fn result(state: &AppState, request: &CheckedCall<'_>) -> Result<ResultView, Refusal> {
+    let (code, id) = (request.code()?.clone(), request.id()?.clone());
+    blocking(state, move |parts| parts.jobs.result(&code, &id)).await
 }
 
-pub(super) async fn ask(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Answered, Refusal> {
-    let (id, form, by) = (asked.id()?.clone(), asked.read::<on::Ask>()?, asked.by()?.clone());
+pub(super) async fn query_node(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let (id, form, by) = (request.id()?.clone(), request.json_body::<on::Ask>()?, request.actor()?.clone());
     let (kind, late) = (form.kind, format!("The node did not answer in time. Try again, or see luciactl why {id}"));
-    let mut ticket = blocking(edge, move |parts| parts.jobs.ask(&id, form, &by)).await?;
-    let edge = edge.without_body();
-    Ok(held::<on::Ask>(async move {
-        match wait(&edge, Instant::now() + ASK_WAIT, &mut ticket.answer).await {
+    let mut ticket = blocking(state, move |parts| parts.jobs.send_query(&id, form, &by)).await?;
+    let state = state.without_body();
+    Ok(long_poll::<on::Ask>(async move {
+        match wait_until(&state, Instant::now() + QUERY_WAIT, &mut ticket.answer).await {
             Some(Ok(answer)) => read_answer(kind, answer),
-            None if *edge.shared.stop.borrow() => Err(Refusal::new(Code::Busy, "the controller is stopping")),
+            None if *state.shared.stop.borrow() => Err(Refusal::new(Code::Busy, "the controller is stopping")),
             Some(Err(_)) | None => Err(Refusal::new(Code::NodeUnreachable, late)),
         }
     }))

@@ -2,7 +2,6 @@
 //!
 //! The matches are exhaustive, so a new row does not compile until it has a handler.
 
-mod asked;
 mod audit;
 mod fleet;
 mod jobs;
@@ -10,6 +9,7 @@ mod machines;
 mod orders;
 mod owners;
 mod query;
+mod request;
 mod scripts;
 mod sign_in;
 mod tokens;
@@ -19,114 +19,130 @@ use http::StatusCode;
 use lucia_people::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
 
-use self::asked::{not_here, whole};
-use super::answer::{HttpAnswer, respond};
+use self::request::{json_ok, not_found_and_close};
+use super::answer::{HttpAnswer, into_response};
 use super::route::Route;
-use super::site::Edge;
+use super::state::AppState;
 use super::{live, page};
 use crate::parts::Enrollment;
 use crate::refusal::Refusal;
 
-pub(super) use self::asked::{Answered, Asking, CheckedCall, Later};
+pub(super) use self::request::{Caller, CheckedCall, Later, Reply};
 
 /// Answers a call that was routed.
 ///
 /// # Errors
 /// The handler's refusal.
-pub(super) async fn answer(edge: &Edge, asked: CheckedCall<'_>) -> Result<Answered, Refusal> {
-    let CheckedCall { target, headers, .. } = asked;
-    let whole = match target.row {
-        Route::Node(Endpoint::Requests) => return jobs::requests(edge, &asked).await,
-        Route::Node(call) => machine(edge, call, &asked).await?,
-        Route::People(PeopleCall::Events) => return audit::events(edge, &asked),
-        Route::People(PeopleCall::Stream) => return live::watch(edge, asked.by()?, headers).map(Answered::Now),
-        Route::People(PeopleCall::Progress) => return jobs::progress(edge, &asked),
-        Route::People(PeopleCall::Ask) => return jobs::ask(edge, &asked).await,
-        Route::People(call) => people(edge, call, &asked).await?,
-        Route::Page(page) => page::answer(edge, page, target, headers).await?,
+pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let CheckedCall { target, headers, .. } = request;
+    let buffered = match target.row {
+        Route::Node(Endpoint::Requests) => return jobs::poll_requests(state, &request).await,
+        Route::Node(call) => dispatch_node_call(state, call, &request).await?,
+        Route::People(PeopleCall::Events) => return audit::events(state, &request),
+        Route::People(PeopleCall::Stream) => {
+            return live::open_stream(state, request.actor()?, headers).map(Reply::Now);
+        }
+        Route::People(PeopleCall::Progress) => return jobs::progress(state, &request),
+        Route::People(PeopleCall::Ask) => return jobs::query_node(state, &request).await,
+        Route::People(call) => dispatch_people_call(state, call, &request).await?,
+        Route::Page(page) => page::serve_page(state, page, target, headers).await?,
     };
-    Ok(Answered::Now(respond(whole)))
+    Ok(Reply::Now(into_response(buffered)))
 }
 
-async fn machine(edge: &Edge, call: Endpoint, asked: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+async fn dispatch_node_call(
+    state: &AppState,
+    call: Endpoint,
+    request: &CheckedCall<'_>,
+) -> Result<HttpAnswer, Refusal> {
     use lucia_proto::calls::on;
     match call {
-        Endpoint::BootChallenge => whole::<on::BootChallenge>(machines::boot_challenge(edge, asked)),
-        Endpoint::Discover => machines::discover(edge, asked).await,
-        Endpoint::DeviceChallenge | Endpoint::NodeChallenge => {
-            whole::<on::NodeChallenge>(machines::challenge(edge, asked))
+        Endpoint::BootChallenge => json_ok::<on::BootChallenge>(machines::boot_challenge(state, request)),
+        Endpoint::Discover => machines::discover(state, request).await,
+        Endpoint::MachineChallenge | Endpoint::NodeChallenge => {
+            json_ok::<on::NodeChallenge>(machines::challenge(state, request))
         }
-        Endpoint::DeviceState => whole::<on::DeviceState>(machines::device_state(edge, asked).await),
-        Endpoint::Installation => whole::<on::Installation>(machines::installation(edge, asked).await),
-        Endpoint::Grant => whole::<on::Grant>(machines::grant(edge, asked).await),
-        Endpoint::Progress => whole::<on::Progress>(machines::progress(edge, asked).await),
-        Endpoint::Enroll => machines::enroll(edge, asked).await,
-        Endpoint::Heartbeat => whole::<on::Heartbeat>(machines::heartbeat(edge, asked).await),
-        Endpoint::Renew => machines::renew(edge, asked).await,
-        Endpoint::Leave => whole::<on::Leave>(machines::leave(edge, asked).await),
-        Endpoint::Results => whole::<on::Results>(jobs::results(edge, asked).await),
+        Endpoint::MachineState => json_ok::<on::MachineState>(machines::machine_state(state, request).await),
+        Endpoint::Installation => json_ok::<on::Installation>(machines::installation(state, request).await),
+        Endpoint::Grant => json_ok::<on::Grant>(machines::grant(state, request).await),
+        Endpoint::Progress => json_ok::<on::Progress>(machines::progress(state, request).await),
+        Endpoint::Enroll => machines::enroll(state, request).await,
+        Endpoint::Heartbeat => json_ok::<on::Heartbeat>(machines::heartbeat(state, request).await),
+        Endpoint::Renew => machines::renew(state, request).await,
+        Endpoint::Leave => json_ok::<on::Leave>(machines::leave(state, request).await),
+        Endpoint::Results => json_ok::<on::Results>(jobs::report_results(state, request).await),
         // This is a held call, so `answer` starts it.
-        Endpoint::Requests => Err(not_here()),
+        Endpoint::Requests => Err(not_found_and_close()),
     }
 }
 
-async fn people(edge: &Edge, call: PeopleCall, asked: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+async fn dispatch_people_call(
+    state: &AppState,
+    call: PeopleCall,
+    request: &CheckedCall<'_>,
+) -> Result<HttpAnswer, Refusal> {
     match call {
-        PeopleCall::Description => Ok(described()),
-        PeopleCall::Onboarding => whole::<on::Onboarding>(fleet::onboarding(edge).await),
-        PeopleCall::OpenWindow => whole::<on::OpenWindow>(fleet::open_window(edge, asked).await),
-        PeopleCall::CloseWindow => whole::<on::CloseWindow>(fleet::close_window(edge, asked).await),
-        PeopleCall::Approve => whole::<on::Approve>(fleet::approve(edge, asked).await),
-        PeopleCall::Reject => whole::<on::Reject>(fleet::change(edge, asked, Enrollment::reject).await),
-        PeopleCall::Dismiss => whole::<on::Dismiss>(fleet::change(edge, asked, Enrollment::dismiss).await),
-        PeopleCall::Restore => whole::<on::Restore>(fleet::change(edge, asked, Enrollment::restore).await),
-        PeopleCall::Remove => whole::<on::Remove>(fleet::change(edge, asked, Enrollment::remove).await),
-        PeopleCall::SplitClone => whole::<on::SplitClone>(fleet::change(edge, asked, Enrollment::split_clone).await),
-        PeopleCall::KeepClone => whole::<on::KeepClone>(fleet::keep_clone(edge, asked).await),
-        PeopleCall::Rename => whole::<on::Rename>(fleet::rename(edge, asked).await),
-        PeopleCall::Status => whole::<on::Status>(fleet::status(edge).await),
-        PeopleCall::Nodes => whole::<on::Nodes>(fleet::nodes(edge, asked).await),
-        PeopleCall::Agents => whole::<on::Agents>(fleet::agents(edge, asked).await),
-        PeopleCall::Node => whole::<on::Node>(fleet::node(edge, asked).await),
-        PeopleCall::Audit => whole::<on::Audit>(audit::entries(edge, asked).await),
-        PeopleCall::Challenge => whole::<on::Challenge>(owners::challenge(edge, asked)),
-        PeopleCall::Apply => whole::<on::Apply>(owners::apply(edge, asked).await),
-        PeopleCall::Me => whole::<on::Me>(owners::me(edge, asked)),
-        PeopleCall::Roster => whole::<on::Roster>(owners::roster(edge).await),
-        PeopleCall::Names => whole::<on::Names>(owners::names(edge).await),
-        PeopleCall::Drafts => whole::<on::Drafts>(orders::drafts(edge, asked).await),
-        PeopleCall::InForce => whole::<on::InForce>(orders::in_force(edge).await),
-        PeopleCall::AddDraft => whole::<on::AddDraft>(orders::add_draft(edge, asked).await),
-        PeopleCall::MakeDraft => whole::<on::MakeDraft>(orders::make_draft(edge, asked).await),
-        PeopleCall::Draft => whole::<on::Draft>(orders::draft(edge, asked).await),
-        PeopleCall::Sign => whole::<on::Sign>(orders::sign(edge, asked).await),
-        PeopleCall::DropDraft => whole::<on::DropDraft>(orders::drop_draft(edge, asked).await),
-        PeopleCall::SignIn => sign_in::sign_in(edge, asked).await,
-        PeopleCall::StartReadOnly => whole::<on::StartReadOnly>(sign_in::start_read_only(edge, asked).await),
-        PeopleCall::Sessions => whole::<on::Sessions>(sign_in::sessions(edge, asked).await),
-        PeopleCall::EndSessions | PeopleCall::EndSession => sign_in::end(edge, asked).await,
-        PeopleCall::AskPasskey => whole::<on::AskPasskey>(sign_in::ask(edge, asked).await),
-        PeopleCall::Passkeys => whole::<on::Passkeys>(sign_in::passkeys(edge, asked).await),
-        PeopleCall::ApprovePasskey => whole::<on::ApprovePasskey>(sign_in::approve(edge, asked).await),
-        PeopleCall::RemovePasskey => whole::<on::RemovePasskey>(sign_in::remove(edge, asked).await),
-        PeopleCall::Tokens => whole::<on::Tokens>(tokens::all(edge, asked).await),
-        PeopleCall::MakeToken => whole::<on::MakeToken>(tokens::make(edge, asked).await),
-        PeopleCall::RemoveToken => whole::<on::RemoveToken>(tokens::remove(edge, asked).await),
-        PeopleCall::JobResult => whole::<on::JobResult>(jobs::result(edge, asked).await),
-        PeopleCall::History => whole::<on::History>(fleet::history(edge, asked).await),
-        PeopleCall::Updates => whole::<on::Updates>(updates::table(edge).await),
-        PeopleCall::AddRollout => whole::<on::AddRollout>(updates::add_rollout(edge, asked).await),
-        PeopleCall::MakeRollout => whole::<on::MakeRollout>(updates::make_rollout(edge, asked).await),
-        PeopleCall::Rollout => whole::<on::Rollout>(updates::rollout(edge, asked).await),
-        PeopleCall::CancelRollout => whole::<on::CancelRollout>(updates::cancel_rollout(edge, asked).await),
-        PeopleCall::Labels => whole::<on::Labels>(fleet::labels(edge).await),
-        PeopleCall::SetLabels => whole::<on::SetLabels>(fleet::set_labels(edge, asked).await),
-        PeopleCall::Scripts => whole::<on::Scripts>(scripts::all(edge).await),
-        PeopleCall::Script => whole::<on::Script>(scripts::one(edge, asked).await),
-        PeopleCall::SaveScript => whole::<on::SaveScript>(scripts::save(edge, asked).await),
-        PeopleCall::RemoveScript => whole::<on::RemoveScript>(scripts::remove(edge, asked).await),
+        PeopleCall::Description => Ok(openapi_response()),
+        PeopleCall::Onboarding => json_ok::<on::Onboarding>(fleet::onboarding(state).await),
+        PeopleCall::OpenWindow => json_ok::<on::OpenWindow>(fleet::open_window(state, request).await),
+        PeopleCall::CloseWindow => json_ok::<on::CloseWindow>(fleet::close_window(state, request).await),
+        PeopleCall::Approve => json_ok::<on::Approve>(fleet::approve(state, request).await),
+        PeopleCall::Reject => json_ok::<on::Reject>(fleet::change_enrollment(state, request, Enrollment::reject).await),
+        PeopleCall::Dismiss => {
+            json_ok::<on::Dismiss>(fleet::change_enrollment(state, request, Enrollment::dismiss).await)
+        }
+        PeopleCall::Restore => {
+            json_ok::<on::Restore>(fleet::change_enrollment(state, request, Enrollment::restore).await)
+        }
+        PeopleCall::Remove => json_ok::<on::Remove>(fleet::change_enrollment(state, request, Enrollment::remove).await),
+        PeopleCall::SplitClone => {
+            json_ok::<on::SplitClone>(fleet::change_enrollment(state, request, Enrollment::split_clone).await)
+        }
+        PeopleCall::KeepClone => json_ok::<on::KeepClone>(fleet::keep_clone(state, request).await),
+        PeopleCall::Rename => json_ok::<on::Rename>(fleet::rename(state, request).await),
+        PeopleCall::Status => json_ok::<on::Status>(fleet::status(state).await),
+        PeopleCall::Nodes => json_ok::<on::Nodes>(fleet::nodes(state, request).await),
+        PeopleCall::Agents => json_ok::<on::Agents>(fleet::agents(state, request).await),
+        PeopleCall::Node => json_ok::<on::Node>(fleet::node(state, request).await),
+        PeopleCall::Audit => json_ok::<on::Audit>(audit::entries(state, request).await),
+        PeopleCall::Challenge => json_ok::<on::Challenge>(owners::challenge(state, request)),
+        PeopleCall::Apply => json_ok::<on::Apply>(owners::apply(state, request).await),
+        PeopleCall::Me => json_ok::<on::Me>(owners::me(state, request)),
+        PeopleCall::Roster => json_ok::<on::Roster>(owners::roster(state).await),
+        PeopleCall::Names => json_ok::<on::Names>(owners::names(state).await),
+        PeopleCall::Drafts => json_ok::<on::Drafts>(orders::drafts(state, request).await),
+        PeopleCall::InForce => json_ok::<on::InForce>(orders::in_force(state).await),
+        PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
+        PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::make_draft(state, request).await),
+        PeopleCall::Draft => json_ok::<on::Draft>(orders::draft(state, request).await),
+        PeopleCall::Sign => json_ok::<on::Sign>(orders::sign(state, request).await),
+        PeopleCall::DropDraft => json_ok::<on::DropDraft>(orders::drop_draft(state, request).await),
+        PeopleCall::SignIn => sign_in::sign_in(state, request).await,
+        PeopleCall::StartReadOnly => json_ok::<on::StartReadOnly>(sign_in::start_read_only(state, request).await),
+        PeopleCall::Sessions => json_ok::<on::Sessions>(sign_in::sessions(state, request).await),
+        PeopleCall::EndSessions | PeopleCall::EndSession => sign_in::end_sessions(state, request).await,
+        PeopleCall::AskPasskey => json_ok::<on::AskPasskey>(sign_in::request_passkey(state, request).await),
+        PeopleCall::Passkeys => json_ok::<on::Passkeys>(sign_in::passkeys(state, request).await),
+        PeopleCall::ApprovePasskey => json_ok::<on::ApprovePasskey>(sign_in::approve_passkey(state, request).await),
+        PeopleCall::RemovePasskey => json_ok::<on::RemovePasskey>(sign_in::remove_passkey(state, request).await),
+        PeopleCall::Tokens => json_ok::<on::Tokens>(tokens::list(state, request).await),
+        PeopleCall::MakeToken => json_ok::<on::MakeToken>(tokens::create(state, request).await),
+        PeopleCall::RemoveToken => json_ok::<on::RemoveToken>(tokens::remove(state, request).await),
+        PeopleCall::JobResult => json_ok::<on::JobResult>(jobs::result(state, request).await),
+        PeopleCall::History => json_ok::<on::History>(fleet::history(state, request).await),
+        PeopleCall::Updates => json_ok::<on::Updates>(updates::list(state).await),
+        PeopleCall::AddRollout => json_ok::<on::AddRollout>(updates::add_rollout(state, request).await),
+        PeopleCall::MakeRollout => json_ok::<on::MakeRollout>(updates::make_rollout(state, request).await),
+        PeopleCall::Rollout => json_ok::<on::Rollout>(updates::rollout(state, request).await),
+        PeopleCall::CancelRollout => json_ok::<on::CancelRollout>(updates::cancel_rollout(state, request).await),
+        PeopleCall::Labels => json_ok::<on::Labels>(fleet::labels(state).await),
+        PeopleCall::SetLabels => json_ok::<on::SetLabels>(fleet::set_labels(state, request).await),
+        PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state).await),
+        PeopleCall::Script => json_ok::<on::Script>(scripts::get(state, request).await),
+        PeopleCall::SaveScript => json_ok::<on::SaveScript>(scripts::save(state, request).await),
+        PeopleCall::RemoveScript => json_ok::<on::RemoveScript>(scripts::remove(state, request).await),
         // These do not complete immediately, so `answer` starts them.
-        PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask => Err(not_here()),
+        PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask => Err(not_found_and_close()),
     }
 }
 
@@ -134,6 +150,6 @@ async fn people(edge: &Edge, call: PeopleCall, asked: &CheckedCall<'_>) -> Resul
 pub(super) const DESCRIPTION: &[u8] = include_bytes!("../../../openapi.json");
 
 /// `GET /api/openapi.json`: public, and identical on every controller.
-fn described() -> HttpAnswer {
+fn openapi_response() -> HttpAnswer {
     HttpAnswer { status: StatusCode::OK, body: DESCRIPTION.into(), headers: Vec::new() }
 }

@@ -2,41 +2,41 @@
 
 use lucia_people::audit::AuditActor;
 use lucia_people::calls::{CallerView, on};
-use lucia_people::owner_api::{Applied, NamesView, RosterView};
+use lucia_people::owner_api::{ApplicationReceipt, NamesView, RosterView};
 use lucia_proto::node::challenge::{Challenge, Scope};
 
-use super::asked::CheckedCall;
-use crate::http::site::{Edge, blocking};
-use crate::parts::By;
+use super::request::CheckedCall;
+use crate::http::state::{AppState, blocking};
+use crate::parts::Requester;
 use crate::refusal::Refusal;
 
 /// Issues a challenge, regardless of who asks.
-pub(super) fn challenge(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
-    Ok(edge.shared.parts.challenges.issue(&Scope::Owner, asked.from()?).challenge())
+pub(super) fn challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
+    Ok(state.shared.parts.challenges.issue(&Scope::Owner, request.source_address()?).challenge())
 }
 
-pub(super) async fn apply(edge: &Edge, asked: &CheckedCall<'_>) -> Result<Applied, Refusal> {
-    let (application, from) = (asked.read::<on::Apply>()?, asked.from()?);
-    blocking(edge, move |parts| parts.people.apply(application, from)).await
+pub(super) async fn apply(state: &AppState, request: &CheckedCall<'_>) -> Result<ApplicationReceipt, Refusal> {
+    let (application, from) = (request.json_body::<on::Apply>()?, request.source_address()?);
+    blocking(state, move |parts| parts.people.apply(application, from)).await
 }
 
 /// Returns the caller's identity according to the current roster.
-pub(super) fn me(edge: &Edge, asked: &CheckedCall<'_>) -> Result<CallerView, Refusal> {
-    Ok(match asked.by()? {
-        By::Operator(uid) => CallerView { actor: AuditActor::Operator(*uid), role: None, via: None },
-        By::Owner { id, name, via, .. } => CallerView {
+pub(super) fn me(state: &AppState, request: &CheckedCall<'_>) -> Result<CallerView, Refusal> {
+    Ok(match request.actor()? {
+        Requester::Operator(uid) => CallerView { actor: AuditActor::Operator(*uid), role: None, via: None },
+        Requester::Owner { id, name, via, .. } => CallerView {
             actor: AuditActor::Owner(id.clone(), name.clone()),
-            role: edge.shared.parts.people.role_of(id),
+            role: state.shared.parts.people.role_of(id),
             via: Some(*via),
         },
     })
 }
 
-pub(super) async fn roster(edge: &Edge) -> Result<RosterView, Refusal> {
-    blocking(edge, |parts| Ok(parts.people.roster())).await
+pub(super) async fn roster(state: &AppState) -> Result<RosterView, Refusal> {
+    blocking(state, |parts| Ok(parts.people.roster_view())).await
 }
 
 /// Returns the exact bytes that the worker signed.
-pub(super) async fn names(edge: &Edge) -> Result<NamesView, Refusal> {
-    blocking(edge, |parts| Ok(parts.people.signed_names())).await
+pub(super) async fn names(state: &AppState) -> Result<NamesView, Refusal> {
+    blocking(state, |parts| Ok(parts.people.signed_names())).await
 }

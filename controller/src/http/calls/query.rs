@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use lucia_proto::calls::Query;
+use lucia_proto::calls::QueryParam;
 
 use crate::refusal::Refusal;
 
@@ -12,41 +12,43 @@ const NUMBER_MAX: u64 = 1 << 53;
 
 /// A parsed query string.
 #[derive(Debug)]
-pub(super) struct Wanted<'a> {
-    takes: &'static [Query],
+pub(super) struct QueryParams<'a> {
+    accepted: &'static [QueryParam],
     after: Option<&'a str>,
     pub(super) limit: usize,
     pub(super) wait: Duration,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> QueryParams<'a> {
     /// Parses `text` against the parameters that the row accepts.
     ///
     /// # Errors
     /// `invalid_onboarding_request` for an unknown, repeated or out-of-range parameter.
-    pub(super) fn parse(takes: &'static [Query], text: &'a str) -> Result<Self, Refusal> {
-        let without = takes.iter().find_map(|query| match query {
-            Query::Limit(_, without) => Some(*without),
-            Query::AfterNumber | Query::AfterName | Query::AfterCode | Query::Wait(_) => None,
+    pub(super) fn parse(accepted: &'static [QueryParam], text: &'a str) -> Result<Self, Refusal> {
+        let without = accepted.iter().find_map(|query| match query {
+            QueryParam::Limit(_, without) => Some(*without),
+            QueryParam::AfterNumber | QueryParam::AfterName | QueryParam::AfterCode | QueryParam::Wait(_) => None,
         });
-        let mut wanted = Self { takes, after: None, limit: without.unwrap_or_default(), wait: Duration::ZERO };
-        let mut left = takes.to_vec();
+        let mut params = Self { accepted, after: None, limit: without.unwrap_or_default(), wait: Duration::ZERO };
+        let mut left = accepted.to_vec();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let found = pair.split_once('=').and_then(|(name, value)| {
                 let at = left.iter().position(|query| query.name() == name)?;
-                wanted.set(left.swap_remove(at), value)
+                params.set(left.swap_remove(at), value)
             });
-            found.ok_or_else(|| refused(takes))?;
+            found.ok_or_else(|| invalid_query(accepted))?;
         }
-        Ok(wanted)
+        Ok(params)
     }
 
-    fn set(&mut self, query: Query, value: &'a str) -> Option<()> {
+    fn set(&mut self, query: QueryParam, value: &'a str) -> Option<()> {
         match query {
-            Query::AfterNumber => self.after = Some(number(value, 0, NUMBER_MAX).map(|_| value)?),
-            Query::AfterName | Query::AfterCode => self.after = Some(value),
-            Query::Limit(most, _) => self.limit = usize::try_from(number(value, 1, u64::try_from(most).ok()?)?).ok()?,
-            Query::Wait(most) => self.wait = Duration::from_secs(number(value, 0, most)?),
+            QueryParam::AfterNumber => self.after = Some(parse_number(value, 0, NUMBER_MAX).map(|_| value)?),
+            QueryParam::AfterName | QueryParam::AfterCode => self.after = Some(value),
+            QueryParam::Limit(most, _) => {
+                self.limit = usize::try_from(parse_number(value, 1, u64::try_from(most).ok()?)?).ok()?
+            }
+            QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number(value, 0, most)?),
         }
         Some(())
     }
@@ -56,19 +58,19 @@ impl<'a> Wanted<'a> {
     /// # Errors
     /// `invalid_onboarding_request` if it is malformed.
     pub(super) fn after<T: FromStr>(&self) -> Result<Option<T>, Refusal> {
-        self.after.map(|value| value.parse().map_err(|_| refused(self.takes))).transpose()
+        self.after.map(|value| value.parse().map_err(|_| invalid_query(self.accepted))).transpose()
     }
 }
 
 /// Accepts only digits: no sign, no space.
-fn number(text: &str, least: u64, most: u64) -> Option<u64> {
+fn parse_number(text: &str, least: u64, most: u64) -> Option<u64> {
     let plain = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| text.parse().ok()).flatten().filter(|number| (least..=most).contains(number))
 }
 
-fn refused(takes: &[Query]) -> Refusal {
-    let takes: Vec<String> = takes.iter().map(ToString::to_string).collect();
-    let message = format!("the query may only contain {}, each at most once", takes.join(", "));
+fn invalid_query(accepted: &[QueryParam]) -> Refusal {
+    let accepted: Vec<String> = accepted.iter().map(ToString::to_string).collect();
+    let message = format!("the query may only contain {}, each at most once", accepted.join(", "));
     Refusal::invalid(message)
 }
 
@@ -81,8 +83,8 @@ mod tests {
 
     // spec: AP-9
     #[test]
-    fn a_query_for_nodes_is_a_name_and_a_number() {
-        let takes = PeopleCall::Nodes.row().query;
+    fn nodes_query_accepts_after_and_limit() {
+        let accepted = PeopleCall::Nodes.row().query;
         let name = |text: &str| text.parse::<Hostname>().unwrap();
         for (query, want) in [
             ("", Some((None, 1000))),
@@ -100,15 +102,15 @@ mod tests {
             ("after=a&after=b", None),
             ("wait=1", None),
         ] {
-            let wanted = Wanted::parse(takes, query).and_then(|wanted| Ok((wanted.after()?, wanted.limit)));
-            assert_eq!(wanted.ok(), want, "{query}");
+            let params = QueryParams::parse(accepted, query).and_then(|params| Ok((params.after()?, params.limit)));
+            assert_eq!(params.ok(), want, "{query}");
         }
     }
 
     // spec: HT-13
     #[test]
-    fn a_query_for_events_is_three_numbers() {
-        let takes = PeopleCall::Events.row().query;
+    fn events_query_accepts_after_limit_and_wait() {
+        let accepted = PeopleCall::Events.row().query;
         for (query, want) in [
             ("", Some((0, 100, 0))),
             ("after=7", Some((7, 100, 0))),
@@ -127,10 +129,10 @@ mod tests {
             ("AFTER=1", None),
             ("after=%31", None),
         ] {
-            let wanted = Wanted::parse(takes, query)
-                .and_then(|wanted| Ok((wanted.after::<u64>()?.unwrap_or(0), wanted.limit, wanted.wait.as_secs())));
-            assert_eq!(wanted.ok(), want, "{query}");
+            let params = QueryParams::parse(accepted, query)
+                .and_then(|params| Ok((params.after::<u64>()?.unwrap_or(0), params.limit, params.wait.as_secs())));
+            assert_eq!(params.ok(), want, "{query}");
         }
-        assert!(Wanted::parse(PeopleCall::Audit.row().query, "wait=1").is_err());
+        assert!(QueryParams::parse(PeopleCall::Audit.row().query, "wait=1").is_err());
     }
 }

@@ -1,25 +1,25 @@
 //! Handlers that list, create and remove automation tokens.
 
 use lucia_people::calls::on;
-use lucia_people::token::{TokenMade, TokensView};
+use lucia_people::token::{CreatedToken, TokensView};
 
-use super::asked::CheckedCall;
-use crate::http::site::{Edge, blocking};
+use super::request::CheckedCall;
+use crate::http::state::{AppState, blocking};
 use crate::refusal::Refusal;
 
-pub(super) async fn all(edge: &Edge, asked: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
-    let by = asked.by()?.clone();
-    blocking(edge, move |parts| Ok(parts.people.tokens(&by))).await
+pub(super) async fn list(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
+    let by = request.actor()?.clone();
+    blocking(state, move |parts| Ok(parts.people.tokens(&by))).await
 }
 
-pub(super) async fn make(edge: &Edge, asked: &CheckedCall<'_>) -> Result<TokenMade, Refusal> {
-    let (form, by) = (asked.read::<on::MakeToken>()?, asked.by()?.clone());
-    blocking(edge, move |parts| parts.people.make_token(form, &by)).await
+pub(super) async fn create(state: &AppState, request: &CheckedCall<'_>) -> Result<CreatedToken, Refusal> {
+    let (form, by) = (request.json_body::<on::MakeToken>()?, request.actor()?.clone());
+    blocking(state, move |parts| parts.people.create_token(form, &by)).await
 }
 
 /// Returns the remaining tokens.
-pub(super) async fn remove(edge: &Edge, asked: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
-    let (by, code) = (asked.by()?.clone(), asked.code()?.clone());
-    blocking(edge, move |parts| parts.people.remove_token(&code, &by)).await?;
-    all(edge, asked).await
+pub(super) async fn remove(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
+    let (by, code) = (request.actor()?.clone(), request.code()?.clone());
+    blocking(state, move |parts| parts.people.remove_token(&code, &by)).await?;
+    list(state, request).await
 }

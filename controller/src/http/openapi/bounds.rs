@@ -2,35 +2,35 @@
 
 use lucia_people::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
 use lucia_proto::base::limits::{
-    ADDRESSES_PER_INTERFACE_MAX, ASK_BODY_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, DEVICES_MAX,
-    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOLDERS_MAX, HOST_BODY_MAX, INTERFACES_MAX,
+    ADDRESSES_PER_INTERFACE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, DISK_BYTES_MAX, DISKS_MAX,
+    DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOST_BODY_MAX, INSTANCES_MAX, INTERFACES_MAX, MACHINES_MAX,
     MEMORY_BYTES_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX, ORDER_SIGNATURES_MAX,
-    ORDERS_TOLD_MAX, OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PUBLIC_KEY_PEM_MAX, SAMPLES_MAX, SESSIONS_PER_OWNER_MAX,
-    SIGNATURE_DER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX, UPDATE_PACKAGES_MAX,
+    OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PENDING_ORDERS_LISTED_MAX, PUBLIC_KEY_PEM_MAX, QUERY_BODY_MAX, SAMPLES_MAX,
+    SESSIONS_PER_OWNER_MAX, SIGNATURE_DER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX, UPDATE_PACKAGES_MAX,
 };
 use lucia_proto::node::logs::{LOG_BYTES_MAX, LOG_LINES_MAX};
 use lucia_proto::test_support::schemas::{SIGNATURE, base64};
 use serde_json::{Value, json};
 
 /// The bound of one member, where its type has none of its own.
-pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
+pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
     let items = |most: usize| json!({"maxItems": most});
     let chars = |most: usize| json!({"maxLength": most});
-    Some(match (of, key) {
+    Some(match (type_name, key) {
         ("InventoryFields", "logicalCpuCount") => json!({"minimum": 1, "maximum": CPUS_MAX}),
         ("InventoryFields", "memoryBytes") => json!({"minimum": 1, "maximum": MEMORY_BYTES_MAX}),
         ("InventoryFields", "interfaces") => json!({"minItems": 1, "maxItems": INTERFACES_MAX}),
         ("InventoryFields", "disks") => items(DISKS_MAX),
         ("Interface", "addresses") => items(ADDRESSES_PER_INTERFACE_MAX),
         ("Disk", "sizeBytes") => json!({"maximum": DISK_BYTES_MAX}),
-        ("OnboardingView", "devices") => items(DEVICES_MAX),
+        ("OnboardingView", "devices") => items(MACHINES_MAX),
         ("AgentLine", "kinds") => items(32),
         ("AgentsView", "agents") => items(NODES_PER_ANSWER_MAX),
         ("NodesView", "nodes") => items(NODES_PER_ANSWER_MAX),
         ("NodeView", "gpus") => items(GPUS_MAX),
         ("NodeView", "samples") => items(SAMPLES_MAX),
         ("NodeView", "renames") | ("KeptRow", "refused") => items(8),
-        ("FrozenRow" | "EventLine", "holders") => items(HOLDERS_MAX),
+        ("FrozenRow" | "EventLine", "holders") => items(INSTANCES_MAX),
         ("EventsView", "events") => items(EVENTS_PER_ANSWER_MAX),
         ("ApproveForm", "confirmation") => json!({"const": ERASE}),
         ("CountersView", "refusals") => json!({"propertyNames": {"$ref": "#/components/schemas/Code"}}),
@@ -44,7 +44,7 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("DraftLine", "outcomes") => items(2 * ORDER_NODES_MAX),
         ("DraftLine", "gone") => items(ORDER_NODES_MAX),
         ("NodeLine", "keysSkipped") => items(lucia_people::agents::KEYS_SKIPPED_MAX),
-        ("OrdersHeld", "waiting") => items(ORDERS_TOLD_MAX),
+        ("OrdersHeld", "waiting") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
         ("DraftForm", "nodes") => items(ORDER_NODES_MAX),
         ("DraftForm", "body") | ("Draft", "body") => chars(ORDER_BODY_MAX),
@@ -57,7 +57,7 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("SessionsView", "sessions" | "readOnly") => items(OWNERS_MAX * SESSIONS_PER_OWNER_MAX),
         ("TokensView", "tokens") => items(OWNERS_MAX * TOKENS_PER_OWNER_MAX),
         ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
-        ("UpdatesView" | "RolloutForm", "nodes") => items(DEVICES_MAX),
+        ("UpdatesView" | "RolloutForm", "nodes") => items(MACHINES_MAX),
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
         ("UpdatesLine", "otherUpgraders") => items(4),
         ("HistoryView", "points") => items(lucia_people::history::POINTS_MAX),
@@ -67,8 +67,8 @@ pub(super) fn bound(of: &str, key: &str) -> Option<Value> {
         ("LogView", "lines") => items(LOG_LINES_MAX),
         // An escaped byte takes up to eight characters.
         ("LogLine", "text") => chars(8 * LOG_BYTES_MAX),
-        ("AskForm", "body") => chars(ASK_BODY_MAX),
-        ("LabelsView", "nodes") => items(DEVICES_MAX),
+        ("AskForm", "body") => chars(QUERY_BODY_MAX),
+        ("LabelsView", "nodes") => items(MACHINES_MAX),
         // Only the body's size bounds it, and a key takes at least four bytes there.
         ("LabelsForm", "remove") => items(HOST_BODY_MAX / 4),
         ("ScriptsView", "scripts") => items(lucia_people::scripts::SCRIPTS_MAX),

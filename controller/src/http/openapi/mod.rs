@@ -2,16 +2,16 @@
 //! types, and this edge's access rules. The committed `openapi.json` is what is served; the test here regenerates it
 //! and compares the two.
 
-mod agree;
 mod bounds;
-pub(super) mod judge;
+mod conformance;
 mod rows;
 mod samples;
 mod schemas;
+pub(super) mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::calls::{PeopleCall, ReadOnlyRule, Takes};
+use lucia_people::calls::{PeopleCall, ReadOnlyRule, RequiredCredential};
 use lucia_people::sign_in::SESSION_COOKIE;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, OWNER_PROOF_HEADER_MAX};
@@ -20,10 +20,10 @@ use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::owner_proof::OWNER_PROOF_HEADER;
 use serde_json::{Map, Value, json};
 
-use self::schemas::{names, plain};
+use self::schemas::{plain_text, schema_names};
 
 /// Returns the document's introduction.
-fn about() -> String {
+fn introduction() -> String {
     format!(
         "The API of a Lucia Nodes controller. The operator calls it over the Unix socket, without further \
          authentication; members of the roster call it over TLS. A program signs each request with an owner key and \
@@ -47,7 +47,7 @@ fn description() -> Value {
         "info": {
             "title": "Lucia controller",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": about(),
+            "description": introduction(),
             "license": {"name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0"},
         },
         "servers": [{"url": "/", "description": "The controller, over TLS or over its socket."}],
@@ -82,11 +82,11 @@ fn security_schemes() -> Value {
 fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value {
     let mut operation = json!({
         "operationId": format!("{call:?}"),
-        "summary": plain(call.row().words),
+        "summary": plain_text(call.row().description),
         "responses": responses(call, refusals),
         "security": security(call),
     });
-    if let Some(person) = call.person() {
+    if let Some(person) = call.member_access() {
         operation["x-lucia-role"] = json!(match person.role {
             Role::Viewer => "viewer",
             Role::Owner => "owner",
@@ -97,11 +97,11 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
         operation["x-lucia-read-only-session"] = match person.read_only {
             ReadOnlyRule::Never => json!("never"),
             ReadOnlyRule::With(scope) => json!(scope),
-            ReadOnlyRule::ByAsk => json!("by-ask"),
+            ReadOnlyRule::ByQuery => json!("by-ask"),
             ReadOnlyRule::OwnCode => json!("own-code"),
         };
     }
-    let mut parameters = rows::query(call);
+    let mut parameters = rows::query_parameters(call);
     for (place, name) in [("id", "NodeId"), ("code", "VerificationCode"), ("name", "ScriptName")] {
         if call.path().contains(&format!("{{{place}}}")) {
             parameters.push(json!({
@@ -113,7 +113,7 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     if !parameters.is_empty() {
         operation["parameters"] = json!(parameters);
     }
-    let (takes, _) = names(call);
+    let (takes, _) = schema_names(call);
     assert_eq!(takes.is_some(), call.body_max() > 0, "{call:?}");
     if let Some(name) = takes {
         operation["requestBody"] = json!({
@@ -127,11 +127,11 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
 
 /// Returns the call's security requirements. Calls over the socket need none.
 fn security(call: PeopleCall) -> Value {
-    let Some(person) = call.person() else { return json!([]) };
+    let Some(person) = call.member_access() else { return json!([]) };
     let mut ways = vec![json!({"ownerProof": []})];
-    match person.takes {
-        Takes::Session => ways.push(json!({"session": []})),
-        Takes::Key(_) | Takes::Proof => {}
+    match person.credential {
+        RequiredCredential::Session => ways.push(json!({"session": []})),
+        RequiredCredential::Key(_) | RequiredCredential::Proof => {}
     }
     if person.scope.is_some() {
         ways.push(json!({"token": []}));
@@ -140,7 +140,7 @@ fn security(call: PeopleCall) -> Value {
 }
 
 fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value {
-    let (_, name) = names(call);
+    let (_, name) = schema_names(call);
     let (words, media_type) = match name.as_str() {
         "Events" => (
             "A stream of events. It ends with the session or, when opened with a proof, after 1 h.",
@@ -151,7 +151,7 @@ fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     };
     let schema = json!({"$ref": format!("#/components/schemas/{name}")});
     let mut good = json!({"description": words, "content": {media_type: {"schema": schema}}});
-    if call.person().is_some() {
+    if call.member_access().is_some() {
         good["headers"] = json!({NEXT_CHALLENGE_HEADER: {
             "description": "Over TLS: the next challenge, as base64url-encoded JSON.", "schema": {"type": "string"},
         }});
@@ -159,7 +159,7 @@ fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     let mut responses = Map::new();
     responses.insert("200".to_owned(), good);
     let mut by_status: BTreeMap<u16, Vec<&str>> = BTreeMap::new();
-    for code in rows::codes(call).into_iter().collect::<BTreeSet<_>>() {
+    for code in rows::refusal_codes(call).into_iter().collect::<BTreeSet<_>>() {
         by_status.entry(code.status()).or_default().push(code.as_str());
     }
     for (status, mut codes) in by_status {
@@ -184,13 +184,13 @@ fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     Value::Object(responses)
 }
 
-fn committed() -> Value {
+fn committed_description() -> Value {
     serde_json::from_slice(super::calls::DESCRIPTION).unwrap()
 }
 
 // spec: AP-1
 #[test]
-fn the_committed_description_is_what_the_code_says() {
+fn committed_description_is_up_to_date() {
     let made = serde_json::to_string_pretty(&description()).unwrap() + "\n";
     if made.as_bytes() != super::calls::DESCRIPTION {
         let beside = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/openapi.json");
@@ -204,9 +204,9 @@ fn the_committed_description_is_what_the_code_says() {
 
 // spec: VE-405
 #[test]
-fn what_a_later_program_adds_to_an_answer_is_passed_over_and_to_a_form_refused() {
-    let takes: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| names(*call).0).collect();
-    let gives: BTreeSet<_> = PeopleCall::ALL.iter().map(|call| names(*call).1).collect();
+fn unknown_members_are_ignored_in_responses_refused_in_forms() {
+    let takes: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| schema_names(*call).0).collect();
+    let gives: BTreeSet<_> = PeopleCall::ALL.iter().map(|call| schema_names(*call).1).collect();
     for sample in samples::all().iter().filter(|sample| takes.contains(sample.name) || gives.contains(sample.name)) {
         let mut later = sample.value.clone();
         later["aLaterMember"] = json!(1);
@@ -219,15 +219,15 @@ fn what_a_later_program_adds_to_an_answer_is_passed_over_and_to_a_form_refused()
 
 // spec: AP-2
 #[test]
-fn every_call_of_people_is_described_and_no_other() {
-    let committed = committed();
+fn description_lists_exactly_the_people_calls() {
+    let committed = committed_description();
     let mut ids = BTreeSet::new();
     for call in PeopleCall::ALL {
         let operation = &committed["paths"][call.path()][call.method().to_ascii_lowercase()];
         assert!(ids.insert(operation["operationId"].to_string()), "{call:?}");
         assert!(operation["summary"].as_str().unwrap().len() > 3, "{call:?}");
         // Only public calls have no security requirement and no role.
-        let met = call.person().is_none();
+        let met = call.member_access().is_none();
         assert_eq!(operation["security"].as_array().unwrap().is_empty(), met, "{call:?}");
         assert_eq!(operation["x-lucia-role"].is_null(), met, "{call:?}");
     }
@@ -237,8 +237,8 @@ fn every_call_of_people_is_described_and_no_other() {
 
 // spec: AP-3
 #[test]
-fn each_code_stands_under_its_own_status_and_each_list_says_how_long_it_may_be() {
-    let committed = committed();
+fn codes_match_their_status_and_lists_are_bounded() {
+    let committed = committed_description();
     for (path, methods) in committed["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             for (status, response) in operation["responses"].as_object().unwrap() {
@@ -254,15 +254,17 @@ fn each_code_stands_under_its_own_status_and_each_list_says_how_long_it_may_be()
             }
         }
     }
-    fn bounded(place: &str, schema: &Value) {
+    fn assert_bounded(place: &str, schema: &Value) {
         if schema["type"] == json!("array") {
             assert!(schema["maxItems"].is_u64(), "{place} is an unbounded list");
         }
         match schema {
-            Value::Object(members) => members.iter().for_each(|(key, value)| bounded(&format!("{place}.{key}"), value)),
-            Value::Array(items) => items.iter().for_each(|item| bounded(place, item)),
+            Value::Object(members) => {
+                members.iter().for_each(|(key, value)| assert_bounded(&format!("{place}.{key}"), value))
+            }
+            Value::Array(items) => items.iter().for_each(|item| assert_bounded(place, item)),
             _ => {}
         }
     }
-    bounded("schemas", &committed["components"]["schemas"]);
+    assert_bounded("schemas", &committed["components"]["schemas"]);
 }

@@ -1,12 +1,12 @@
 //! Details of a call's description that its row only implies.
 
-use lucia_people::calls::{PeopleCall, Takes, Who};
+use lucia_people::calls::{Access, PeopleCall, RequiredCredential};
 use lucia_proto::base::code::Code;
-use lucia_proto::calls::Query;
+use lucia_proto::calls::QueryParam;
 use serde_json::{Value, json};
 
 /// Returns the codes with which a call may be refused, for any caller.
-pub(super) fn codes(call: PeopleCall) -> Vec<Code> {
+pub(super) fn refusal_codes(call: PeopleCall) -> Vec<Code> {
     let mut codes = vec![
         Code::InvalidRequest,
         Code::NetworkNotAllowed,
@@ -20,22 +20,22 @@ pub(super) fn codes(call: PeopleCall) -> Vec<Code> {
         codes.extend([Code::InvalidBody, Code::UnsupportedContent]);
     }
     match call.caller() {
-        Who::Person(person) => {
+        Access::Member(person) => {
             codes.extend([Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests, Code::RoleRequired]);
-            if let Takes::Key(_) = person.takes {
+            if let RequiredCredential::Key(_) = person.credential {
                 codes.push(Code::OwnersSign);
             }
         }
         // The call does not exist on the socket, but its path may.
-        Who::Anyone => codes.push(Code::MethodNotAllowed),
-        Who::Everybody => {}
+        Access::RateLimited => codes.push(Code::MethodNotAllowed),
+        Access::Public => {}
     }
-    codes.extend(call.row().refuses);
+    codes.extend(call.row().error_codes);
     codes
 }
 
 /// Returns the call's query parameters.
-pub(super) fn query(call: PeopleCall) -> Vec<Value> {
+pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
     let number = |name: &str, words: &str, least: u64, most: u64, default: u64| {
         json!({
             "name": name, "in": "query", "required": false, "description": words,
@@ -49,24 +49,24 @@ pub(super) fn query(call: PeopleCall) -> Vec<Value> {
         })
     };
     let count = |limit: usize| u64::try_from(limit).unwrap();
-    let of = |query: &Query| match *query {
-        Query::AfterNumber if call == PeopleCall::Progress => {
+    let of = |query: &QueryParam| match *query {
+        QueryParam::AfterNumber if call == PeopleCall::Progress => {
             number("after", "The last version that the caller has seen.", 0, 1 << 53, 0)
         }
-        Query::Wait(most) if call == PeopleCall::Progress => {
+        QueryParam::Wait(most) if call == PeopleCall::Progress => {
             number("wait", "Seconds to wait for a different version.", 0, most, 0)
         }
-        Query::AfterNumber if call == PeopleCall::History => json!({
+        QueryParam::AfterNumber if call == PeopleCall::History => json!({
             "name": "after", "in": "query", "required": false, "description": "A Unix time; by default, 24 h ago.",
             "schema": {"type": "integer", "minimum": 0, "maximum": 1_u64 << 53},
         }),
-        Query::AfterNumber => number("after", "Return only entries with a higher number.", 0, 1 << 53, 0),
-        Query::AfterName => named("Return only entries whose name sorts after this one.", "Hostname"),
-        Query::AfterCode => named("Return only entries older than the one with this code.", "VerificationCode"),
-        Query::Limit(most, without) => {
+        QueryParam::AfterNumber => number("after", "Return only entries with a higher number.", 0, 1 << 53, 0),
+        QueryParam::AfterName => named("Return only entries whose name sorts after this one.", "Hostname"),
+        QueryParam::AfterCode => named("Return only entries older than the one with this code.", "VerificationCode"),
+        QueryParam::Limit(most, without) => {
             number("limit", "The maximum number of entries.", 1, count(most), count(without))
         }
-        Query::Wait(most) => number("wait", "Seconds to wait for the first entry.", 0, most, 0),
+        QueryParam::Wait(most) => number("wait", "Seconds to wait for the first entry.", 0, most, 0),
     };
     call.row().query.iter().map(of).collect()
 }

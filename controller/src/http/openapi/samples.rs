@@ -4,15 +4,17 @@ use lucia_people::agents::AgentsView;
 use lucia_people::audit::AuditView;
 use lucia_people::history::HistoryView;
 use lucia_people::host_api::{
-    ApproveForm, EventsView, KeepForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
+    ApproveForm, EventsView, KeepInstanceForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
-use lucia_people::jobs::{AskForm, AskView, ProgressView, ResultView};
+use lucia_people::jobs::{ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::labels::{LabelsForm, LabelsView};
-use lucia_people::owner_api::{Applied, DraftForm, DraftView, DraftsView, InForceView, NamesView, RosterView};
+use lucia_people::owner_api::{
+    ApplicationReceipt, DraftForm, DraftView, DraftsView, InForceView, NamesView, RosterView,
+};
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
-use lucia_people::sign_in::{PasskeyAsked, PasskeyForm, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
-use lucia_people::token::{TokenForm, TokenMade, TokensView};
+use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::code::ErrorBody;
@@ -33,12 +35,12 @@ pub(super) struct Sample {
 
 impl Sample {
     pub(super) fn new<T: DeserializeOwned + Serialize>(name: &'static str, value: Value) -> Self {
-        Self { name, value, read: read::<T> }
+        Self { name, value, read: round_trip::<T> }
     }
 }
 
 /// Parses the text as the programs do, and serializes it again.
-fn read<T: DeserializeOwned + Serialize>(text: &str) -> Option<Value> {
+fn round_trip<T: DeserializeOwned + Serialize>(text: &str) -> Option<Value> {
     lucia_proto::base::json::from_str::<T>(text, 1 << 20, 24).ok().map(|read| serde_json::to_value(&read).unwrap())
 }
 
@@ -50,9 +52,9 @@ const HASH: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789ab
 
 pub(super) fn all() -> Vec<Sample> {
     let mut all = forms();
-    all.extend(looks());
+    all.extend(fleet_views());
     all.extend(people());
-    all.extend(care());
+    all.extend(maintenance());
     all.extend(jobs());
     all
 }
@@ -80,7 +82,7 @@ fn forms() -> Vec<Sample> {
             json!({"hostname": "web-1", "diskId": "ata-1", "confirmation": "ERASE", "replaces": ID}),
         ),
         Sample::new::<RenameForm>("RenameForm", json!({"hostname": "web-2"})),
-        Sample::new::<KeepForm>("KeepForm", json!({"startId": ID})),
+        Sample::new::<KeepInstanceForm>("KeepForm", json!({"startId": ID})),
         Sample::new::<Application>(
             "Application",
             json!({
@@ -110,11 +112,11 @@ fn forms() -> Vec<Sample> {
     ]
 }
 
-fn holder() -> Value {
+fn instance() -> Value {
     json!({"startId": ID, "bootId": UUID, "address": "192.0.2.1", "firstSeenAt": AT, "lastSeenAt": AT, "memoryLost": true})
 }
 
-fn line() -> Value {
+fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
         "keysSkipped": ["alice"], "failedUnits": 2, "attention": "update check failed", "removing": true,
@@ -123,7 +125,7 @@ fn line() -> Value {
     })
 }
 
-fn looks() -> Vec<Sample> {
+fn fleet_views() -> Vec<Sample> {
     let names = json!({"from": "web-1", "to": "web-2"});
     let inventory = json!({
         "architecture": "x86_64", "bootMode": "Uefi", "secureBoot": true, "manufacturer": "M", "model": "m",
@@ -159,7 +161,7 @@ fn looks() -> Vec<Sample> {
                 }],
             }),
         ),
-        Sample::new::<NodesView>("NodesView", json!({"serverTime": AT, "nodes": [line()], "next": "web-1"})),
+        Sample::new::<NodesView>("NodesView", json!({"serverTime": AT, "nodes": [node_line()], "next": "web-1"})),
         Sample::new::<AgentsView>(
             "AgentsView",
             json!({
@@ -173,14 +175,14 @@ fn looks() -> Vec<Sample> {
         Sample::new::<NodeView>(
             "NodeView",
             json!({
-                "serverTime": AT, "node": line(), "fingerprint": HASH, "taskId": UUID, "osVersion": "Debian",
+                "serverTime": AT, "node": node_line(), "fingerprint": HASH, "taskId": UUID, "osVersion": "Debian",
                 "uptimeSeconds": 1, "directory": {"state": "Failed", "message": "why"},
                 "gpus": [{
                     "vendor": "nvidia", "model": "m", "memoryBytes": 1, "computeCapability": "9.0", "uuid": "GPU-1",
                 }],
                 "updates": updates(), "usage": usage(), "hasEngine": true,
-                "samples": [sample], "holder": holder(), "frozen": {"at": AT, "holders": [holder()]},
-                "kept": {"at": AT, "holder": holder(), "refused": [ID]}, "lastRefused": holder(),
+                "samples": [sample], "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
+                "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
                     "bundleVersion": 1, "rosterVersion": 1, "rosterNewest": 1, "asks": true, "answeredAt": AT,
@@ -192,7 +194,7 @@ fn looks() -> Vec<Sample> {
             "EventsView",
             json!({"lastSequence": 1, "events": [{
                 "sequence": 1, "at": AT, "kind": "Discovered", "actor": "device", "deviceId": ID, "taskId": UUID,
-                "holders": [holder()], "names": names, "hostname": "web-1",
+                "holders": [instance()], "names": names, "hostname": "web-1",
             }]}),
         ),
         Sample::new::<StatusView>(
@@ -239,7 +241,7 @@ fn people() -> Vec<Sample> {
                 "expiresAt": AT,
             }),
         ),
-        Sample::new::<Applied>("Applied", json!({"verificationCode": CODE, "expiresAt": AT})),
+        Sample::new::<ApplicationReceipt>("Applied", json!({"verificationCode": CODE, "expiresAt": AT})),
         Sample::new::<RosterView>("RosterView", json!({"roster": signed, "bundle": signed})),
         Sample::new::<NamesView>("NamesView", json!({"names": signed, "bundle": signed})),
         Sample::new::<DraftsView>(
@@ -253,7 +255,7 @@ fn people() -> Vec<Sample> {
         Sample::new::<InForceView>("InForceView", json!({"orders": [{"code": CODE, "state": "done", "order": order}]})),
         Sample::new::<DraftView>("DraftView", order),
         Sample::new::<SignedIn>("SignedIn", json!({"name": "alice", "role": "owner", "expiresAt": AT})),
-        Sample::new::<PasskeyAsked>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),
+        Sample::new::<PasskeyReceipt>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),
         Sample::new::<PasskeyView>("PasskeyView", passkey.clone()),
         Sample::new::<PasskeysView>("PasskeysView", json!({"passkeys": [passkey]})),
         Sample::new::<SessionsView>(
@@ -266,7 +268,7 @@ fn people() -> Vec<Sample> {
         Sample::new::<ReadOnlyForm>("ReadOnlyForm", json!({"publicKeyPem": "x", "scope": "fleet"})),
         Sample::new::<ReadOnlyView>("ReadOnlyView", read_only()),
         Sample::new::<TokensView>("TokensView", json!({"serverTime": AT, "tokens": [token]})),
-        Sample::new::<TokenMade>("TokenMade", json!({"token": token, "secret": format!("t1.{}", "A".repeat(43))})),
+        Sample::new::<CreatedToken>("TokenMade", json!({"token": token, "secret": format!("t1.{}", "A".repeat(43))})),
         Sample::new::<AuditView>(
             "AuditView",
             json!({"lastSequence": 6, "head": HASH, "entries": [
@@ -299,13 +301,13 @@ fn jobs() -> Vec<Sample> {
         json!({"name": "a", "image": "a", "state": "running", "health": "healthy", "restarts": 1, "project": "a"});
     let answers = json!({
         "execStatus": {"state": "running", "output": output}, "checkUpdates": {"started": true, "checkedAt": AT},
-        "services": {"units": one(unit)}, "containers": {"containers": one(container)},
+        "services": {"units": list_of_one(unit)}, "containers": {"containers": list_of_one(container)},
         "logs": {"lines": [{"at": AT, "text": "a"}], "position": "a", "more": true, "restarted": true},
     });
-    let changed = one(json!({"name": "a", "from": "1", "to": "2"}));
+    let changed = list_of_one(json!({"name": "a", "from": "1", "to": "2"}));
     let result = json!({"order": HASH, "summary": summary, "output": output, "updates": {
-        "upgraded": changed, "added": changed, "keptBack": one(json!({"name": "a", "why": "held"})),
-        "configFiles": one("/etc/a.dpkg-dist"), "servicesToRestart": one("a"), "restartRequired": true,
+        "upgraded": changed, "added": changed, "keptBack": list_of_one(json!({"name": "a", "why": "held"})),
+        "configFiles": list_of_one("/etc/a.dpkg-dist"), "servicesToRestart": list_of_one("a"), "restartRequired": true,
     }});
     let line =
         json!({"name": "id", "interpreter": "sh", "sha256": HASH, "bytes": 3, "savedAt": AT, "savedBy": "owner:alice"});
@@ -313,8 +315,8 @@ fn jobs() -> Vec<Sample> {
         Sample::new::<RolloutView>("RolloutView", json!({"code": CODE, "rules": rules(), "waves": [progress]})),
         Sample::new::<ProgressView>("ProgressView", progress),
         Sample::new::<ResultView>("ResultView", json!({"nodeId": ID, "receivedAt": AT, "result": result})),
-        Sample::new::<AskForm>("AskForm", json!({"kind": "exec-status", "body": "{}"})),
-        Sample::new::<AskView>("AskView", answers),
+        Sample::new::<QueryForm>("AskForm", json!({"kind": "exec-status", "body": "{}"})),
+        Sample::new::<QueryView>("AskView", answers),
         Sample::new::<LabelsForm>("LabelsForm", json!({"set": {"role": "db"}, "remove": ["rack"]})),
         Sample::new::<LabelsView>(
             "LabelsView",
@@ -326,7 +328,7 @@ fn jobs() -> Vec<Sample> {
     ]
 }
 
-fn one(item: impl Serialize) -> Value {
+fn list_of_one(item: impl Serialize) -> Value {
     json!({"count": 1, "first": [item]})
 }
 
@@ -350,13 +352,13 @@ fn updates() -> Value {
         "state": "Idle", "checkedAt": AT, "count": 1, "securityCount": 1, "restartRequired": true, "message": "a",
         "packages": [{"name": "a", "current": "1", "candidate": "2", "security": true}],
         "detail": {
-            "listsFrom": AT, "keptBack": one(json!({"name": "a", "why": "held"})), "servicesToRestart": one("a"),
+            "listsFrom": AT, "keptBack": list_of_one(json!({"name": "a", "why": "held"})), "servicesToRestart": list_of_one("a"),
             "newerKernel": "6.12", "otherUpgraders": ["unattended-upgrades"],
         },
     })
 }
 
-fn care() -> Vec<Sample> {
+fn maintenance() -> Vec<Sample> {
     let line = json!({
         "nodeId": ID, "hostname": "web-1", "state": "Online", "activity": "Idle", "checkedAt": AT, "count": 1,
         "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a",

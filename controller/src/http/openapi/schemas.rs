@@ -7,16 +7,16 @@ use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::bounds::bound;
+use super::bounds::member_bound;
 
 fn generator() -> SchemaGenerator {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
-    settings.with_transform(RecursiveTransform(narrow)).into_generator()
+    settings.with_transform(RecursiveTransform(narrow_schema)).into_generator()
 }
 
 /// The names of the schemas of a call's body, if it has one, and of its answer.
-pub(super) fn names(call: PeopleCall) -> (Option<String>, String) {
+pub(super) fn schema_names(call: PeopleCall) -> (Option<String>, String) {
     let name = |schema: Schema| Some(schema.get("$ref")?.as_str()?.rsplit('/').next()?.to_owned());
     let [takes, gives] = call.schemas(&mut generator()).map(name);
     (takes, gives.unwrap())
@@ -33,7 +33,7 @@ pub(super) fn all() -> Map<String, Value> {
     for (name, schema) in &mut all {
         for (key, member) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
             let member = member.as_object_mut().unwrap();
-            if let Some(Value::Object(bound)) = bound(name, key) {
+            if let Some(Value::Object(bound)) = member_bound(name, key) {
                 member.extend(bound);
             }
             if member.get("type") == Some(&json!("string")) {
@@ -52,7 +52,7 @@ pub(super) fn all() -> Map<String, Value> {
     all
 }
 
-fn narrow(schema: &mut Schema) {
+fn narrow_schema(schema: &mut Schema) {
     let Some(schema) = schema.as_object_mut() else { return };
     let mut whole = Value::Object(schema.clone());
     // An optional member is absent, never null.
@@ -71,7 +71,7 @@ fn narrow(schema: &mut Schema) {
         schema.extend([("type".to_owned(), json!("string")), ("enum".to_owned(), words)]);
     }
     if let Some(words) = whole["description"].as_str() {
-        schema["description"] = json!(plain(words));
+        schema["description"] = json!(plain_text(words));
     }
     // These formats are schemars' own; a validator would ignore them.
     let (keyword, value) = match whole["format"].as_str() {
@@ -91,6 +91,6 @@ fn narrow(schema: &mut Schema) {
 }
 
 /// A doc comment on one line, without the brackets of its links.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn plain_text(text: &str) -> String {
     text.replace("[`", "`").replace("`]", "`").replace('\n', " ").trim().to_owned()
 }

@@ -8,50 +8,52 @@ use tokio::sync::watch;
 use super::*;
 use crate::http::Timeouts;
 use crate::http::route::find;
-use crate::http::wire::accept::connection;
+use crate::http::wire::accept::serve_connection;
 use crate::parts::tests::bench::World;
 use crate::tls::EndpointCertificate;
 
 /// Runs `test` with paused time and one blocking thread.
-fn with_edge(test: impl AsyncFnOnce(Edge)) {
+fn with_app_state(test: impl AsyncFnOnce(AppState)) {
     let World { scratch: _scratch, config, parts, .. } = World::new();
     let certificate = Arc::new(EndpointCertificate::open(&config.state_dir, config.names.clone()).unwrap());
     let ((_stop, stop), now) = (watch::channel(false), parts.clock.now());
-    let edge = Edge::new(parts, certificate, &config, now, Timeouts::default(), stop);
+    let state = AppState::new(parts, certificate, &config, now, Timeouts::default(), stop);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_time().start_paused(true).max_blocking_threads(1).build().unwrap().block_on(test(edge));
+    runtime.enable_time().start_paused(true).max_blocking_threads(1).build().unwrap().block_on(test(state));
 }
 
 // spec: HT-500
 #[test]
-fn a_call_that_the_disk_holds_up_is_refused_after_a_minute() {
+fn call_blocked_on_disk_times_out_after_one_minute() {
     for (seconds, status) in [(59, "HTTP/1.1 200"), (61, "HTTP/1.1 503")] {
-        with_edge(async |edge| {
+        with_app_state(async |state| {
             let (disk, hangs) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || hangs.recv());
             let (mut far, near) = tokio::io::duplex(4096);
             far.write_all(b"GET /api/host/nodes HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-            tokio::spawn(connection(near, edge, Peer::Operator(0)));
+            tokio::spawn(serve_connection(near, state, Peer::Operator(0)));
             tokio::task::yield_now().await;
             tokio::time::advance(Duration::from_secs(seconds)).await;
             tokio::task::yield_now().await;
             drop(disk);
-            let mut said = String::new();
-            far.read_to_string(&mut said).await.unwrap();
-            assert!(said.starts_with(status), "{said}");
-            assert_eq!(said.contains("connection: close"), seconds > 60, "{said}");
+            let mut output = String::new();
+            far.read_to_string(&mut output).await.unwrap();
+            assert!(output.starts_with(status), "{output}");
+            assert_eq!(output.contains("connection: close"), seconds > 60, "{output}");
         });
     }
 }
 
 // spec: HT-501
 #[test]
-fn no_answer_is_longer_than_its_caller_reads() {
+fn oversized_response_is_refused() {
     for (path, max) in [("/api/boot/challenge", ANSWER_MAX), ("/api/host/nodes", HOST_ANSWER_MAX)] {
-        with_edge(async |edge| {
-            let (pace, target) = (Pace::new(Timeouts::default()), find(Side::Network, "GET", path).ok());
-            let turn = Turn { edge, peer: Peer::Operator(0), pace, from: None, target };
-            let status = |bytes| turn.finish(Ok(Response::new(Body::Whole(vec![0; bytes].into()))), None).status();
+        with_app_state(async |state| {
+            let (pace, target) = (Pace::new(Timeouts::default()), find(ListenerKind::Network, "GET", path).ok());
+            let exchange = Exchange { state, peer: Peer::Operator(0), pace, from: None, target };
+            let status = |bytes| {
+                exchange.finish(Ok(Response::new(ResponseBody::Buffered(vec![0; bytes].into()))), None).status()
+            };
             assert_eq!([max, max + 1].map(status), [200, 503], "{path}");
         });
     }

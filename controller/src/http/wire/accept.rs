@@ -22,9 +22,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::head::HEAD_MAX;
 use super::memory::{OBSERVERS_MAX, SOCKET_IN, SOCKET_OUT, TLS_OUT};
-use super::pace::{Ended, LINGER, Pace, Paced, RequestWait, Watch};
+use super::pace::{DeadlineWatch, LINGER, Pace, Paced, RequestEnd, RequestWait};
 use crate::http::serve::Served;
-use crate::http::site::{Edge, Peer, stopped};
+use crate::http::state::{AppState, Peer, stopped};
 use crate::lock::lock;
 
 /// Maximum header lines in a request.
@@ -47,30 +47,30 @@ pub fn bind_tls(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Serves machines and nodes until the edge's stop signal, then drains calls in progress until the drain timeout.
-pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, edge: Edge) {
+pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, state: AppState) {
     let acceptor = TlsAcceptor::from(tls);
     let serve = |(stream, address): (TcpStream, SocketAddr), connections: &mut JoinSet<()>| {
         let source = address.ip();
         // Reject before the handshake: checking the limits is cheaper than a public-key operation.
-        let Some(permit) = edge.shared.gate.enter(source, Instant::now()) else { return };
+        let Some(permit) = state.shared.gate.try_acquire(source, Instant::now()) else { return };
         let peer = Peer::Network(Arc::new(permit), source);
-        let (acceptor, edge) = (acceptor.clone(), edge.clone());
+        let (acceptor, state) = (acceptor.clone(), state.clone());
         connections.spawn(async move {
             let _ = stream.set_nodelay(true);
             // Boxed, because the task reserves room for the TLS state in every future that it is moved through.
-            let handshake = Box::pin(async move { acceptor.accept_with(stream, bounded).await.map(Box::new) });
-            match timeout(edge.shared.timeouts.handshake, handshake).await {
-                Ok(Ok(stream)) => connection(stream, edge, peer).await,
-                Ok(Err(error)) => ended(source, &error.to_string()),
-                Err(_) => ended(source, "TLS handshake timed out"),
+            let handshake = Box::pin(async move { acceptor.accept_with(stream, limit_tls_buffer).await.map(Box::new) });
+            match timeout(state.shared.timeouts.handshake, handshake).await {
+                Ok(Ok(stream)) => serve_connection(stream, state, peer).await,
+                Ok(Err(error)) => log_connection_end(source, &error.to_string()),
+                Err(_) => log_connection_end(source, "TLS handshake timed out"),
             }
         });
     };
-    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+    accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
 /// Serves metrics and health until the edge's stop signal, as [`serve_tls`] does.
-pub async fn serve_observers(listener: TcpListener, edge: Edge) {
+pub async fn serve_observers(listener: TcpListener, state: AppState) {
     let mut oldest_first = VecDeque::new();
     let serve = |(stream, _), connections: &mut JoinSet<()>| {
         oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
@@ -79,20 +79,20 @@ pub async fn serve_observers(listener: TcpListener, edge: Edge) {
         {
             oldest.abort();
         }
-        oldest_first.push_back(connections.spawn(connection(stream, edge.clone(), Peer::Observer)));
+        oldest_first.push_back(connections.spawn(serve_connection(stream, state.clone(), Peer::Observer)));
     };
-    listen(&edge, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+    accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
 /// Hands each connection to `serve`, `most` at a time, until the stop signal. Then closes the listener, which `accept`
 /// owns, and gives calls in progress the time to drain.
-pub(crate) async fn listen<T>(
-    edge: &Edge,
+pub(crate) async fn accept_loop<T>(
+    state: &AppState,
     most: usize,
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,
     mut serve: impl FnMut(T, &mut JoinSet<()>),
 ) {
-    let mut stop = edge.shared.stop.clone();
+    let mut stop = state.shared.stop.clone();
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -110,39 +110,39 @@ pub(crate) async fn listen<T>(
     }
     drop(accept);
     let all = async { while connections.join_next().await.is_some() {} };
-    if timeout(edge.shared.timeouts.drain, all).await.is_err() {
+    if timeout(state.shared.timeouts.drain, all).await.is_err() {
         tracing::warn!("closed connections whose calls did not finish in time");
     }
 }
 
 /// Limits the encrypted write buffer to what [`super::memory`] assumes.
-fn bounded(tls: &mut rustls::ServerConnection) {
+fn limit_tls_buffer(tls: &mut rustls::ServerConnection) {
     tls.set_buffer_limit(Some(TLS_OUT));
 }
 
 /// Logs a connection that never sent a request, at a lower level than refusals because every port scan causes some.
-fn ended(from: IpAddr, reason: &str) {
-    tracing::debug!(%from, "connection ended: {}", lucia_proto::base::text::shown(reason));
+fn log_connection_end(from: IpAddr, reason: &str) {
+    tracing::debug!(%from, "connection ended: {}", lucia_proto::base::text::escape(reason));
 }
 
 /// Serves a connection accepted elsewhere from `source`, subject to the limits. End-to-end tests use this to reach the
 /// edge without a network.
-pub async fn serve_stream<S>(stream: S, source: IpAddr, edge: Edge)
+pub async fn serve_stream<S>(stream: S, source: IpAddr, state: AppState)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    if let Some(permit) = edge.shared.gate.enter(source, Instant::now()) {
-        connection(stream, edge, Peer::Network(Arc::new(permit), source)).await;
+    if let Some(permit) = state.shared.gate.try_acquire(source, Instant::now()) {
+        serve_connection(stream, state, Peer::Network(Arc::new(permit), source)).await;
     }
 }
 
 /// Serves one connection to its end.
-pub(in crate::http) async fn connection<S>(stream: S, edge: Edge, peer: Peer)
+pub(in crate::http) async fn serve_connection<S>(stream: S, state: AppState, peer: Peer)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let pace = Pace::new(edge.shared.timeouts);
-    let mut stop = edge.shared.stop.clone();
+    let pace = Pace::new(state.shared.timeouts);
+    let mut stop = state.shared.stop.clone();
     let from = match &peer {
         Peer::Network(_, address) => *address,
         Peer::Operator(_) | Peer::Observer => IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
@@ -152,14 +152,14 @@ where
     builder.half_close(false).header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(HEAD_MAX);
     let later = Mutex::new(None);
     let service = service_fn(|request: Request<Incoming>| {
-        let (edge, peer, pace) = (edge.clone(), peer.clone(), Arc::clone(&pace));
+        let (state, peer, pace) = (state.clone(), peer.clone(), Arc::clone(&pace));
         let later = &later;
         async move {
-            match edge.answer(peer, Arc::clone(&pace), request).await {
+            match state.handle_request(peer, Arc::clone(&pace), request).await {
                 Served::Now(answer) => Ok::<_, Infallible>(answer),
                 Served::Later(limit, answer) => {
                     *lock(later) = Some(answer);
-                    pace.holding(limit);
+                    pace.park(limit);
                     // hyper is dropped, and is given a request again once the answer is ready.
                     std::future::pending().await
                 }
@@ -168,13 +168,13 @@ where
     });
     let alarm = pin!(sleep_until(Instant::now()));
     let stopped = pin!(stopped(&mut stop));
-    let mut watch = Watch::new(&pace, alarm, stopped);
+    let mut watch = DeadlineWatch::new(&pace, alarm, stopped);
     let mut stream = Paced::new(stream, Arc::clone(&pace));
     loop {
-        match watch.begun(&mut stream).await {
-            RequestWait::Yes => {}
+        match watch.wait_for_request(&mut stream).await {
+            RequestWait::Started => {}
             RequestWait::Closed => return,
-            RequestWait::TooSlow => return ended(from, "too slow"),
+            RequestWait::TooSlow => return log_connection_end(from, "too slow"),
             RequestWait::Stopping => {
                 // Shut down cleanly so that the peer knows no answer was lost, but wait only briefly.
                 let _ = timeout(LINGER, stream.shutdown()).await;
@@ -182,23 +182,23 @@ where
             }
         }
         let mut ended_how = watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await;
-        if let Ended::Held(mut held) = ended_how {
+        if let RequestEnd::Parked(mut parked) = ended_how {
             let Some(answer) = lock(&later).take() else { return };
-            let Some(answer) = watch.held(&mut held, answer).await else {
-                return ended(from, "client disconnected while waiting");
+            let Some(answer) = watch.wait_for_reply(&mut parked, answer).await else {
+                return log_connection_end(from, "client disconnected while waiting");
             };
             let answer = Cell::new(Some(answer));
             let service = service_fn(move |_| ready(answer.take().ok_or_else(|| io::Error::other("answered"))));
-            ended_how = watch.drive(builder.serve_connection(TokioIo::new(held), service)).await;
+            ended_how = watch.drive(builder.serve_connection(TokioIo::new(parked), service)).await;
         }
         if let Some(code) = pace.refused() {
-            edge.refused_unread(code, &peer);
+            state.log_unparsed_request(code, &peer);
         }
         match ended_how {
-            Ended::Answered(again) => stream = again,
-            Ended::Closed | Ended::Held(_) => return,
-            Ended::Broken(error) => return ended(from, &error.to_string()),
-            Ended::TooSlow => return ended(from, "too slow"),
+            RequestEnd::Answered(again) => stream = again,
+            RequestEnd::Closed | RequestEnd::Parked(_) => return,
+            RequestEnd::Broken(error) => return log_connection_end(from, &error.to_string()),
+            RequestEnd::TooSlow => return log_connection_end(from, "too slow"),
         }
     }
 }

@@ -10,24 +10,24 @@ use tokio::sync::mpsc;
 
 /// The body of an answer.
 #[derive(Debug)]
-pub(crate) enum Body {
+pub(crate) enum ResponseBody {
     /// A buffered body.
-    Whole(Full<Bytes>),
+    Buffered(Full<Bytes>),
     /// A file embedded in the binary.
     File(Full<Bytes>),
     /// A streamed body.
-    Pieces(Pieces),
+    Streamed(ChunkStream),
 }
 
 /// A stream of chunks. The bounded channel applies backpressure to the producer and limits memory.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct ChunkStream {
     from: mpsc::Receiver<Bytes>,
     /// Bytes remaining, or `None` for an endless stream.
     left: Option<u64>,
 }
 
-impl Pieces {
+impl ChunkStream {
     /// Streams from `from`. If `length` is known, a stream that ends early is treated as truncated.
     pub(crate) const fn new(from: mpsc::Receiver<Bytes>, length: Option<u64>) -> Self {
         Self { from, left: length }
@@ -51,38 +51,38 @@ impl Pieces {
     }
 }
 
-impl Body {
+impl ResponseBody {
     /// Returns the buffered bytes, which are empty for a stream.
-    pub(crate) fn whole(self) -> Bytes {
+    pub(crate) fn into_buffered(self) -> Bytes {
         match self {
-            Self::Whole(body) | Self::File(body) => body.into_inner().unwrap_or_default(),
-            Self::Pieces(_) => Bytes::new(),
+            Self::Buffered(body) | Self::File(body) => body.into_inner().unwrap_or_default(),
+            Self::Streamed(_) => Bytes::new(),
         }
     }
 }
 
-impl hyper::body::Body for Body {
+impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     type Error = io::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
-            Self::Whole(body) | Self::File(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
-            Self::Pieces(pieces) => pieces.poll_next(cx),
+            Self::Buffered(body) | Self::File(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
+            Self::Streamed(pieces) => pieces.poll_next(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(body) | Self::File(body) => body.is_end_stream(),
-            Self::Pieces(pieces) => pieces.left == Some(0),
+            Self::Buffered(body) | Self::File(body) => body.is_end_stream(),
+            Self::Streamed(pieces) => pieces.left == Some(0),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(body) | Self::File(body) => body.size_hint(),
-            Self::Pieces(pieces) => pieces.left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Buffered(body) | Self::File(body) => body.size_hint(),
+            Self::Streamed(pieces) => pieces.left.map_or_else(SizeHint::default, SizeHint::with_exact),
         }
     }
 }

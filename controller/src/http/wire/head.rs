@@ -13,7 +13,7 @@ pub(crate) const HEAD_MAX: usize = 32 * 1024;
 
 /// The framing of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Framing {
     /// Unambiguous, with a body of exactly this many bytes.
     Length(u64),
     /// Unambiguous, with a chunked body whose end only the parser knows.
@@ -74,7 +74,7 @@ impl BadHead {
 pub(crate) struct HeadScan {
     size: usize,
     lines: usize,
-    line: Line,
+    line: HeadLine,
     previous: u8,
     hosts: u32,
     lengths: u32,
@@ -86,7 +86,7 @@ pub(crate) struct HeadScan {
 
 /// The current line, truncated to what matters.
 #[derive(Debug, Default)]
-struct Line {
+struct HeadLine {
     length: usize,
     name: Vec<u8>,
     value: Vec<u8>,
@@ -95,9 +95,9 @@ struct Line {
 
 impl HeadScan {
     /// Feeds bytes to the scan. If the head ends in them, returns how many belong to it, and the verdict.
-    pub(crate) fn push(&mut self, bytes: &[u8]) -> Option<(usize, Verdict)> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Option<(usize, Framing)> {
         for (at, byte) in bytes.iter().enumerate() {
-            let ended = self.byte(*byte);
+            let ended = self.push_byte(*byte);
             self.previous = *byte;
             if ended {
                 return Some((at + 1, self.verdict()));
@@ -106,7 +106,7 @@ impl HeadScan {
         None
     }
 
-    fn byte(&mut self, byte: u8) -> bool {
+    fn push_byte(&mut self, byte: u8) -> bool {
         self.size += 1;
         if self.size > HEAD_MAX {
             self.refuse(BadHead::TooLong);
@@ -116,7 +116,7 @@ impl HeadScan {
                 if self.previous != b'\r' {
                     self.refuse(BadHead::LineFeed);
                 }
-                return self.line_end();
+                return self.finish_line();
             }
             _ if self.previous == b'\r' => self.refuse(BadHead::CarriageReturn),
             _ => {}
@@ -134,18 +134,18 @@ impl HeadScan {
         false
     }
 
-    fn line_end(&mut self) -> bool {
+    fn finish_line(&mut self) -> bool {
         let mut line = std::mem::take(&mut self.line);
-        let is_last = self.judge(&line);
+        let is_last = self.process_line(&line);
         // The next line reuses the buffers: every heartbeat passes through here.
         line.name.clear();
         line.value.clear();
-        self.line = Line { length: 0, in_value: false, ..line };
+        self.line = HeadLine { length: 0, in_value: false, ..line };
         is_last
     }
 
     /// Processes a complete line, and returns whether it ends the head.
-    fn judge(&mut self, line: &Line) -> bool {
+    fn process_line(&mut self, line: &HeadLine) -> bool {
         self.lines += 1;
         if line.length == 0 {
             if self.lines == 1 {
@@ -166,7 +166,7 @@ impl HeadScan {
             b"host" => self.hosts += 1,
             b"content-length" => {
                 self.lengths += 1;
-                match decimal(line.value.trim_ascii()) {
+                match parse_decimal(line.value.trim_ascii()) {
                     Some(length) => self.length = length,
                     None => self.refuse(BadHead::LengthNumber),
                 }
@@ -183,7 +183,7 @@ impl HeadScan {
         false
     }
 
-    fn verdict(&mut self) -> Verdict {
+    fn verdict(&mut self) -> Framing {
         for (wrong, reason) in [
             (self.hosts != 1, BadHead::Hosts),
             (self.lengths > 1, BadHead::Lengths),
@@ -195,9 +195,9 @@ impl HeadScan {
             }
         }
         match self.bad {
-            Some(reason) => Verdict::Bad(reason),
-            None if self.chunked => Verdict::Chunked,
-            None => Verdict::Length(self.length),
+            Some(reason) => Framing::Bad(reason),
+            None if self.chunked => Framing::Chunked,
+            None => Framing::Length(self.length),
         }
     }
 
@@ -207,7 +207,7 @@ impl HeadScan {
     }
 }
 
-impl Line {
+impl HeadLine {
     fn push(&mut self, byte: u8) {
         self.length += 1;
         if self.in_value {
@@ -228,7 +228,7 @@ impl Line {
 }
 
 /// Accepts only digits: no sign, no list, and no leading zeros.
-fn decimal(text: &[u8]) -> Option<u64> {
+fn parse_decimal(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 19 || (text.len() > 1 && text.first() == Some(&b'0')) {
         return None;
     }
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(head: &[u8], want: Verdict) {
+    fn check(head: &[u8], want: Framing) {
         let shown = String::from_utf8_lossy(head);
         assert_eq!(HeadScan::default().push(head), Some((head.len(), want)), "{shown:?}");
         // The result is the same however the input is split.
@@ -263,27 +263,27 @@ mod tests {
     #[test]
     fn h_3_a_body_has_one_length() {
         for (headers, want) in [
-            ("", Verdict::Length(0)),
-            ("Content-Length: 3\r\n", Verdict::Length(3)),
-            ("content-length:3 \r\n", Verdict::Length(3)),
-            ("Transfer-Encoding: chunked\r\n", Verdict::Chunked),
-            ("Content-Length: 3\r\nTransfer-Encoding: chunked\r\n", Verdict::Bad(BadHead::LengthAndCoding)),
-            ("Transfer-Encoding: chunked\r\nContent-Length: 3\r\n", Verdict::Bad(BadHead::LengthAndCoding)),
-            ("Transfer-Encoding: gzip, chunked\r\n", Verdict::Bad(BadHead::Coding)),
-            ("Transfer-Encoding: identity\r\n", Verdict::Bad(BadHead::Coding)),
-            ("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n", Verdict::Bad(BadHead::Codings)),
-            ("Content-Length: 3\r\nContent-Length: 3\r\n", Verdict::Bad(BadHead::Lengths)),
-            ("Content-Length: 3\r\nContent-Length: 4\r\n", Verdict::Bad(BadHead::Lengths)),
-            ("Content-Length: +3\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length: -3\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length: 3, 3\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length: 03\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length: 0x3\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length:\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length: 99999999999999999999\r\n", Verdict::Bad(BadHead::LengthNumber)),
-            ("Content-Length : 3\r\n", Verdict::Bad(BadHead::Space)),
-            ("Transfer-Encoding : chunked\r\n", Verdict::Bad(BadHead::Space)),
-            ("A-Name-Longer-Than-What-Is-Compared : x\r\n", Verdict::Bad(BadHead::Space)),
+            ("", Framing::Length(0)),
+            ("Content-Length: 3\r\n", Framing::Length(3)),
+            ("content-length:3 \r\n", Framing::Length(3)),
+            ("Transfer-Encoding: chunked\r\n", Framing::Chunked),
+            ("Content-Length: 3\r\nTransfer-Encoding: chunked\r\n", Framing::Bad(BadHead::LengthAndCoding)),
+            ("Transfer-Encoding: chunked\r\nContent-Length: 3\r\n", Framing::Bad(BadHead::LengthAndCoding)),
+            ("Transfer-Encoding: gzip, chunked\r\n", Framing::Bad(BadHead::Coding)),
+            ("Transfer-Encoding: identity\r\n", Framing::Bad(BadHead::Coding)),
+            ("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n", Framing::Bad(BadHead::Codings)),
+            ("Content-Length: 3\r\nContent-Length: 3\r\n", Framing::Bad(BadHead::Lengths)),
+            ("Content-Length: 3\r\nContent-Length: 4\r\n", Framing::Bad(BadHead::Lengths)),
+            ("Content-Length: +3\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length: -3\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length: 3, 3\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length: 03\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length: 0x3\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length:\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length: 99999999999999999999\r\n", Framing::Bad(BadHead::LengthNumber)),
+            ("Content-Length : 3\r\n", Framing::Bad(BadHead::Space)),
+            ("Transfer-Encoding : chunked\r\n", Framing::Bad(BadHead::Space)),
+            ("A-Name-Longer-Than-What-Is-Compared : x\r\n", Framing::Bad(BadHead::Space)),
         ] {
             check(&post(headers), want);
         }
@@ -292,14 +292,14 @@ mod tests {
     // spec: HT-4
     #[test]
     fn h_4_a_request_has_one_host() {
-        check(b"GET / HTTP/1.1\r\n\r\n", Verdict::Bad(BadHead::Hosts));
-        check(b"GET / HTTP/1.1\r\nHost: a\r\nhost: a\r\n\r\n", Verdict::Bad(BadHead::Hosts));
-        check(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", Verdict::Length(0));
+        check(b"GET / HTTP/1.1\r\n\r\n", Framing::Bad(BadHead::Hosts));
+        check(b"GET / HTTP/1.1\r\nHost: a\r\nhost: a\r\n\r\n", Framing::Bad(BadHead::Hosts));
+        check(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", Framing::Length(0));
     }
 
     // spec: HT-5
     #[test]
-    fn h_5_a_head_is_plain_text_with_plain_line_ends() {
+    fn h_5_head_must_be_ascii_with_crlf() {
         for (head, reason) in [
             (&b"GET / HTTP/1.1\nHost: a\r\n\r\n"[..], BadHead::LineFeed),
             (b"GET / HTTP/1.1\r\nHost: a\n\r\n", BadHead::LineFeed),
@@ -315,18 +315,18 @@ mod tests {
             (b"GET /a#b HTTP/1.1\r\nHost: a\r\n\r\n", BadHead::Fragment),
             (b"\r\n", BadHead::NoRequestLine),
         ] {
-            check(head, Verdict::Bad(reason));
+            check(head, Framing::Bad(reason));
         }
-        check(b"GET / HTTP/1.1\r\nHost: a\r\nX: a\tb#c\r\n\r\n", Verdict::Length(0));
+        check(b"GET / HTTP/1.1\r\nHost: a\r\nX: a\tb#c\r\n\r\n", Framing::Length(0));
         let long = post(&format!("X: {}\r\n", "a".repeat(HEAD_MAX)));
-        check(&long, Verdict::Bad(BadHead::TooLong));
+        check(&long, Framing::Bad(BadHead::TooLong));
     }
 
     #[test]
-    fn what_follows_the_head_is_not_looked_at() {
+    fn bytes_after_the_head_are_not_scanned() {
         let mut bytes = post("Content-Length: 3\r\n");
         let head = bytes.len();
         bytes.extend_from_slice(b"\0\n\xff");
-        assert_eq!(HeadScan::default().push(&bytes), Some((head, Verdict::Length(3))));
+        assert_eq!(HeadScan::default().push(&bytes), Some((head, Framing::Length(3))));
     }
 }

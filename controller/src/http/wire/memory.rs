@@ -4,7 +4,7 @@
 
 use lucia_people::scripts::SCRIPTS_MAX;
 use lucia_proto::base::limits::{
-    DEVICE_ROW_MAX, DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, JOURNAL_MAX, REPORT_MAX, SCRIPT_MAX, TASK_ROW_MAX,
+    DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, JOURNAL_MAX, MACHINE_ROW_MAX, REPORT_MAX, SCRIPT_MAX, TASK_ROW_MAX,
 };
 
 use super::budget::{BODIES_MAX, SMALL};
@@ -55,14 +55,14 @@ const RESULT: usize = 384;
 const OTHER_FILES: usize = OPERATORS_MAX + OBSERVERS_MAX + 432;
 
 /// Returns the maximum memory use with these settings, in bytes.
-const fn most(config: &Config) -> usize {
-    let (connections, Limits { devices, tasks }) = (config.connections.max, config.limits);
-    let rows = devices * (DEVICE_ROW_MAX + DISCOVER_REPORT_MAX) + tasks * TASK_ROW_MAX;
+const fn peak_memory_bytes(config: &Config) -> usize {
+    let (connections, Limits { machines, tasks }) = (config.connections.max, config.limits);
+    let rows = machines * (MACHINE_ROW_MAX + DISCOVER_REPORT_MAX) + tasks * TASK_ROW_MAX;
     let journal = if rows < JOURNAL_MAX { rows } else { JOURNAL_MAX };
     PROGRAM
         + (connections + OPERATORS_MAX + OBSERVERS_MAX) * CONNECTION
         + BODY * BODIES_MAX
-        + devices * NODE
+        + machines * NODE
         + JOURNAL * journal
         + ORDERS
         + config.results.max_mib * (KIB * KIB / BLOCK) * RESULT
@@ -70,15 +70,15 @@ const fn most(config: &Config) -> usize {
 
 /// Returns the MiB that the settings allow, if that exceeds the unit's limit.
 #[must_use]
-pub fn beyond_unit(config: &Config) -> Option<usize> {
-    let most = most(config);
+pub fn mib_needed_if_over_unit_limit(config: &Config) -> Option<usize> {
+    let most = peak_memory_bytes(config);
     (most > UNIT_MAX).then_some(most.div_ceil(KIB * KIB))
 }
 
 /// A warning if a full fleet cannot connect with these settings and this limit of open files.
 #[must_use]
-pub fn too_few_connections(config: &Config, open_files: u64) -> Option<String> {
-    let (max, needed) = (config.connections.max, CONNECTIONS_PER_NODE * config.limits.devices);
+pub fn connection_limit_warning(config: &Config, open_files: u64) -> Option<String> {
+    let (max, needed) = (config.connections.max, CONNECTIONS_PER_NODE * config.limits.machines);
     if max <= needed {
         return Some(format!(
             "connections.max is {max}, but limits.devices nodes alone need {needed} connections: raise it, or remove \
@@ -103,11 +103,11 @@ mod tests {
 
     // spec: HT-214
     #[test]
-    fn the_unit_gives_a_quarter_more_than_the_usual_settings_allow() {
+    fn unit_memory_limit_leaves_headroom_over_defaults() {
         let given = UNIT.lines().find_map(|line| line.strip_prefix("MemoryMax=")?.strip_suffix('M'));
         let given = given.unwrap().parse::<usize>().unwrap() * KIB * KIB;
         assert_eq!(given, UNIT_MAX);
-        let usual = most(&Config::parse("names = [\"a\"]").unwrap());
+        let usual = peak_memory_bytes(&Config::parse("names = [\"a\"]").unwrap());
         println!("{} of {} MiB", usual >> 20, given >> 20);
         assert!(usual * 5 <= given * 4, "{} MiB of {}", usual >> 20, given >> 20);
         assert!(usual * 2 > given, "the unit gives more than twice what is reckoned");
@@ -115,22 +115,22 @@ mod tests {
 
     // spec: RQ-40
     #[test]
-    fn the_largest_fleet_has_two_connections_for_each_node_within_the_unit() {
+    fn largest_fleet_gets_two_connections_per_node() {
         let files = UNIT.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap().parse().unwrap();
         let config =
             |more| Config::parse(&format!("names = [\"a\"]\n[limits]\ndevices = 5600\ntasks = 5600\n{more}")).unwrap();
         let connections = config("").connections;
         assert_eq!((connections.reserved, connections.max - connections.reserved), (2 * 5600 + 256, 1536));
-        assert_eq!(too_few_connections(&config(""), files), None);
-        assert!(too_few_connections(&config(""), 8192).unwrap().contains("LimitNOFILE="));
-        assert!(too_few_connections(&config("[connections]\nmax = 8192"), files).is_some());
+        assert_eq!(connection_limit_warning(&config(""), files), None);
+        assert!(connection_limit_warning(&config(""), 8192).unwrap().contains("LimitNOFILE="));
+        assert!(connection_limit_warning(&config("[connections]\nmax = 8192"), files).is_some());
     }
 
     // spec: HT-214
     #[test]
-    fn settings_that_allow_more_than_the_unit_gives_are_told() {
+    fn settings_beyond_the_unit_limit_are_reported() {
         let text = |more: &str| format!("names = [\"controller.test\"]\n{more}");
-        let beyond = |more: &str| beyond_unit(&Config::parse(&text(more)).unwrap());
+        let beyond = |more: &str| mib_needed_if_over_unit_limit(&Config::parse(&text(more)).unwrap());
         assert_eq!(beyond(""), None);
         let [some, more] = [4096, 8192].map(|max| beyond(&format!("[connections]\nmax = {max}\n")));
         assert!(some.unwrap() > UNIT_MAX >> 20 && more.unwrap() > some.unwrap(), "{some:?} {more:?}");

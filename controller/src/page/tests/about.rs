@@ -6,27 +6,27 @@ use super::*;
 
 // spec: PG-101
 #[test]
-fn a_list_of_orders_says_what_each_is_about_and_who_carried_it_out() {
+fn order_list_shows_subject_and_reporting_nodes() {
     let mut line = draft_line(DraftState::Done);
     line.about = Some("alice: +laptop".parse().unwrap());
     let list = |line: &DraftLine| lists::orders(std::slice::from_ref(line));
     let text = list(&line);
-    let told = |line: &DraftLine| line.told_words(|_| "n1".to_owned()).unwrap();
-    assert!(text.contains("<strong>alice: +laptop</strong>") && text.contains(&format!(" {}</li>", told(&line))));
+    let reported = |line: &DraftLine| line.describe_outcomes(|_| "n1".to_owned()).unwrap();
+    assert!(text.contains("<strong>alice: +laptop</strong>") && text.contains(&format!(" {}</li>", reported(&line))));
     line.outcomes.iter_mut().for_each(|outcome| outcome.refused = None);
-    assert!(list(&line).contains(" n1</li>") && told(&line) == "n1");
+    assert!(list(&line).contains(" n1</li>") && reported(&line) == "n1");
     // Text from others is truncated and escaped.
-    line.about = lucia_proto::base::bounded::Label::fitted(HOSTILE);
+    line.about = lucia_proto::base::bounded::Label::truncated(HOSTILE);
     assert!(list(&line).contains("<strong>&#60;script&#62;") && !list(&line).contains("<script>alert"));
     // Once it is signed, it says who comes next and how long that takes.
     let sentence = orders::sentence(&draft_line(DraftState::Signed));
-    let signed = order(DraftState::Signed, &roster());
+    let signed = render_order(DraftState::Signed, &roster());
     assert!(signed.contains(&format!("data-words=\"{}\"", escaped(&sentence))) && sentence.contains("immediately"));
 }
 
 // spec: PG-102
 #[test]
-fn the_form_has_the_controllers_words_for_a_key_that_is_none() {
+fn key_form_has_the_controller_error_messages() {
     let (_, text) = documents().into_iter().find(|(name, _)| *name == "keys").unwrap();
     for (at, bad) in [
         ("private", BadSshKey::Private),
@@ -44,12 +44,12 @@ fn the_form_has_the_controllers_words_for_a_key_that_is_none() {
 
 // spec: PG-103
 #[test]
-fn keys_whose_nodes_are_gone_say_so_and_are_not_taken() {
+fn keys_of_removed_nodes_cannot_be_revoked() {
     let document = |nodes: usize, gone: usize| {
-        let mut ordered = ordered();
+        let mut ordered = ordered_keys();
         let given = ordered.given.as_mut().unwrap();
         (given.nodes, given.gone) = (nodes, gone);
-        render(&Keys::new(frame("/keys"), &[ordered], &[line()])).unwrap()
+        render(&KeysPage::new(frame("/keys"), &[ordered], &[node_line()])).unwrap()
     };
     let cell = |text: &str| text.split_once("data-name=\"Nodes\">").unwrap().1.split('<').next().unwrap().to_owned();
     let all = cell(&document(3, 0));
@@ -63,10 +63,10 @@ fn keys_whose_nodes_are_gone_say_so_and_are_not_taken() {
 
 // spec: PG-104
 #[test]
-fn the_audit_has_the_time_of_day_and_links_to_orders_that_are_kept() {
+fn audit_shows_time_and_links_only_existing_orders() {
     let line = draft_line(DraftState::Done);
-    let entries = [AuditEntry { intent: Some(line.intent), ..entry() }];
-    let document = |kept: bool| lists::audit_with("", &entries, kept.then_some(line.intent).as_slice());
+    let entries = [AuditEntry { order_id: Some(line.order_id), ..audit_entry() }];
+    let document = |retained: bool| lists::audit_with("", &entries, retained.then_some(line.order_id).as_slice());
     let link = format!("href=\"/orders/{}\"", line.code);
     assert!(document(true).contains(&link) && !document(false).contains(&link));
     assert!(document(false).contains(&line.code.to_string()) && document(true).contains("2026-11-29 20:00:00"));

@@ -12,20 +12,20 @@ fn exited(code: u8) -> String {
 }
 
 /// The page of a script with one node in each of these stages.
-fn job(frame: &Frame, stages: &[&str], printed: &str) -> String {
+fn render_job(frame: &Frame, stages: &[&str], printed: &str) -> String {
     let script = Script::new(format!("secret {HOSTILE}").as_bytes()).unwrap();
     let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None });
-    let draft = Draft::new(OrderWorld::new(time(NOW)).intent(OrderKind::Exec), &body).unwrap();
-    let line = DraftLine { kind: OrderKind::Exec, about: body.about(None), ..draft_line(DraftState::Running) };
+    let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
+    let line = DraftLine { kind: OrderKind::Exec, about: body.summary(None), ..draft_line(DraftState::Running) };
     let node = |(at, stage)| -> NodeProgress {
-        read(&format!(r#"{{"nodeId":"{at:032x}","hostname":"n{at}","stage":{stage}}}"#))
+        from_json(&format!(r#"{{"nodeId":"{at:032x}","hostname":"n{at}","stage":{stage}}}"#))
     };
     let nodes = stages.iter().enumerate().map(node).collect();
     let progress = ProgressView {
         wave: None,
         server_time: time(NOW),
         version: 1,
-        order: line.intent,
+        order: line.order_id,
         kind: line.kind,
         state: line.state,
         nodes,
@@ -33,14 +33,14 @@ fn job(frame: &Frame, stages: &[&str], printed: &str) -> String {
     let mut buffer = OutputBuffer::default();
     buffer.push(printed.as_bytes());
     let job = JobFacts::new(frame, progress, None, |_| Some((buffer.output(), None)), |_| None);
-    let facts = OrderFacts { line: &line, read: &draft.read().unwrap(), roster: Some(&roster()), names: &names() };
-    render(&Order::new(frame.clone(), &facts).with_job(Some(job))).unwrap()
+    let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
+    render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap()
 }
 
 pub(super) fn documents(frame: &Frame) -> Vec<(&'static str, String)> {
-    let nodes = &[JobCandidate { line: line(), labels: "role=db rack=b".parse().unwrap(), agent: None }];
+    let nodes = &[JobCandidate { line: node_line(), labels: "role=db rack=b".parse().unwrap(), agent: None }];
     let saved = format!(r#""sha256":"{}","savedAt":"{}","savedBy":"owner:alice""#, Digest::ZERO, time(NOW));
-    let scripts = &[read(&format!(r#"{{"name":"secret-name","interpreter":"sh","bytes":3,{saved}}}"#))];
+    let scripts = &[from_json(&format!(r#"{{"name":"secret-name","interpreter":"sh","bytes":3,{saved}}}"#))];
     let stages = [
         &exited(0),
         &exited(3),
@@ -52,26 +52,26 @@ pub(super) fn documents(frame: &Frame) -> Vec<(&'static str, String)> {
         ("run", render(&RunPage { frame: frame.clone(), nodes, scripts }).unwrap()),
         ("restart", render(&RestartPage { frame: frame.clone(), nodes }).unwrap()),
         ("scripts", render(&ScriptsPage { frame: frame.clone(), scripts }).unwrap()),
-        ("job", job(frame, &stages, &format!("secret \u{202e}{HOSTILE}"))),
+        ("job", render_job(frame, &stages, &format!("secret \u{202e}{HOSTILE}"))),
     ]
 }
 
 // spec: SC-21
 #[test]
-fn owners_see_scripts_and_output_and_viewers_see_neither() {
+fn only_owners_see_scripts_and_output() {
     let (owners, viewers) = (documents(&frame("")), documents(&snapshot::viewer("")));
     for (name, text) in &viewers {
         assert!(!text.contains("secret") && !text.contains("<form") && !text.contains("\"stop\""), "{name}");
     }
-    expect_test::expect_file!["snapshots/jobs.txt"].assert_eq(&snapshot::states(&[owners, viewers].concat()));
+    expect_test::expect_file!["snapshots/jobs.txt"].assert_eq(&snapshot::join_states(&[owners, viewers].concat()));
 }
 
 // spec: SC-22
 #[test]
-fn a_large_job_shows_failures_first_and_links_to_the_other_output() {
+fn large_job_shows_failures_first_and_links_the_rest() {
     let (fine, failed) = (exited(0), exited(1));
     let stages = [vec![fine.as_str(); 511], vec![&failed]].concat();
-    let text = job(&frame(""), &stages, &"x".repeat(32 * 1024));
+    let text = render_job(&frame(""), &stages, &"x".repeat(32 * 1024));
     assert!(text.contains("Output of n511"));
     assert_eq!(text.matches("href=\"?node=").count(), 510);
 }

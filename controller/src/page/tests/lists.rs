@@ -10,12 +10,12 @@ fn audit_filter(query: &str) -> ListFilter {
     ListFilter::parse(&AUDIT_LIST, Some(query).filter(|query| !query.is_empty())).unwrap()
 }
 
-/// The audit page for these entries, oldest first, while the controller still has the orders in `kept`.
-pub(super) fn audit_with(query: &str, entries: &[AuditEntry], kept: &[OrderId]) -> String {
+/// The audit page for these entries, oldest first, while the controller still has the orders in `retained`.
+pub(super) fn audit_with(query: &str, entries: &[AuditEntry], retained: &[OrderId]) -> String {
     let (wanted, names) = (audit_filter(query), names());
-    let mut part = AuditPart::new(&wanted, &names, kept.iter().map(|id| (*id, OrderKind::SshKey)).collect());
-    let older = entries.iter().rev().find(|entry| !part.take((*entry).clone())).map(|entry| entry.sequence + 1);
-    render(&Audit::new(frame("/audit"), &part, older, entries.last().map_or(0, |entry| entry.sequence))).unwrap()
+    let mut part = AuditPart::new(&wanted, &names, retained.iter().map(|id| (*id, OrderKind::SshKey)).collect());
+    let older = entries.iter().rev().find(|entry| !part.try_add((*entry).clone())).map(|entry| entry.sequence + 1);
+    render(&AuditPage::new(frame("/audit"), &part, older, entries.last().map_or(0, |entry| entry.sequence))).unwrap()
 }
 
 pub(super) fn audit(entries: &[AuditEntry]) -> String {
@@ -24,19 +24,19 @@ pub(super) fn audit(entries: &[AuditEntry]) -> String {
 
 fn search<T>(query: &str, lines: &[DraftLine], with: impl FnOnce(&OrderSearch<'_>) -> T) -> T {
     let wanted = ListFilter::parse(&ORDER_LIST, Some(query).filter(|query| !query.is_empty())).unwrap();
-    let orders: Vec<_> = lines.iter().map(|order| (order.clone(), vec![line().node_id])).collect();
+    let orders: Vec<_> = lines.iter().map(|order| (order.clone(), vec![node_line().node_id])).collect();
     with(&OrderSearch { wanted: &wanted, orders: &orders, names: &names(), roster: Some(&roster()) })
 }
 
 fn orders_with(query: &str, lines: &[DraftLine]) -> String {
-    search(query, lines, |search| render(&Orders::new(frame("/orders"), search).unwrap()).unwrap())
+    search(query, lines, |search| render(&OrdersPage::new(frame("/orders"), search).unwrap()).unwrap())
 }
 
 pub(super) fn orders(lines: &[DraftLine]) -> String {
     orders_with("", lines)
 }
 
-fn keys(text: &str) -> Vec<&str> {
+fn row_keys(text: &str) -> Vec<&str> {
     text.split("<tr data-key=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
 }
 
@@ -45,30 +45,34 @@ fn numbered(entries: impl IntoIterator<Item = AuditEntry>) -> Vec<AuditEntry> {
 }
 
 /// Copies of an order, each with its own code.
-pub(super) fn coded(lines: impl IntoIterator<Item = DraftLine>) -> Vec<DraftLine> {
+pub(super) fn with_unique_codes(lines: impl IntoIterator<Item = DraftLine>) -> Vec<DraftLine> {
     let code = |number: u16| format!("0000-0000-{number:04}").parse().unwrap();
     lines.into_iter().zip(1..).map(|(line, number)| DraftLine { code: code(number), ..line }).collect()
 }
 
 /// An order that alice drafts and signs, and that the last of `nodes` refuses.
-pub(super) fn story(order: &str, nodes: u32) -> Vec<AuditEntry> {
+pub(super) fn order_entries(order: &str, nodes: u32) -> Vec<AuditEntry> {
     let alice = AuditActor::Owner(OrderWorld::new(time(NOW)).alice.id, "alice".parse().unwrap());
-    let step = |actor, act| AuditEntry { intent: Some(OrderId::of(order)), ..AuditEntry::new(time(NOW), actor, act) };
-    let report = |number: u32| {
-        let id: NodeId = if number == nodes { line().node_id } else { format!("{number:032x}").parse().unwrap() };
-        let intent_refused = (number == nodes).then_some(OrderCode::KindForbidden);
-        AuditEntry { node: Some(id.clone()), intent_refused, ..step(AuditActor::Node(id), Act::IntentSettled) }
+    let step = |actor, act| AuditEntry {
+        order_id: Some(OrderId::from_head_json(order)),
+        ..AuditEntry::new(time(NOW), actor, act)
     };
-    let signed = [Act::DraftAdded, Act::IntentSigned, Act::OrderGiven].map(|act| step(alice.clone(), act));
+    let report = |number: u32| {
+        let id: NodeId = if number == nodes { node_line().node_id } else { format!("{number:032x}").parse().unwrap() };
+        let order_refused = (number == nodes).then_some(OrderCode::KindForbidden);
+        AuditEntry { node: Some(id.clone()), order_refused, ..step(AuditActor::Node(id), AuditAction::OrderSettled) }
+    };
+    let signed = [AuditAction::DraftAdded, AuditAction::OrderSigned, AuditAction::OrderGiven]
+        .map(|act| step(alice.clone(), act));
     numbered(signed.into_iter().chain((1..=nodes).map(report)))
 }
 
 // spec: PG-35
 #[test]
-fn the_audit_is_paged_newest_first_and_links_keep_the_filter() {
-    let entries = numbered(vec![entry(); 60]);
+fn audit_pages_newest_first_and_links_preserve_filter() {
+    let entries = numbered(vec![audit_entry(); 60]);
     let newest = audit(&entries);
-    assert_eq!(keys(&newest), (11..=60).rev().map(|number| number.to_string()).collect::<Vec<_>>());
+    assert_eq!(row_keys(&newest), (11..=60).rev().map(|number| number.to_string()).collect::<Vec<_>>());
     assert!(newest.contains("href=\"/audit?before=11\"") && newest.contains("data-live=\"audit\""));
     let oldest = audit_with("before=11", &entries[..10], &[]);
     assert!(!oldest.contains("before=") && !oldest.contains("data-live") && oldest.contains("<a href=\"/audit\">N"));
@@ -81,26 +85,26 @@ fn the_audit_is_paged_newest_first_and_links_keep_the_filter() {
 
 // spec: PG-550
 #[test]
-fn the_entries_of_an_order_are_one_line_that_hides_no_refusal() {
-    let entries = numbered([story("one", 300), vec![entry()]].concat());
+fn folded_order_entries_still_show_refusals() {
+    let entries = numbered([order_entries("one", 300), vec![audit_entry()]].concat());
     let text = audit(&entries);
-    assert_eq!(keys(&text), ["304", "3"]);
+    assert_eq!(row_keys(&text), ["304", "3"]);
     let visible = text.split_once("</details>").unwrap().1;
     assert!(visible.contains("tag bad\">1 ") && visible.contains("300 nodes"), "{visible}");
     assert!(text.contains(": n1 (refused: ") && text.matches("<li>").count() < 30, "{text}");
-    let each = format!("q={}", OrderId::of("one").code());
+    let each = format!("q={}", OrderId::from_head_json("one").code());
     assert!(text.contains(&format!("href=\"/audit?{each}\"")));
-    assert_eq!(keys(&audit_with(&each, &entries, &[]))[..2], ["303", "302"]);
+    assert_eq!(row_keys(&audit_with(&each, &entries, &[]))[..2], ["303", "302"]);
     // A full page of orders stays small.
-    let many = numbered((0..60).flat_map(|order| story(&order.to_string(), 20)));
-    assert!(keys(&audit(&many)).len() == 50 && audit(&many).len() < 72 * 1024, "{}", audit(&many).len());
+    let many = numbered((0..60).flat_map(|order| order_entries(&order.to_string(), 20)));
+    assert!(row_keys(&audit(&many)).len() == 50 && audit(&many).len() < 72 * 1024, "{}", audit(&many).len());
 }
 
 // spec: PG-551
 #[test]
 fn each_filter_of_the_audit_selects_its_entries() {
-    let yesterday = AuditEntry { at: time(NOW - 20 * 3600 - 1), node: None, ..entry() };
-    let entries = numbered([vec![yesterday], story("one", 1)].concat());
+    let yesterday = AuditEntry { at: time(NOW - 20 * 3600 - 1), node: None, ..audit_entry() };
+    let entries = numbered([vec![yesterday], order_entries("one", 1)].concat());
     for (query, want) in [
         ("by=Alice", ["4"].as_slice()),
         ("by=ali", &[]),
@@ -115,7 +119,7 @@ fn each_filter_of_the_audit_selects_its_entries() {
         ("q=WINDOW+opened", &["1"]),
         ("q=kind_forbidden&by=alice", &[]),
     ] {
-        assert_eq!(keys(&audit_with(query, &entries, &[])), want, "{query}");
+        assert_eq!(row_keys(&audit_with(query, &entries, &[])), want, "{query}");
     }
     let long = format!("q={}", "x".repeat(401));
     for query in ["", "x=1", "q=a&q=b", "state=other", "since=yesterday", "until=2026-13-01", "after=1", &long] {
@@ -126,8 +130,8 @@ fn each_filter_of_the_audit_selects_its_entries() {
 
 // spec: PG-550, PG-551
 #[test]
-fn orders_are_filtered_across_pages_and_a_rollout_is_one_line() {
-    let mut lines = coded(vec![draft_line(DraftState::Done); 120]);
+fn orders_filter_across_pages_and_rollouts_fold() {
+    let mut lines = with_unique_codes(vec![draft_line(DraftState::Done); 120]);
     lines[119].state = DraftState::Refused;
     let rollout = lines[2].code.clone();
     for (at, state) in [DraftState::Stopped, DraftState::Failed, DraftState::Done].into_iter().enumerate() {
@@ -136,27 +140,30 @@ fn orders_are_filtered_across_pages_and_a_rollout_is_one_line() {
         (lines[at].state, lines[at].wave) = (state, Some(wave));
     }
     let first = orders(&lines);
-    assert_eq!((keys(&first).len(), &keys(&first)[..2]), (50, ["0000-0000-0003", "0000-0000-0004"].as_slice()));
+    assert_eq!((row_keys(&first).len(), &row_keys(&first)[..2]), (50, ["0000-0000-0003", "0000-0000-0004"].as_slice()));
     assert!(first.contains("wave 2 of 3") && first.contains("href=\"/orders?after=0000-0000-0052\""));
     let last = orders_with("after=0000-0000-0102", &lines);
-    assert!(keys(&last).len() == 18 && !last.contains("rel=\"next\""));
+    assert!(row_keys(&last).len() == 18 && !last.contains("rel=\"next\""));
     for (query, count) in
         [("state=refused", 1), ("state=stopped", 1), ("q=0120", 1), ("by=alice", 50), ("by=bob", 0), ("node=n2", 0)]
     {
-        assert_eq!(keys(&orders_with(query, &lines)).len(), count, "{query}");
+        assert_eq!(row_keys(&orders_with(query, &lines)).len(), count, "{query}");
     }
     assert!(search("after=1a2b-3c4d-5e6f", &lines, |search| search.csv()).is_none());
 }
 
 // spec: PG-553
 #[test]
-fn an_export_comes_in_parts_and_no_cell_is_a_formula() {
+fn export_is_paged_and_escapes_formulas() {
     // Where a spreadsheet splits at semicolons, it ignores our quotes after the first cell.
-    let split = coded(vec![DraftLine { about: Some("a;=1; @b;c".parse().unwrap()), ..draft_line(DraftState::Done) }]);
+    let split = with_unique_codes(vec![DraftLine {
+        about: Some("a;=1; @b;c".parse().unwrap()),
+        ..draft_line(DraftState::Done)
+    }]);
     let split = search("", &split, |search| search.csv()).unwrap().text;
     assert!(split.contains(r#","a;'=1;' @b;c","#), "{split}");
     let about = Some("=cmd|\"x\",y".parse().unwrap());
-    let lines = coded(vec![DraftLine { about, ..draft_line(DraftState::Done) }; 60]);
+    let lines = with_unique_codes(vec![DraftLine { about, ..draft_line(DraftState::Done) }; 60]);
     let first = search("node=n1", &lines, |search| search.csv()).unwrap();
     assert!(first.text.starts_with("order,") && first.text.contains(r#","'=cmd|""x"",y","#), "{}", first.text);
     let rest = search(first.next.unwrap().strip_prefix("/export/orders?").unwrap(), &lines, |search| search.csv());
@@ -164,7 +171,7 @@ fn an_export_comes_in_parts_and_no_cell_is_a_formula() {
     assert_eq!((first.text.lines().count(), rest.text.lines().count(), rest.next), (51, 10, None));
     let (wanted, names) = (audit_filter(""), names());
     let mut part = AuditPart::new(&wanted, &names, std::collections::BTreeMap::new()).for_export();
-    assert!(story("one", 1).into_iter().rev().all(|entry| part.take(entry)));
+    assert!(order_entries("one", 1).into_iter().rev().all(|entry| part.try_add(entry)));
     expect_test::expect_file!["snapshots/export.txt"].assert_eq(
         &format!("{}{}", part.csv(None).text, search("", &lines[..1], |search| search.csv()).unwrap().text)
             .replace('\r', ""),

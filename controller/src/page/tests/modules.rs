@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 /// Parses the names and the file of `import { a, b } from './file.js';`.
-fn import(line: &str) -> Option<(Vec<&str>, &str)> {
+fn parse_import(line: &str) -> Option<(Vec<&str>, &str)> {
     let rest = line.strip_prefix("import ")?;
     let file = rest.split("'./").nth(1).and_then(|rest| rest.strip_suffix("';"));
     let names = rest.split_once('{').and_then(|(_, rest)| rest.split_once('}')).map_or("", |(names, _)| names);
@@ -25,7 +25,7 @@ fn is_keyword(word: &str) -> bool {
 
 // spec: PG-440
 #[test]
-fn modules_take_only_what_is_there_and_in_no_circle() {
+fn module_imports_exist_and_have_no_cycles() {
     let texts: BTreeMap<&str, &str> =
         Asset::ALL.iter().filter_map(|asset| Some((asset.path().strip_prefix("/assets/")?, asset.text()))).collect();
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/page");
@@ -34,7 +34,7 @@ fn modules_take_only_what_is_there_and_in_no_circle() {
     assert!(files.iter().all(|file| texts.contains_key(file.to_str().unwrap())), "{files:?}");
     let mut takes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (file, text) in &texts {
-        let imports = text.lines().filter_map(import);
+        let imports = text.lines().filter_map(parse_import);
         for (names, from) in imports {
             for name in names {
                 assert!(exports(texts[from], name), "{file} takes {name} from {from}");

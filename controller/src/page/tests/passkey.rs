@@ -1,6 +1,6 @@
 //! Passkeys for orders, and what the documents of an order and a node say about being too late.
 
-use lucia_people::why::Readiness;
+use lucia_people::diagnosis::Readiness;
 use lucia_proto::orders::owner::KeyUse;
 
 use super::*;
@@ -9,7 +9,11 @@ use crate::parts::WaitingPasskey;
 const BUTTON: &str = "data-act=\"sign-here\"";
 
 /// The document of a waiting order as alice sees it with this roster, after changing `line` and `frame`.
-pub(super) fn waits(roster: &Roster, kinds: &[OrderKind], change: impl FnOnce(&mut DraftLine, &mut Frame)) -> String {
+pub(super) fn render_unsigned_order(
+    roster: &Roster,
+    kinds: &[OrderKind],
+    change: impl FnOnce(&mut DraftLine, &mut Frame),
+) -> String {
     let world = OrderWorld::new(time(NOW));
     let draft = world.draft(OrderKind::SshKey, |_| ());
     let mut line = draft_line(DraftState::Drafted);
@@ -17,18 +21,18 @@ pub(super) fn waits(roster: &Roster, kinds: &[OrderKind], change: impl FnOnce(&m
     let mut frame = frame("/orders/{code}");
     frame.drafting.as_mut().unwrap().page_kinds = kinds.to_vec();
     change(&mut line, &mut frame);
-    let facts = OrderFacts { line: &line, read: &draft.read().unwrap(), roster: Some(roster), names: &names() };
-    render(&Order::new(frame, &facts)).unwrap()
+    let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(roster), names: &names() };
+    render(&OrderPage::new(frame, &facts)).unwrap()
 }
 
 // spec: PG-86
 #[test]
-fn an_order_is_signed_on_the_page_where_the_roster_names_its_kind_and_by_who_has_a_passkey_for_it() {
+fn page_signing_needs_allowed_kind_and_order_passkey() {
     let mut world = OrderWorld::new(time(NOW));
     let kinds = [OrderKind::SshKey];
     world.change_roster(|roster| roster.page_kinds = kinds.to_vec().into());
     let roster = world.roster.roster();
-    let open = waits(roster, &kinds, |_, _| ());
+    let open = render_unsigned_order(roster, &kinds, |_, _| ());
     let credential = roster.owners[0].keys[1].credential_id.as_ref().unwrap().to_text();
     let passkeys = format!("data-passkeys=\"{credential}:{}\"", world.alice.passkey.public().fingerprint());
     assert!(
@@ -42,41 +46,44 @@ fn an_order_is_signed_on_the_page_where_the_roster_names_its_kind_and_by_who_has
     let mut viewer = roster.clone();
     viewer.owners[0].role = Role::Viewer;
     for (name, text) in [
-        ("at another page", waits(roster, &[], |_, _| ())),
-        ("of another kind", waits(roster, &[OrderKind::Admit], |_, _| ())),
-        ("without a passkey", waits(&without, &kinds, |_, _| ())),
-        ("by a viewer", waits(&viewer, &kinds, |_, _| ())),
-        ("by nobody who orders", waits(roster, &kinds, |_, frame| frame.drafting = None)),
-        ("twice", waits(roster, &kinds, |line, _| line.signers = vec![world.alice.id.clone()])),
-        ("once it is an order", waits(roster, &kinds, |line, _| line.state = DraftState::Signed)),
+        ("at another page", render_unsigned_order(roster, &[], |_, _| ())),
+        ("of another kind", render_unsigned_order(roster, &[OrderKind::Admit], |_, _| ())),
+        ("without a passkey", render_unsigned_order(&without, &kinds, |_, _| ())),
+        ("by a viewer", render_unsigned_order(&viewer, &kinds, |_, _| ())),
+        ("by nobody who orders", render_unsigned_order(roster, &kinds, |_, frame| frame.drafting = None)),
+        ("twice", render_unsigned_order(roster, &kinds, |line, _| line.signers = vec![world.alice.id.clone()])),
+        ("once it is an order", render_unsigned_order(roster, &kinds, |line, _| line.state = DraftState::Signed)),
     ] {
         assert!(!text.contains("sign-here"), "{name}");
     }
-    assert!(waits(roster, &kinds, |line, _| line.signers = vec![world.bob.id.clone()]).contains(BUTTON));
+    assert!(
+        render_unsigned_order(roster, &kinds, |line, _| line.signers = vec![world.bob.id.clone()]).contains(BUTTON)
+    );
     // The script learns which kinds can be signed here, and says so for any other kind.
     let keys = |kinds: &[OrderKind]| {
         let mut frame = frame("/keys");
         frame.drafting.as_mut().unwrap().page_kinds = kinds.to_vec();
-        render(&Keys::new(frame, &[], &[line()])).unwrap()
+        render(&KeysPage::new(frame, &[], &[node_line()])).unwrap()
     };
     assert!(keys(&[]).contains("data-kinds=\"\"") && keys(&kinds).contains("data-kinds=\"ssh-key \""));
 }
 
-pub(super) fn waiting() -> WaitingPasskey {
+pub(super) fn waiting_passkey() -> WaitingPasskey {
     WaitingPasskey { code: passkey().code, label: "<b>alice".parse().unwrap(), source: "2001:db8::/64".to_owned() }
 }
 
 // spec: PG-221
 #[test]
-fn an_owner_sees_the_passkeys_that_wait_and_dismisses_them() {
-    let waiting = waiting();
-    let text =
-        |frame: Frame| render(&Account::new(frame, "c.test", (&[], &[]), None).waiting(vec![waiting.clone()])).unwrap();
+fn owner_can_see_and_dismiss_waiting_passkeys() {
+    let waiting = waiting_passkey();
+    let text = |frame: Frame| {
+        render(&AccountPage::new(frame, "c.test", (&[], &[]), None).with_waiting(vec![waiting.clone()])).unwrap()
+    };
     let act = format!("data-act=\"dismiss-passkey\" data-code=\"{}\"", waiting.code);
     let shown = text(frame("/passkeys"));
     assert!(shown.contains(&act) && shown.contains("2001:db8::/64") && !shown.contains("<b>"));
     assert!(script().contains("'dismiss-passkey'"));
-    let viewer = Who { name: "victor".parse().unwrap(), role: Role::Viewer };
+    let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), None] {
         assert!(!text(Frame::new("Passkeys", "/passkeys", who, time(NOW))).contains("dismiss-passkey"));
     }
@@ -84,19 +91,19 @@ fn an_owner_sees_the_passkeys_that_wait_and_dismisses_them() {
 
 // spec: PG-87
 #[test]
-fn an_owner_is_told_what_a_passkey_for_orders_would_sign_and_a_viewer_makes_none() {
-    let text = |frame: Frame| render(&Account::new(frame, "c.test", (&[], &[]), None)).unwrap();
+fn only_owners_get_the_order_passkey_form() {
+    let text = |frame: Frame| render(&AccountPage::new(frame, "c.test", (&[], &[]), None)).unwrap();
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
     let (closed, open) = (text(frame("/passkeys")), text(open));
-    let cure = "lucia-enrollment-worker roster page-kinds";
-    assert!(closed.contains(cure) && closed.contains("id=\"orders-form\"") && !closed.contains("<code>ssh-key</code>"));
+    let hint = "lucia-enrollment-worker roster page-kinds";
+    assert!(closed.contains(hint) && closed.contains("id=\"orders-form\"") && !closed.contains("<code>ssh-key</code>"));
     assert!(
         open.contains("<code>ssh-key</code>")
             && open.contains("luciactl account passkey orders -")
-            && !open.contains(cure)
+            && !open.contains(hint)
     );
-    let viewer = Who { name: "victor".parse().unwrap(), role: Role::Viewer };
+    let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), None] {
         assert!(!text(Frame::new("Passkeys", "/passkeys", who, time(NOW))).contains("orders-form"));
     }
@@ -104,33 +111,37 @@ fn an_owner_is_told_what_a_passkey_for_orders_would_sign_and_a_viewer_makes_none
 
 // spec: PG-83
 #[test]
-fn an_order_that_was_handed_out_says_that_it_cannot_be_called_back() {
+fn delivered_order_says_it_cannot_be_recalled() {
     let roster = roster();
-    let signed =
-        |handed_out| waits(&roster, &[], |line, _| (line.state, line.handed_out) = (DraftState::Signed, handed_out));
+    let signed = |handed_out| {
+        render_unsigned_order(&roster, &[], |line, _| (line.state, line.handed_out) = (DraftState::Signed, handed_out))
+    };
     assert!(signed(true).contains("data-handed-out") && !signed(false).contains("data-handed-out"));
 }
 
 // spec: PG-84
 #[test]
 fn a_node_says_whether_it_takes_orders() {
-    let mut view = node();
+    let mut view = node_view();
     (view.node.frozen, view.frozen) = (false, None);
     let document = |view: &NodeView| {
-        let why = Why::of(view, &[]);
+        let why = Diagnosis::from_view(view, &[]);
         let facts = ServerFacts { view, why: &why, events: &[], certificate: None, agent: None };
-        render(&Server::new(frame("/servers/{id}"), &facts)).unwrap()
+        render(&ServerPage::new(frame("/servers/{id}"), &facts)).unwrap()
     };
-    let held =
-        |asks: bool| Some(read(&format!(r#"{{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":{asks}}}"#)));
-    let wrong = Readiness::Asks.wrong().unwrap();
-    for (orders, readiness) in
-        [(held(false), Readiness::Before), (held(true), Readiness::Asks), (None, Readiness::Silent)]
-    {
+    let order_status = |asks: bool| {
+        Some(from_json(&format!(r#"{{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":{asks}}}"#)))
+    };
+    let wrong = Readiness::AwaitingWorkerTime.problem().unwrap();
+    for (orders, readiness) in [
+        (order_status(false), Readiness::FreshBeforeRestart),
+        (order_status(true), Readiness::AwaitingWorkerTime),
+        (None, Readiness::Unsupported),
+    ] {
         view.orders = orders;
         let text = document(&view);
-        assert_eq!(Why::of(&view, &[]).orders, readiness);
+        assert_eq!(Diagnosis::from_view(&view, &[]).orders, readiness);
         assert!(text.contains(&escaped(&readiness.to_string())), "{readiness:?}: {text}");
-        assert_eq!(text.contains(&escaped(&wrong)), readiness == Readiness::Asks, "{readiness:?}");
+        assert_eq!(text.contains(&escaped(&wrong)), readiness == Readiness::AwaitingWorkerTime, "{readiness:?}");
     }
 }

@@ -5,16 +5,16 @@ use std::fmt::Write as _;
 
 use expect_test::expect_file;
 use lucia_proto::node::inventory::InventoryFields;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
 use super::*;
-use crate::parts::AskedPasskey;
+use crate::parts::PasskeyStatus;
 
 /// Tags that do not end a line.
 const INLINE: [&str; 11] = ["a", "button", "code", "input", "label", "path", "small", "span", "strong", "svg", "time"];
 
 /// Extracts a document's text without the common frame: one line per block, with attributes in brackets.
-fn text(html: &str) -> String {
+fn extract_text(html: &str) -> String {
     let (_, mut rest) = html.split_once("</noscript>").unwrap();
     let mut lines = String::new();
     while let Some((before, tag)) = rest.split_once('<') {
@@ -43,73 +43,76 @@ fn text(html: &str) -> String {
 }
 
 /// Joins the states of one document.
-pub(super) fn states(documents: &[(&str, String)]) -> String {
-    documents.iter().map(|(name, html)| format!("--- {name}\n{}\n", text(html))).collect()
+pub(super) fn join_states(documents: &[(&str, String)]) -> String {
+    documents.iter().map(|(name, html)| format!("--- {name}\n{}\n", extract_text(html))).collect()
 }
 
 pub(super) fn viewer(at: &'static str) -> Frame {
-    Frame::new("A title", at, Some(Who { name: "victor".parse().unwrap(), role: Role::Viewer }), time(NOW))
+    Frame::new("A title", at, Some(CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer }), time(NOW))
 }
 
 /// The full document of [`documents`] with this name.
-fn full(name: &str) -> (&'static str, String) {
+fn full_document(name: &str) -> (&'static str, String) {
     ("full", documents().into_iter().find(|(other, _)| *other == name).unwrap().1)
 }
 
-fn shown<T: Template>(name: &'static str, document: T) -> (&'static str, String) {
+fn rendered<T: Template>(name: &'static str, document: T) -> (&'static str, String) {
     (name, render(&document).unwrap())
 }
 
-fn closed() -> OnboardingView {
+fn closed_window() -> OnboardingView {
     OnboardingView { window_expires_at: None, ..onboarding(vec![]) }
 }
 
 // spec: PG-12, PG-96
 #[test]
 fn servers() {
-    let none = shown("no node, the window closed", Servers::new(frame("/"), &closed(), &[]));
-    let open = shown("no node, the window open", Servers::new(frame("/"), &onboarding(vec![]), &[]));
-    expect_file!["snapshots/servers.txt"].assert_eq(&states(&[full("servers"), none, open]));
+    let none = rendered("no node, the window closed", ServersPage::new(frame("/"), &closed_window(), &[]));
+    let open = rendered("no node, the window open", ServersPage::new(frame("/"), &onboarding(vec![]), &[]));
+    expect_file!["snapshots/servers.txt"].assert_eq(&join_states(&[full_document("servers"), none, open]));
 }
 
 // spec: PG-12, PG-32
 #[test]
 fn server() {
-    let mut well = node();
+    let mut well = node_view();
     (well.node.frozen, well.frozen, well.node.new_hostname, well.directory) = (false, None, None, None);
     well.node.certificate_expires_at = Some(time(NOW + 6 * 24 * 3600));
-    well.orders = row().orders;
+    well.orders = server_row().orders;
     well.samples.clear();
     let of = |name, view: &NodeView, frame| {
-        let why = Why::of(view, &[]);
-        shown(name, Server::new(frame, &ServerFacts { view, why: &why, events: &[], certificate: None, agent: None }))
+        let why = Diagnosis::from_view(view, &[]);
+        rendered(
+            name,
+            ServerPage::new(frame, &ServerFacts { view, why: &why, events: &[], certificate: None, agent: None }),
+        )
     };
     let bare = of("well, nothing measured, no certificate", &well, frame("/servers/{id}"));
-    let viewed = of("seen twice, for a viewer", &node(), viewer("/servers/{id}"));
-    expect_file!["snapshots/server.txt"].assert_eq(&states(&[full("server"), bare, viewed]));
+    let viewed = of("seen twice, for a viewer", &node_view(), viewer("/servers/{id}"));
+    expect_file!["snapshots/server.txt"].assert_eq(&join_states(&[full_document("server"), bare, viewed]));
 }
 
 // spec: PG-97, PG-114
 #[test]
-fn device() {
-    let of = |name, device: &DeviceView, line: Option<&DraftLine>| {
-        shown(name, Device::new(frame("/devices/{id}"), device, line))
+fn machine_page() {
+    let of = |name, machine: &MachineView, line: Option<&DraftLine>| {
+        rendered(name, MachinePage::new(frame("/devices/{id}"), machine, line))
     };
     let waiting = draft_line(DraftState::Drafted);
-    let runs = DeviceView { running: true, ..super::device() };
+    let runs = MachineView { running: true, ..waiting_machine() };
     let system = r#"{"os":"Debian <b>13","kernel":"6.12.0","requestedName":"web-2","wantsDirectory":false}"#;
     let inventory = InventoryFields { system: serde_json::from_str(system).unwrap(), ..(*runs.inventory).clone() };
     let twin = serde_json::from_str(r#"{"hostname":"web-1","verificationCode":"1a2b-3c4d-5e6f"}"#).unwrap();
-    let joins = DeviceView { inventory: inventory.try_into().unwrap(), same_machine_id: twin, ..runs.clone() };
-    let mut installs = approved();
+    let joins = MachineView { inventory: inventory.try_into().unwrap(), same_machine_id: twin, ..runs.clone() };
+    let mut installs = approved_machine();
     installs.task.as_mut().unwrap().progress_expires_at = Some(time(NOW + 900));
-    let asks = DeviceView { phase: DevicePhase::AwaitingEnrollment, ..approved() };
-    expect_file!["snapshots/device.txt"].assert_eq(&states(&[
-        full("device"),
+    let asks = MachineView { phase: MachinePhase::AwaitingEnrollment, ..approved_machine() };
+    expect_file!["snapshots/machine.txt"].assert_eq(&join_states(&[
+        full_document("device"),
         of("running", &runs, None),
         of("joining", &joins, None),
-        shown("for a viewer", Device::new(viewer("/devices/{id}"), &super::device(), None)),
-        of("approved", &approved(), None),
+        rendered("for a viewer", MachinePage::new(viewer("/devices/{id}"), &waiting_machine(), None)),
+        of("approved", &approved_machine(), None),
         of("with its permission", &installs, None),
         of("its admission drafted", &asks, Some(&waiting)),
         of("its admission signed", &asks, Some(&draft_line(DraftState::Signed))),
@@ -123,30 +126,30 @@ fn orders() {
     let lines: Vec<DraftLine> = [DraftState::Drafted, DraftState::Signed, DraftState::Done, DraftState::Refused]
         .into_iter()
         .map(|state| DraftLine { about: Some("alice: +laptop".parse().unwrap()), ..draft_line(state) })
-        .chain([read::nobody_left()])
+        .chain([wording::nobody_left()])
         .collect();
-    let all = ("of each state", lists::orders(&lists::coded(lines)));
+    let all = ("of each state", lists::orders(&lists::with_unique_codes(lines)));
     let none = ("none", lists::orders(&[]));
-    expect_file!["snapshots/orders.txt"].assert_eq(&states(&[all, none]));
+    expect_file!["snapshots/orders.txt"].assert_eq(&join_states(&[all, none]));
 }
 
 // spec: PG-33, PG-83, PG-86, PG-101
 #[test]
 fn order() {
     let mut world = OrderWorld::new(time(NOW));
-    let closed = super::order(DraftState::Drafted, world.roster.roster());
+    let closed = render_order(DraftState::Drafted, world.roster.roster());
     world.change_roster(|roster| roster.page_kinds = vec![OrderKind::SshKey].into());
     let roster = world.roster.roster();
-    let handed_out = passkey::waits(roster, &[], |line, _| {
+    let handed_out = passkey::render_unsigned_order(roster, &[], |line, _| {
         (line.state, line.handed_out) = (DraftState::Signed, true);
         line.outcomes.clear();
     });
-    expect_file!["snapshots/order.txt"].assert_eq(&states(&[
+    expect_file!["snapshots/order.txt"].assert_eq(&join_states(&[
         ("signed on no page", closed),
-        ("signed on another page", super::order(DraftState::Drafted, roster)),
-        ("signed on this page", passkey::waits(roster, &[OrderKind::SshKey], |_, _| ())),
+        ("signed on another page", render_order(DraftState::Drafted, roster)),
+        ("signed on this page", passkey::render_unsigned_order(roster, &[OrderKind::SshKey], |_, _| ())),
         ("handed out", handed_out),
-        ("nobody left", read::order_nobody_left()),
+        ("nobody left", wording::order_nobody_left()),
     ]));
 }
 
@@ -154,38 +157,38 @@ fn order() {
 #[test]
 fn keys() {
     let of = |name, nodes: usize, gone: usize| {
-        let mut ordered = ordered();
+        let mut ordered = ordered_keys();
         let given = ordered.given.as_mut().unwrap();
         (given.nodes, given.gone) = (nodes, gone);
-        shown(name, Keys::new(viewer("/keys"), &[ordered], &[line()]))
+        rendered(name, KeysPage::new(viewer("/keys"), &[ordered], &[node_line()]))
     };
-    let none = shown("none", Keys::new(frame("/keys"), &[], &[]));
+    let none = rendered("none", KeysPage::new(frame("/keys"), &[], &[]));
     let some_gone = of("a node gone, for a viewer", 3, 1);
     let all_gone = of("all nodes gone, for a viewer", 2, 2);
-    expect_file!["snapshots/keys.txt"].assert_eq(&states(&[full("keys"), some_gone, all_gone, none]));
+    expect_file!["snapshots/keys.txt"].assert_eq(&join_states(&[full_document("keys"), some_gone, all_gone, none]));
 }
 
 // spec: PG-34, PG-99
 #[test]
 fn owners() {
-    let none = shown("no roster", Owners::new(frame("/owners"), None, &[], None));
-    expect_file!["snapshots/owners.txt"].assert_eq(&states(&[full("owners"), none]));
+    let none = rendered("no roster", OwnersPage::new(frame("/owners"), None, &[], None));
+    expect_file!["snapshots/owners.txt"].assert_eq(&join_states(&[full_document("owners"), none]));
 }
 
 // spec: PG-35, PG-92
 #[test]
 fn audit() {
     let (empty, refused) = (("empty", lists::audit(&[])), ("refused", lists::audit(&[refused_in_a_session()])));
-    let folded = ("an order", lists::audit(&lists::story("one", 2)));
-    expect_file!["snapshots/audit.txt"].assert_eq(&states(&[full("audit"), refused, folded, empty]));
+    let folded = ("an order", lists::audit(&lists::order_entries("one", 2)));
+    expect_file!["snapshots/audit.txt"].assert_eq(&join_states(&[full_document("audit"), refused, folded, empty]));
 }
 
 // spec: PG-12
 #[test]
 fn window() {
-    let closed = shown("closed", Window::new(frame("/window"), &closed()));
-    let viewed = shown("for a viewer", Window::new(viewer("/window"), &onboarding(vec![])));
-    expect_file!["snapshots/window.txt"].assert_eq(&states(&[full("window"), closed, viewed]));
+    let closed = rendered("closed", WindowPage::new(frame("/window"), &closed_window()));
+    let viewed = rendered("for a viewer", WindowPage::new(viewer("/window"), &onboarding(vec![])));
+    expect_file!["snapshots/window.txt"].assert_eq(&join_states(&[full_document("window"), closed, viewed]));
 }
 
 // spec: PG-87, PG-221
@@ -193,30 +196,32 @@ fn window() {
 fn account() {
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
-    let of = |name, frame, asked| shown(name, Account::new(frame, "c.test", (&[], &[]), asked));
-    let waiting = Account::new(frame("/passkeys"), "c.test", (&[], &[]), None).waiting(vec![passkey::waiting()]);
-    expect_file!["snapshots/account.txt"].assert_eq(&states(&[
-        full("account"),
-        shown("others wait", waiting),
+    let of =
+        |name, frame, passkey_request| rendered(name, AccountPage::new(frame, "c.test", (&[], &[]), passkey_request));
+    let waiting =
+        AccountPage::new(frame("/passkeys"), "c.test", (&[], &[]), None).with_waiting(vec![passkey::waiting_passkey()]);
+    expect_file!["snapshots/account.txt"].assert_eq(&join_states(&[
+        full_document("account"),
+        rendered("others wait", waiting),
         of("orders signed on this page", open, None),
-        of("asked, for a viewer", viewer("/passkeys"), Some(AskedPasskey::Waits)),
-        of("confirmed, for a viewer", viewer("/passkeys"), Some(AskedPasskey::Confirmed)),
-        of("gone, for a viewer", viewer("/passkeys"), Some(AskedPasskey::Gone)),
+        of("asked, for a viewer", viewer("/passkeys"), Some(PasskeyStatus::Pending)),
+        of("confirmed, for a viewer", viewer("/passkeys"), Some(PasskeyStatus::Confirmed)),
+        of("gone, for a viewer", viewer("/passkeys"), Some(PasskeyStatus::Gone)),
     ]));
 }
 
 // spec: PG-91
 #[test]
 fn removed() {
-    expect_file!["snapshots/removed.txt"].assert_eq(&states(&[full("removed")]));
+    expect_file!["snapshots/removed.txt"].assert_eq(&join_states(&[full_document("removed")]));
 }
 
 #[test]
 fn sign_in() {
-    expect_file!["snapshots/sign-in.txt"].assert_eq(&states(&[full("sign-in")]));
+    expect_file!["snapshots/sign-in.txt"].assert_eq(&join_states(&[full_document("sign-in")]));
 }
 
 #[test]
 fn trouble() {
-    expect_file!["snapshots/trouble.txt"].assert_eq(&states(&[full("trouble")]));
+    expect_file!["snapshots/trouble.txt"].assert_eq(&join_states(&[full_document("trouble")]));
 }

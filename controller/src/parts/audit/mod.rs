@@ -4,8 +4,8 @@
 //! change is made. A change whose entry failed is not acknowledged, and that entry is written first once the disk
 //! recovers.
 
-mod by;
 mod refused_calls;
+mod requester;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
 use lucia_people::scripts::AuditedScript;
 use lucia_people::token::TokenName;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -21,22 +21,28 @@ use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
-use lucia_proto::node::asks::AskKind;
+use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderId;
 
-use super::journal::Keeper;
+use super::journal::JournalStore;
 use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::audit_log::AuditLog;
-use crate::store::records::Records;
+use crate::store::records::RecordFiles;
 use refused_calls::RefusedCalls;
 
-pub use by::By;
+pub use requester::Requester;
 
 /// Acts that need format 2 of the audit log.
-const NEWER_ACTS: [Act; 6] =
-    [Act::RolloutStopped, Act::JobEnded, Act::NodeAsked, Act::LabelsChanged, Act::ScriptSaved, Act::ScriptRemoved];
+const NEWER_ACTIONS: [AuditAction; 6] = [
+    AuditAction::RolloutStopped,
+    AuditAction::JobEnded,
+    AuditAction::NodeQueried,
+    AuditAction::LabelsChanged,
+    AuditAction::ScriptSaved,
+    AuditAction::ScriptRemoved,
+];
 
 /// Entries that a search reads while it holds the log's lock.
 const SEARCH_STEP: u64 = 500;
@@ -48,15 +54,15 @@ const SEARCH_SHORT: u64 = 2500;
 /// Only one controller can write it, since each line carries the hash of the previous one.
 pub struct Audit {
     clock: Arc<dyn Clock>,
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     queue: Arc<OwnerQueue>,
     log: Mutex<AuditLog>,
     /// Only for the format marker.
-    records: Records,
+    records: RecordFiles,
     /// Never held together with another lock.
     refused_calls: Mutex<RefusedCalls>,
     /// The head of the chain as last reported to the worker.
-    handed_over: Mutex<HandedOver>,
+    published_head: Mutex<PublishedHead>,
     /// Held by the one long search that may run at a time.
     searching: Mutex<()>,
 }
@@ -65,17 +71,17 @@ pub struct Audit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditedChange {
     /// The action.
-    pub action: Act,
+    pub action: AuditAction,
     /// The machine or node.
     pub node: Option<NodeId>,
     /// The order.
-    pub intent: Option<OrderId>,
+    pub order_id: Option<OrderId>,
     /// The automation token.
     pub token: Option<TokenName>,
     /// The saved script.
     pub script: Option<AuditedScript>,
     /// The kind of ask.
-    pub ask: Option<AskKind>,
+    pub query: Option<QueryKind>,
     /// The log.
     pub log: Option<Text<1, 255>>,
 }
@@ -83,20 +89,20 @@ pub struct AuditedChange {
 impl AuditedChange {
     /// Describes an action, optionally on a node.
     #[must_use]
-    pub const fn new(action: Act, node: Option<NodeId>) -> Self {
-        Self { action, node, intent: None, token: None, script: None, ask: None, log: None }
+    pub const fn new(action: AuditAction, node: Option<NodeId>) -> Self {
+        Self { action, node, order_id: None, token: None, script: None, query: None, log: None }
     }
 }
 
 impl Audit {
     pub(super) fn new(
         clock: Arc<dyn Clock>,
-        journal: Arc<Keeper>,
+        journal: Arc<JournalStore>,
         queue: Arc<OwnerQueue>,
         log: AuditLog,
-        records: Records,
+        records: RecordFiles,
     ) -> Self {
-        let (refused_calls, handed_over) = (Mutex::default(), Mutex::default());
+        let (refused_calls, published_head) = (Mutex::default(), Mutex::default());
         Self {
             clock,
             journal,
@@ -104,7 +110,7 @@ impl Audit {
             log: Mutex::new(log),
             records,
             refused_calls,
-            handed_over,
+            published_head,
             searching: Mutex::default(),
         }
     }
@@ -113,34 +119,41 @@ impl Audit {
     ///
     /// # Errors
     /// The change's own refusal; `persistence_failed` if it cannot be recorded.
-    pub fn audited<T>(
+    pub fn run_audited<T>(
         &self,
-        by: &By,
+        by: &Requester,
         act: &AuditedChange,
         change: impl FnOnce() -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         // Flush pending entries first: no change is made while the audit log is unwritable.
-        self.note(Vec::new())?;
-        self.noted(by, act, change())
+        self.record(Vec::new())?;
+        self.record_result(by, act, change())
     }
 
     /// Records a change that was made or refused. For changes that are safe to make even if they cannot be recorded
     /// yet.
     ///
     /// # Errors
-    /// As [`Audit::audited`]. The change stays in effect and is recorded when possible.
-    pub(super) fn noted<T>(&self, by: &By, act: &AuditedChange, done: Result<T, Refusal>) -> Result<T, Refusal> {
+    /// As [`Audit::run_audited`]. The change stays in effect and is recorded when possible.
+    pub(super) fn record_result<T>(
+        &self,
+        by: &Requester,
+        act: &AuditedChange,
+        done: Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
         let (actor, from, via) = match by {
-            By::Operator(uid) => (AuditActor::Operator(*uid), None, None),
-            By::Owner { id, name, from, via } => (AuditActor::Owner(id.clone(), name.clone()), Some(*from), Some(*via)),
+            Requester::Operator(uid) => (AuditActor::Operator(*uid), None, None),
+            Requester::Owner { id, name, from, via } => {
+                (AuditActor::Owner(id.clone(), name.clone()), Some(*from), Some(*via))
+            }
         };
         let refused = done.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, act.action);
-        let AuditedChange { node, intent, token, script, ask, log, .. } = act.clone();
-        let note = AuditEntry { from, via, node, intent, token, script, ask, log, refused, ..note };
-        self.note(match refused {
+        let AuditedChange { node, order_id, token, script, query, log, .. } = act.clone();
+        let note = AuditEntry { from, via, node, order_id, token, script, ask: query, log, refused, ..note };
+        self.record(match refused {
             None => vec![note],
-            Some(_) => lock(&self.refused_calls).refused(&by.actor().to_string(), note, self.clock.since_boot()),
+            Some(_) => lock(&self.refused_calls).record_refusal(&by.actor().to_string(), note, self.clock.since_boot()),
         })?;
         done
     }
@@ -148,31 +161,31 @@ impl Audit {
     /// Writes pending entries and the counts of refused calls for past minutes, and reports the head of the chain to
     /// the worker.
     pub(super) fn tick(&self) {
-        if let Err(refusal) = self.hand_over() {
+        if let Err(refusal) = self.publish_head() {
             tracing::warn!(
                 code = refusal.code.as_str(),
                 "cannot send the head of the audit log to the worker: {refusal}"
             );
         }
-        let counted = lock(&self.refused_calls).over(self.clock.since_boot());
+        let counted = lock(&self.refused_calls).drain_expired(self.clock.since_boot());
         // The failure has already been logged.
-        let _ = self.note(counted);
+        let _ = self.record(counted);
     }
 
     /// Writes the counts for the current minute too, before the program exits.
-    pub(super) fn note_the_last(&self) {
-        let counted = lock(&self.refused_calls).end();
-        let _ = self.note(counted);
+    pub(super) fn flush(&self) {
+        let counted = lock(&self.refused_calls).drain_all();
+        let _ = self.record(counted);
     }
 
     /// Writes entries, after any pending ones.
     ///
     /// # Errors
     /// `persistence_failed`; the entries then stay pending.
-    pub(super) fn note(&self, notes: Vec<AuditEntry>) -> Result<(), Refusal> {
+    pub(super) fn record(&self, notes: Vec<AuditEntry>) -> Result<(), Refusal> {
         let mut log = lock(&self.log);
         // A controller that was suspended while another took over the state must not write to it (F-12).
-        if !notes.is_empty() && !self.journal.is_ours() {
+        if !notes.is_empty() && !self.journal.owns_lease() {
             return Err(Refusal::logged(
                 Code::PersistenceFailed,
                 "Another controller has taken over.",
@@ -180,7 +193,7 @@ impl Audit {
             ));
         }
         // The marker only improves an error message, so a failure must not cost an entry.
-        if notes.iter().any(|note| NEWER_ACTS.contains(&note.action))
+        if notes.iter().any(|note| NEWER_ACTIONS.contains(&note.action))
             && let Err(error) = self.records.mark_format()
         {
             tracing::warn!("cannot record the state's format: {error}");
@@ -251,29 +264,29 @@ impl Audit {
     }
 
     /// Reports the head of the chain to the worker, if it has changed.
-    fn hand_over(&self) -> Result<(), Refusal> {
+    fn publish_head(&self) -> Result<(), Refusal> {
         let (chain, since_boot) = (lock(&self.log).chain(), self.clock.since_boot());
-        let is_due = lock(&self.handed_over).is_due(chain, since_boot);
+        let is_due = lock(&self.published_head).is_due(chain, since_boot);
         // A controller that was suspended while another took over the state has an outdated chain.
-        if chain.entries == 0 || !is_due || !self.journal.is_ours() {
+        if chain.entries == 0 || !is_due || !self.journal.owns_lease() {
             return Ok(());
         }
         let file = AuditHeadFile { schema_version: Version, chain };
         let bytes = file.to_bytes().map_err(Refusal::persistence)?;
-        self.queue.ask(&OwnerFile::AuditHead, &bytes)?;
-        lock(&self.handed_over).last = Some((chain, since_boot));
+        self.queue.write_request(&OwnerFile::AuditHead, &bytes)?;
+        lock(&self.published_head).last = Some((chain, since_boot));
         Ok(())
     }
 }
 
 /// The head of the chain as it is in the queue.
 #[derive(Clone, Copy, Debug, Default)]
-struct HandedOver {
+struct PublishedHead {
     /// What was written, and when. `None` after a start, since the file may be from a previous controller.
     last: Option<(AuditChain, Duration)>,
 }
 
-impl HandedOver {
+impl PublishedHead {
     /// Whether to write now: at the start, and after a change once the interval has passed.
     fn is_due(&self, chain: AuditChain, since_boot: Duration) -> bool {
         self.last.is_none_or(|(written, at)| written != chain && since_boot >= at.saturating_add(AUDIT_HEAD_INTERVAL))
@@ -284,18 +297,18 @@ impl HandedOver {
 mod tests {
     use super::*;
     use crate::parts::tests::bench::World;
-    use crate::parts::tests::owners::{fleet, publish};
+    use crate::parts::tests::owners::{order_world, publish_roster};
     use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
 
     // spec: PG-552
     #[test]
-    fn a_search_is_bounded_and_continues_without_a_gap() {
+    fn search_is_bounded_and_resumes_without_gaps() {
         let world = World::new();
         let audit = &world.parts.audit;
         audit.set_file_max(1 << 17);
         for _ in 0..6 {
-            let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), Act::WindowClosed);
-            audit.note(vec![entry; 550]).unwrap();
+            let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
+            audit.record(vec![entry; 550]).unwrap();
         }
         let last = audit.size().0;
         let (mut seen, mut before) = (Vec::new(), Some(u64::MAX));
@@ -317,28 +330,28 @@ mod tests {
 
     // spec: AU-50
     #[test]
-    fn how_far_the_audit_reaches_is_handed_over_at_the_start_and_with_news_now_and_then() {
+    fn audit_head_is_published_at_start_and_after_changes() {
         let world = World::new();
         let path = world.file("nodes/owner-requests/audit-head.json");
         world.parts.tick();
         assert!(!path.exists(), "there is nothing to tell of");
         // The roster gets an audit entry.
-        publish(&world, &fleet(&world));
-        let told = || AuditHeadFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().chain;
+        publish_roster(&world, &order_world(&world));
+        let published = || AuditHeadFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().chain;
         let first = lock(&world.parts.audit.log).chain();
-        assert_eq!((first.entries, told()), (1, first));
-        let operator = By::Operator(0);
+        assert_eq!((first.entries, published()), (1, first));
+        let operator = Requester::Operator(0);
         let act = || {
-            let act = AuditedChange::new(Act::WindowClosed, None);
-            world.parts.audit.audited(&operator, &act, || Ok(())).unwrap();
+            let act = AuditedChange::new(AuditAction::WindowClosed, None);
+            world.parts.audit.run_audited(&operator, &act, || Ok(())).unwrap();
         };
         act();
         world.advance(AUDIT_HEAD_INTERVAL.as_secs() - 1);
         world.parts.tick();
-        assert_eq!(told(), first, "each is a write");
+        assert_eq!(published(), first, "each is a write");
         world.advance(1);
         world.parts.tick();
-        assert_eq!(told(), lock(&world.parts.audit.log).chain());
+        assert_eq!(published(), lock(&world.parts.audit.log).chain());
         let plan = lucia_durable::crash_point::record(&world.file("nodes/owner-requests"));
         world.advance(AUDIT_HEAD_INTERVAL.as_secs());
         world.parts.tick();
@@ -347,6 +360,6 @@ mod tests {
         std::fs::write(&path, b"{}").unwrap();
         let world = world.restart();
         world.parts.tick();
-        assert_eq!(told(), lock(&world.parts.audit.log).chain(), "whatever lay there before");
+        assert_eq!(published(), lock(&world.parts.audit.log).chain(), "whatever lay there before");
     }
 }

@@ -7,41 +7,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_people::audit::AuditEntry;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::limits::REFUSED_LINES_PER_MINUTE;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// By caller, as the journal names them. Bounded by the members of the roster and this machine's operators.
 #[derive(Debug, Default)]
-pub(super) struct RefusedCalls(BTreeMap<String, Minute>);
+pub(super) struct RefusedCalls(BTreeMap<String, RefusalWindow>);
 
 /// One caller's refusals since the first of them, by time since boot.
 #[derive(Debug)]
-struct Minute {
+struct RefusalWindow {
     since: Duration,
     lines: u32,
     more: u64,
     last: AuditEntry,
 }
 
-impl Minute {
-    fn is_over(&self, now: Duration) -> bool {
+impl RefusalWindow {
+    fn is_expired(&self, now: Duration) -> bool {
         now >= self.since.saturating_add(MINUTE)
     }
 
-    fn counted(self) -> Option<AuditEntry> {
+    fn into_summary(self) -> Option<AuditEntry> {
         let AuditEntry { at, actor, from, refused, .. } = self.last;
-        let note = AuditEntry { from, refused, ..AuditEntry::new(at, actor, Act::RefusalsCounted) };
+        let note = AuditEntry { from, refused, ..AuditEntry::new(at, actor, AuditAction::RefusalsCounted) };
         (self.more > 0).then_some(AuditEntry { more: Some(self.more), ..note })
     }
 }
 
 impl RefusedCalls {
     /// Records a refused call, and returns the lines to write now.
-    pub(super) fn refused(&mut self, who: &str, note: AuditEntry, now: Duration) -> Vec<AuditEntry> {
-        let mut lines = self.over(now);
-        let minute = self.0.entry(who.to_owned()).or_insert_with(|| Minute {
+    pub(super) fn record_refusal(&mut self, caller: &str, note: AuditEntry, now: Duration) -> Vec<AuditEntry> {
+        let mut lines = self.drain_expired(now);
+        let minute = self.0.entry(caller.to_owned()).or_insert_with(|| RefusalWindow {
             since: now,
             lines: 0,
             more: 0,
@@ -58,12 +58,15 @@ impl RefusedCalls {
     }
 
     /// Returns the lines for minutes that have ended.
-    pub(super) fn over(&mut self, now: Duration) -> Vec<AuditEntry> {
-        self.0.extract_if(.., |_, minute| minute.is_over(now)).filter_map(|(_, minute)| minute.counted()).collect()
+    pub(super) fn drain_expired(&mut self, now: Duration) -> Vec<AuditEntry> {
+        self.0
+            .extract_if(.., |_, minute| minute.is_expired(now))
+            .filter_map(|(_, minute)| minute.into_summary())
+            .collect()
     }
 
     /// Returns the lines for all minutes, at shutdown.
-    pub(super) fn end(&mut self) -> Vec<AuditEntry> {
-        std::mem::take(&mut self.0).into_values().filter_map(Minute::counted).collect()
+    pub(super) fn drain_all(&mut self) -> Vec<AuditEntry> {
+        std::mem::take(&mut self.0).into_values().filter_map(RefusalWindow::into_summary).collect()
     }
 }

@@ -8,19 +8,19 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::{AnswerExpectation, SignedAnswer};
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{EnrollRequest, NodeCall};
 use lucia_proto::pki::csr;
 
 use super::Enrollment;
-use crate::bridge::queue::Wanted;
+use crate::bridge::queue::CertificateRequest;
 use crate::lock::lock;
 use crate::parts::journal;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 
 /// The state of a certificate request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Enrolled {
+pub enum CertificateStatus {
     /// The worker has not answered yet.
     Pending,
     /// The worker's signed answer.
@@ -32,10 +32,10 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`].
-    pub fn renew(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<Enrolled, Refusal> {
-        let request = self.fleet.renewal(id, call, from)?;
-        self.note_address(id, from.to_canonical());
-        self.enrolment(id, &request)
+    pub fn renew(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<CertificateStatus, Refusal> {
+        let request = self.fleet.authenticate_renewal(id, call, from)?;
+        self.update_address(id, from.to_canonical());
+        self.request_certificate(id, &request)
     }
 
     /// Whether the worker holds this node's request until a person acts.
@@ -46,58 +46,62 @@ impl Enrollment {
     /// Updates a node's address in the journal, about once a day. It is shown to the person who decides at the worker
     /// about a long-absent node. Heartbeats store their address in the record to avoid journal writes, and a node that
     /// keeps moving causes at most one write a minute.
-    fn note_address(&self, id: &NodeId, from: IpAddr) {
-        let known = self.journal.read().device(id).map(|device| device.address);
+    fn update_address(&self, id: &NodeId, from: IpAddr) {
+        let known = self.journal.read().machine(id).map(|machine| machine.address);
         if known.is_none_or(|address| address == from) || !lock(&self.moves).take(id, self.clock.since_boot()) {
             return;
         }
-        if let Err(refusal) = self.journal.change(|journal| journal::moved(journal, id, from)) {
+        if let Err(refusal) = self.journal.change(|journal| journal::set_address(journal, id, from)) {
             // The renewal does not depend on it.
             tracing::warn!(node = %id, "cannot save a node's address: {refusal}");
         }
     }
 
     /// Handles an authenticated request for a first or renewed certificate.
-    pub(super) fn enrolment(&self, id: &NodeId, request: &EnrollRequest) -> Result<Enrolled, Refusal> {
+    pub(super) fn request_certificate(
+        &self,
+        id: &NodeId,
+        request: &EnrollRequest,
+    ) -> Result<CertificateStatus, Refusal> {
         let now = self.clock.now();
         let queue = lock(&self.queue);
         // Read under the queue's lock, so that a removal cannot interleave.
         let journal = self.journal.read();
-        let open = journal::enrolment(&journal, id, &request.task_id, now)?;
-        let mut wanted = Wanted {
+        let open = journal::check_enrollment(&journal, id, &request.task_id, now)?;
+        let mut wanted = CertificateRequest {
             node_id: id.clone(),
             task_id: open.task.task_id.clone(),
             hostname: open.task.hostname.clone(),
-            fingerprint: open.device.fingerprint,
+            fingerprint: open.machine.fingerprint,
             csr_pem: request.csr_pem.clone(),
-            is_renamed: open.device.former_hostname.is_some(),
+            is_renamed: open.machine.former_hostname.is_some(),
         };
-        self.verifier.count();
+        self.verifier.count_operation();
         let mut checked = csr::check(&wanted.csr_pem, id, &wanted.hostname, &wanted.fingerprint);
-        if let (Err(_), Some(former)) = (&checked, &open.device.former_hostname)
+        if let (Err(_), Some(former)) = (&checked, &open.machine.former_hostname)
             && let Ok(csr) = csr::check(&wanted.csr_pem, id, former, &wanted.fingerprint)
         {
             // During a rename the node can still renew its certificate under its former name.
             (checked, wanted.hostname) = (Ok(csr), former.clone());
         }
-        let csr =
-            checked.map_err(|error| Refusal::new(Code::EnrollmentMismatch, format!("csrPem: {}.", chain(&error))))?;
-        let Some(answer) = queue.prepare(&wanted, now)? else { return Ok(Enrolled::Pending) };
-        self.keep_certificate(&wanted, &answer, csr.sha256(), open.device.phase, now)?;
-        Ok(Enrolled::Ready(answer))
+        let csr = checked
+            .map_err(|error| Refusal::new(Code::EnrollmentMismatch, format!("csrPem: {}.", error_chain(&error))))?;
+        let Some(answer) = queue.submit_or_poll(&wanted, now)? else { return Ok(CertificateStatus::Pending) };
+        self.verify_and_store_certificate(&wanted, &answer, csr.sha256(), open.machine.phase, now)?;
+        Ok(CertificateStatus::Ready(answer))
     }
 
     /// Verifies the worker's answer as the node will, and stores the certificate in the node's record.
-    fn keep_certificate(
+    fn verify_and_store_certificate(
         &self,
-        wanted: &Wanted,
+        wanted: &CertificateRequest,
         answer: &SignedAnswer,
         csr_sha256: Digest,
-        phase: DevicePhase,
+        phase: MachinePhase,
         now: UnixTime,
     ) -> Result<(), Refusal> {
         let id = &wanted.node_id;
-        self.verifier.count();
+        self.verifier.count_operation();
         let expected = AnswerExpectation {
             root: self.verifier.root(),
             node_id: id,
@@ -113,9 +117,9 @@ impl Enrollment {
                  controller.";
             Refusal::logged(Code::NodeEnrollmentFailed, message, log)
         };
-        let accepted = answer.accept(&expected).map_err(|error| wrong(chain(&error)))?;
+        let accepted = answer.accept(&expected).map_err(|error| wrong(error_chain(&error)))?;
         let certificate_pem = PemText::try_from(accepted.answer().certificate_pem.clone())
             .map_err(|error| wrong(format!("certificatePem: expected {error}")))?;
-        self.fleet.certified(wanted, certificate_pem, accepted.leaf().not_after(), phase)
+        self.fleet.store_certificate(wanted, certificate_pem, accepted.leaf().not_after(), phase)
     }
 }

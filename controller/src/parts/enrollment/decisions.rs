@@ -5,7 +5,7 @@
 
 use lucia_durable::crash_point;
 use lucia_people::host_api::{ApproveForm, Minutes, RenameForm};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::names::Hostname;
@@ -13,9 +13,9 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{EventActor, Journal};
 
 use super::Enrollment;
-use crate::bridge::queue::Queue;
+use crate::bridge::queue::EnrollmentQueue;
 use crate::lock::lock;
-use crate::parts::journal::{self, Approval, Renamed};
+use crate::parts::journal::{self, Approval, RenameRequest};
 use crate::random;
 use crate::refusal::Refusal;
 
@@ -43,27 +43,27 @@ impl Enrollment {
         let mut window = lock(&self.window);
         // Close it immediately, even if the journal write fails.
         *window = None;
-        self.journal.change(|journal| journal::close_window(journal, Act::WindowClosed, actor, now))
+        self.journal.change(|journal| journal::close_window(journal, AuditAction::WindowClosed, actor, now))
     }
 
     /// Returns when the window closes, or `None` if it is closed.
-    pub(crate) fn window_until(&self) -> Option<UnixTime> {
+    pub(crate) fn window_expires_at(&self) -> Option<UnixTime> {
         lock(&self.window).filter(|until| self.clock.since_boot() < *until)?;
         self.journal.read().window_expires_at.filter(|until| self.clock.now() < *until)
     }
 
-    pub(super) fn window_is_open(&self) -> Result<(), Refusal> {
-        if self.window_until().is_some() {
+    pub(super) fn check_window_open(&self) -> Result<(), Refusal> {
+        if self.window_expires_at().is_some() {
             return Ok(());
         }
         Err(Refusal::new(Code::AdmissionClosed, "The discovery window is closed; an owner must open it."))
     }
 
-    pub(super) fn expire(&self) {
+    pub(super) fn expire_overdue(&self) {
         let now = self.clock.now();
         let mut window = lock(&self.window);
         let over = window.is_some_and(|until| until <= self.clock.since_boot());
-        let expired = if journal::is_anything_over(&self.journal.read(), over, now) {
+        let expired = if journal::has_expired_entries(&self.journal.read(), over, now) {
             self.journal.change(|journal| journal::expire(journal, over, now))
         } else {
             Ok(())
@@ -82,7 +82,7 @@ impl Enrollment {
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
     pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &EventActor) -> Result<(), Refusal> {
-        self.may_be_approved(id)?;
+        self.check_approvable(id)?;
         let task_id = TaskId::from_random(random::bytes::<16>()?);
         let approval = Approval { id, form, actor, task_id, own_names: &self.names, tasks_max: self.limits.tasks };
         let now = self.clock.now();
@@ -91,7 +91,7 @@ impl Enrollment {
         let old = form
             .replaces
             .as_ref()
-            .filter(|old| self.journal.read().device(old).is_some_and(|row| row.phase.needs_task() && *old != id));
+            .filter(|old| self.journal.read().machine(old).is_some_and(|row| row.phase.needs_task() && *old != id));
         if let Some(old) = old {
             queue.announce_removal(old)?;
         }
@@ -103,10 +103,10 @@ impl Enrollment {
         }
         crash_point!("controller/approved", queue.path()).map_err(Refusal::persistence)?;
         if let Some(old) = old {
-            self.drop_node(&queue, old)?;
+            self.delete_node_state(&queue, old)?;
         }
         // The certificate and removal from this machine's previous enrollment no longer apply.
-        self.forget_record(&queue, id)?;
+        self.delete_record(&queue, id)?;
         queue.withdraw_removal(id)
     }
 
@@ -136,7 +136,7 @@ impl Enrollment {
         let now = self.clock.now();
         let queue = lock(&self.queue);
         self.journal.change(|journal| journal::dismiss(journal, id, actor, now))?;
-        self.drop_node(&queue, id)
+        self.delete_node_state(&queue, id)
     }
 
     /// Permanently removes a node, or a machine in any phase.
@@ -145,17 +145,17 @@ impl Enrollment {
     /// See [`Refusal`]; nothing is changed then.
     pub fn remove(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        self.remove_by(id, |journal| journal::remove(journal, id, actor, now))
+        self.remove_with(id, |journal| journal::remove(journal, id, actor, now))
     }
 
     /// Removes a node using the given change to the journal.
-    pub(super) fn remove_by(
+    pub(super) fn remove_with(
         &self,
         id: &NodeId,
         remove: impl FnOnce(&mut Journal) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let queue = lock(&self.queue);
-        if self.journal.read().device(id).is_none() {
+        if self.journal.read().machine(id).is_none() {
             return Err(Refusal::new(Code::UnknownNode, format!("Unknown node or machine {id}.")));
         }
         queue.announce_removal(id)?;
@@ -166,21 +166,21 @@ impl Enrollment {
             return Err(refusal);
         }
         crash_point!("controller/removed", queue.path()).map_err(Refusal::persistence)?;
-        self.drop_node(&queue, id)
+        self.delete_node_state(&queue, id)
     }
 
     /// Deletes all other state of a machine that is no longer in the journal.
-    fn drop_node(&self, queue: &Queue, id: &NodeId) -> Result<(), Refusal> {
-        self.forget_record(queue, id)?;
-        self.fleet.forget(id);
+    fn delete_node_state(&self, queue: &EnrollmentQueue, id: &NodeId) -> Result<(), Refusal> {
+        self.delete_record(queue, id)?;
+        self.fleet.remove(id);
         Ok(())
     }
 
     /// Deletes a machine's record and its certificate request.
-    fn forget_record(&self, queue: &Queue, id: &NodeId) -> Result<(), Refusal> {
-        self.fleet.forget_record(id)?;
+    fn delete_record(&self, queue: &EnrollmentQueue, id: &NodeId) -> Result<(), Refusal> {
+        self.fleet.delete_record(id)?;
         crash_point!("controller/record-removed", queue.path()).map_err(Refusal::persistence)?;
-        queue.forget(id)
+        queue.remove_request(id)
     }
 
     /// Permanently removes a frozen identity, for all its instances.
@@ -190,27 +190,27 @@ impl Enrollment {
     pub fn split_clone(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.fleet.write_freezes();
-        let frozen = self.journal.read().device(id).map(|device| device.frozen.is_some());
+        let frozen = self.journal.read().machine(id).map(|machine| machine.frozen.is_some());
         match frozen {
             None => return Err(Refusal::unknown_node(id)),
             Some(false) => return Err(journal::not_frozen(id)),
             Some(true) => {}
         }
-        self.remove_by(id, |journal| journal::split(journal, id, actor, now))
+        self.remove_with(id, |journal| journal::split(journal, id, actor, now))
     }
 
     /// Refuses to make a barred key a node again.
-    fn may_be_approved(&self, id: &NodeId) -> Result<(), Refusal> {
+    fn check_approvable(&self, id: &NodeId) -> Result<(), Refusal> {
         let journal = self.journal.read();
-        match journal.device(id).filter(|device| self.fleet.bars(&device.fingerprint)) {
+        match journal.machine(id).filter(|machine| self.fleet.is_key_revoked(&machine.fingerprint)) {
             None => Ok(()),
-            Some(device) => Err(Refusal::new(
+            Some(machine) => Err(Refusal::new(
                 Code::KeyBarred,
                 format!(
                     "This key is permanently barred because its node was removed. Give the machine a new key (run \
                      lucia-node-agent rekey, or reinstall it) and approve that. Reject this entry: luciactl machines \
                      reject {}.",
-                    device.verification_code
+                    machine.verification_code
                 ),
             )),
         }
@@ -220,11 +220,11 @@ impl Enrollment {
     ///
     /// # Errors
     /// The reason why it cannot.
-    pub(crate) fn may_rename(&self, id: &NodeId, hostname: &Hostname) -> Result<(), Refusal> {
-        let reported = self.fleet.reported_name(id)?;
+    pub(crate) fn check_rename(&self, id: &NodeId, hostname: &Hostname) -> Result<(), Refusal> {
+        let reported = self.fleet.reported_new_hostname(id)?;
         // A dry run: its event is never stored.
         let actor = &EventActor::Controller;
-        let wanted = Renamed { id, hostname, reported: reported.as_ref(), own_names: &self.names, actor };
+        let wanted = RenameRequest { id, hostname, reported: reported.as_ref(), own_names: &self.names, actor };
         journal::rename(&mut Journal::clone(&self.journal.read()), &wanted, self.clock.now())
     }
 
@@ -234,15 +234,15 @@ impl Enrollment {
     /// See [`Refusal`]; nothing is changed then.
     pub fn rename(&self, id: &NodeId, form: &RenameForm, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        let reported = self.fleet.reported_name(id)?;
+        let reported = self.fleet.reported_new_hostname(id)?;
         self.fleet.write_freezes();
         // The queue's lock keeps removals and certificate requests from interleaving with this.
         let queue = lock(&self.queue);
         let wanted =
-            Renamed { id, hostname: &form.hostname, reported: reported.as_ref(), own_names: &self.names, actor };
+            RenameRequest { id, hostname: &form.hostname, reported: reported.as_ref(), own_names: &self.names, actor };
         self.journal.change(|journal| journal::rename(journal, &wanted, now))?;
         drop(queue);
-        self.fleet.follow_name(id);
+        self.fleet.sync_name(id);
         tracing::info!(node = %id, to = %form.hostname, "renamed a node");
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 mod certificates;
 mod decisions;
-mod devices;
+mod machines;
 mod view;
 
 use std::sync::{Arc, Mutex};
@@ -20,19 +20,19 @@ use lucia_proto::pki::endpoint_names::EndpointNames;
 
 use super::challenges::Challenges;
 use super::fleet::Fleet;
-use super::journal::Keeper;
+use super::journal::JournalStore;
 use super::verifier::Verifier;
-use crate::bridge::queue::Queue;
+use crate::bridge::queue::EnrollmentQueue;
 use crate::bridge::worker;
 use crate::config::Limits;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::source::{Buckets, Rate};
 
-pub use certificates::Enrolled;
+pub use certificates::CertificateStatus;
 
 /// Interval between scans of the queue for expired requests. Each scan reads every request and answer.
-const QUEUE_LOOK: Duration = Duration::from_secs(60);
+const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Admits and removes nodes.
 ///
@@ -41,15 +41,15 @@ pub struct Enrollment {
     clock: Arc<dyn Clock>,
     challenges: Arc<Challenges>,
     verifier: Arc<Verifier>,
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
     names: EndpointNames,
     limits: Limits,
     /// When the discovery window closes, as time since boot, so that a step of the wall clock cannot extend it.
     window: Mutex<Option<Duration>>,
-    queue: Mutex<Queue>,
+    queue: Mutex<EnrollmentQueue>,
     /// When the queue was last scanned, by time since boot.
-    queue_looked_at: Mutex<Option<Duration>>,
+    queue_scanned_at: Mutex<Option<Duration>>,
     /// Rate limit on inventory changes, because each one rewrites the whole journal and delays other calls.
     changes: Mutex<Buckets<NodeId>>,
     /// Nodes whose new address went into the journal within the last minute.
@@ -59,12 +59,12 @@ pub struct Enrollment {
 impl Enrollment {
     /// Opens the queue as the previous controller left it.
     pub(super) fn open(
-        (clock, challenges, verifier, journal): (Arc<dyn Clock>, Arc<Challenges>, Arc<Verifier>, Arc<Keeper>),
+        (clock, challenges, verifier, journal): (Arc<dyn Clock>, Arc<Challenges>, Arc<Verifier>, Arc<JournalStore>),
         fleet: Arc<Fleet>,
         (names, limits): (EndpointNames, Limits),
-        queue: Queue,
+        queue: EnrollmentQueue,
     ) -> Result<Self, Refusal> {
-        settle_queue(&queue, &journal.read())?;
+        reconcile_queue(&queue, &journal.read())?;
         let changes = || Buckets::new(Rate::new(1, INVENTORY_CHANGE_INTERVAL), usize::MAX);
         Ok(Self {
             clock,
@@ -76,7 +76,7 @@ impl Enrollment {
             limits,
             window: Mutex::default(),
             queue: Mutex::new(queue),
-            queue_looked_at: Mutex::default(),
+            queue_scanned_at: Mutex::default(),
             changes: Mutex::new(changes()),
             moves: Mutex::new(changes()),
         })
@@ -84,10 +84,10 @@ impl Enrollment {
 
     /// Expires the window, sessions, approvals and queued requests.
     pub(super) fn tick(&self) {
-        self.expire();
-        [&self.changes, &self.moves].iter().for_each(|each| lock(each).forget(self.clock.since_boot()));
+        self.expire_overdue();
+        [&self.changes, &self.moves].iter().for_each(|each| lock(each).drop_full_buckets(self.clock.since_boot()));
         if self.is_queue_due()
-            && let Err(refusal) = lock(&self.queue).expire(self.clock.now())
+            && let Err(refusal) = lock(&self.queue).remove_expired(self.clock.now())
         {
             tracing::warn!(code = refusal.code.as_str(), "cannot delete expired requests from the queue: {refusal}");
         }
@@ -96,8 +96,8 @@ impl Enrollment {
     /// Whether a minute has passed since the last scan of the queue.
     fn is_queue_due(&self) -> bool {
         let now = self.clock.since_boot();
-        let mut last = lock(&self.queue_looked_at);
-        let due = last.is_none_or(|at| now >= at + QUEUE_LOOK);
+        let mut last = lock(&self.queue_scanned_at);
+        let due = last.is_none_or(|at| now >= at + QUEUE_SCAN_INTERVAL);
         if due {
             *last = Some(now);
         }
@@ -108,11 +108,11 @@ impl Enrollment {
     ///
     /// # Errors
     /// `persistence_failed`.
-    pub fn endpoint_request(&self, csr_pem: &str) -> Result<(), Refusal> {
-        lock(&self.queue).endpoint_request(csr_pem)
+    pub fn request_endpoint_certificate(&self, csr_pem: &str) -> Result<(), Refusal> {
+        lock(&self.queue).request_endpoint_certificate(csr_pem)
     }
 
-    /// Returns the worker's answer to the last [`Enrollment::endpoint_request`] as a PEM chain, or `None` while it is
+    /// Returns the worker's answer to the last [`Enrollment::request_endpoint_certificate`] as a PEM chain, or `None` while it is
     /// pending.
     ///
     /// # Errors
@@ -126,19 +126,19 @@ impl Enrollment {
     }
 
     /// Returns the enrollment worker's status.
-    pub(crate) fn worker(&self) -> WorkerView {
-        worker::view(lock(&self.queue).responses(), self.clock.now())
+    pub(crate) fn worker_status(&self) -> WorkerView {
+        worker::status_view(lock(&self.queue).responses(), self.clock.now())
     }
 }
 
 /// Withdraws removals that were announced but never reached the journal.
-fn settle_queue(queue: &Queue, journal: &Journal) -> Result<(), Refusal> {
-    queue.clean()?;
-    for id in queue.removals()? {
-        if journal.device(&id).is_some_and(|device| device.phase.needs_task()) {
+fn reconcile_queue(queue: &EnrollmentQueue, journal: &Journal) -> Result<(), Refusal> {
+    queue.remove_leftovers()?;
+    for id in queue.announced_removals()? {
+        if journal.machine(&id).is_some_and(|machine| machine.phase.needs_task()) {
             queue.withdraw_removal(&id)?;
-        } else if journal.device(&id).is_none() {
-            queue.forget(&id)?;
+        } else if journal.machine(&id).is_none() {
+            queue.remove_request(&id)?;
         }
     }
     Ok(())

@@ -12,8 +12,8 @@ use lucia_proto::node::challenge::Scope;
 use lucia_proto::node::report::{EnrollRequest, NodeCall, Proof, Purpose, Report, Verified};
 
 use super::Fleet;
-use super::nodes::{Known, Lapsed, Under};
-use crate::parts::challenges::Whose;
+use super::nodes::{ExpiredCertificate, NameInUse, NodeEntry};
+use crate::parts::challenges::ChallengeUser;
 use crate::refusal::Refusal;
 
 /// How far the clock may be behind the last event before it counts as not set.
@@ -28,15 +28,15 @@ fn clock_is_behind(now: UnixTime) -> Refusal {
 
 impl Fleet {
     /// Authenticates a node by its key, this purpose, its certificate and a single-use challenge.
-    pub(super) fn node_call<T: Report>(
+    pub(super) fn authenticate_node<T: Report>(
         &self,
         id: &NodeId,
         purpose: Purpose,
         call: &NodeCall,
-        lapsed: Lapsed,
+        expired: ExpiredCertificate,
         from: IpAddr,
         now: UnixTime,
-    ) -> Result<(Arc<Known>, Verified<T>, Under), Refusal> {
+    ) -> Result<(Arc<NodeEntry>, Verified<T>, NameInUse), Refusal> {
         if call.certificate_pem.len() > CHAIN_PEM_MAX {
             return Err(Refusal::new(
                 Code::InvalidBody,
@@ -45,30 +45,31 @@ impl Fleet {
         }
         check_form::<T>(&call.proof)?;
         let scope = Scope::Node(id.clone());
-        let nonce = self.challenges.open(&call.proof.challenge_id, &scope, from)?;
-        let (known, verified) = self.nodes.prove((id, self.refuses(id)), purpose, &call.proof, &nonce)?;
-        let under = match self.nodes.certificate(&known, &call.certificate_pem, lapsed, now) {
-            Ok(under) => under,
-            Err(_) if self.is_behind(now) => return Err(clock_is_behind(now)),
+        let nonce = self.challenges.verify(&call.proof.challenge_id, &scope, from)?;
+        let (node, verified) = self.nodes.verify_proof((id, self.is_refused(id)), purpose, &call.proof, &nonce)?;
+        let name_in_use = match self.nodes.verify_certificate(&node, &call.certificate_pem, expired, now) {
+            Ok(name_in_use) => name_in_use,
+            Err(_) if self.is_clock_behind(now) => return Err(clock_is_behind(now)),
             Err(refusal) => return Err(refusal),
         };
-        self.challenges.accept(&call.proof.challenge_id, Whose::Device(id))?;
-        Ok((known, verified, under))
+        self.challenges.consume(&call.proof.challenge_id, ChallengeUser::Machine(id))?;
+        Ok((node, verified, name_in_use))
     }
 
     /// Authenticates a renewal, the only call allowed with an expired certificate.
-    pub(crate) fn renewal(
+    pub(crate) fn authenticate_renewal(
         &self,
         id: &NodeId,
         call: &NodeCall,
         from: IpAddr,
     ) -> Result<Verified<EnrollRequest>, Refusal> {
-        let (_, request, _) = self.node_call(id, Purpose::Renew, call, Lapsed::Taken, from, self.clock.now())?;
+        let (_, request, _) =
+            self.authenticate_node(id, Purpose::Renew, call, ExpiredCertificate::Accepted, from, self.clock.now())?;
         Ok(request)
     }
 
     /// Authenticates a machine by its key, this purpose and a single-use challenge.
-    pub(crate) fn device_call<T: Report>(
+    pub(crate) fn authenticate_machine<T: Report>(
         &self,
         id: &NodeId,
         purpose: Purpose,
@@ -77,17 +78,17 @@ impl Fleet {
     ) -> Result<Verified<T>, Refusal> {
         check_form::<T>(proof)?;
         let scope = Scope::Node(id.clone());
-        let nonce = self.challenges.open(&proof.challenge_id, &scope, from)?;
+        let nonce = self.challenges.verify(&proof.challenge_id, &scope, from)?;
         // A machine that awaits a decision may read its state, but nothing else.
-        let refused = purpose != Purpose::DeviceState && self.refuses(id);
-        let (_, verified) = self.nodes.prove((id, refused), purpose, proof, &nonce)?;
-        self.challenges.accept(&proof.challenge_id, Whose::Device(id))?;
+        let refused = purpose != Purpose::MachineState && self.is_refused(id);
+        let (_, verified) = self.nodes.verify_proof((id, refused), purpose, proof, &nonce)?;
+        self.challenges.consume(&proof.challenge_id, ChallengeUser::Machine(id))?;
         Ok(verified)
     }
 
     /// Whether the clock is days behind this controller's own last write, as after a boot before the time is set. No
     /// certificate is checked against such a clock (F-8).
-    fn is_behind(&self, now: UnixTime) -> bool {
+    fn is_clock_behind(&self, now: UnixTime) -> bool {
         self.journal.read().events.iter().map(|event| event.at).max().is_some_and(|last| now < last.minus(CLOCK_SLACK))
     }
 }

@@ -1,9 +1,9 @@
 //! Node counts.
 
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::DeviceRow;
+use lucia_proto::files::journal::MachineRow;
 use lucia_proto::node::heartbeat::{DirectoryState, UpdateState, Updates};
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::usage::DiskUsage;
 
 use super::nodes::NodeState;
@@ -18,13 +18,13 @@ pub struct NodeCounts {
     /// Have a certificate, but sent no heartbeat since their record was created.
     pub awaiting: u64,
     /// In the journal, but refused because the worker bars their keys. Counted nowhere else.
-    pub barred: u64,
+    pub revoked: u64,
     /// Announced that they are leaving. Counted nowhere else.
     pub left: u64,
     /// Of the others, those with two instances and no decision yet.
     pub frozen: u64,
     /// Of all these, those with an expired certificate.
-    pub lapsed: u64,
+    pub expired: u64,
     /// Of all these, those with a heartbeat that is not yet on disk.
     pub unwritten: u64,
     /// In a fleet with a directory, nodes where its users can log in.
@@ -48,21 +48,21 @@ pub struct NodeCounts {
 }
 
 impl NodeCounts {
-    pub(super) fn add(&mut self, state: &NodeState, device: &DeviceRow, refused: bool, now: UnixTime) {
-        let snapshot = state.snapshot(device, refused, now);
+    pub(super) fn add(&mut self, state: &NodeState, machine: &MachineRow, refused: bool, now: UnixTime) {
+        let snapshot = state.liveness(machine, refused, now);
         match snapshot {
-            SnapshotState::Online => self.online += 1,
-            SnapshotState::Stale => self.stale += 1,
-            SnapshotState::Barred => self.barred += 1,
-            SnapshotState::Left => self.left += 1,
-            SnapshotState::AwaitingHeartbeat => self.awaiting += 1,
+            Liveness::Online => self.online += 1,
+            Liveness::Stale => self.stale += 1,
+            Liveness::Barred => self.revoked += 1,
+            Liveness::Left => self.left += 1,
+            Liveness::AwaitingHeartbeat => self.awaiting += 1,
         }
-        if matches!(snapshot, SnapshotState::Barred | SnapshotState::Left) {
+        if matches!(snapshot, Liveness::Barred | Liveness::Left) {
             return;
         }
-        let (record, frozen) = (state.record.as_ref(), device.frozen.is_some());
+        let (record, frozen) = (state.record.as_ref(), machine.frozen.is_some());
         self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
-        self.lapsed += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
+        self.expired += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
         let has = |test: fn(&Updates) -> bool| state.updates().is_some_and(test);
         let usage = state.heartbeat().and_then(|heartbeat| heartbeat.usage.as_ref());

@@ -10,7 +10,7 @@ use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::{Carries, EXTENSIONS};
+use lucia_proto::node::agent::{EXTENSIONS, SupportedKinds};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
@@ -18,8 +18,8 @@ use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
 
 use super::Fleet;
-use super::clones::Verdict;
-use super::nodes::{Known, Lapsed, Under};
+use super::clones::HeartbeatVerdict;
+use super::nodes::{ExpiredCertificate, NameInUse, NodeEntry};
 use crate::lock::lock;
 use crate::parts::journal;
 use crate::refusal::Refusal;
@@ -29,7 +29,7 @@ use crate::store::means::Outage;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallerKind {
     /// The only instance.
-    Free,
+    Sole,
     /// An instance of a frozen identity. It receives only the decision.
     Frozen,
     /// A rejected instance. It too receives only the decision, and its reports and questions do not count as the
@@ -43,10 +43,10 @@ pub(crate) struct AcceptedHeartbeat {
     /// `None` for an agent that does not support orders.
     pub(crate) orders: Option<OrdersReport>,
     /// The start that asks for a worker time, if one does.
-    pub(crate) asker: Option<StartId>,
+    pub(crate) querying_start: Option<StartId>,
     pub(crate) caller: CallerKind,
     /// The kinds of order that its agent carries out.
-    pub(crate) carries: Carries,
+    pub(crate) supported_kinds: SupportedKinds,
     pub(crate) at: UnixTime,
 }
 
@@ -55,38 +55,43 @@ impl Fleet {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub(crate) fn heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<AcceptedHeartbeat, Refusal> {
+    pub(crate) fn handle_heartbeat(
+        &self,
+        id: &NodeId,
+        call: &NodeCall,
+        from: IpAddr,
+    ) -> Result<AcceptedHeartbeat, Refusal> {
         let now = self.clock.now();
-        let (known, heartbeat, under) =
-            self.node_call::<Heartbeat>(id, Purpose::Heartbeat, call, Lapsed::Refused, from, now)?;
-        if lock(&known.state).called(under).is_some_and(|name| *name != heartbeat.hostname) {
+        let (node, heartbeat, name_in_use) =
+            self.authenticate_node::<Heartbeat>(id, Purpose::Heartbeat, call, ExpiredCertificate::Refused, from, now)?;
+        if lock(&node.state).certificate_name(name_in_use).is_some_and(|name| *name != heartbeat.hostname) {
             let log = format!("the hostname in a heartbeat of node {id} does not match its certificate");
             return Err(
                 Refusal::new(Code::InvalidBody, "reportJson: hostname: does not match the certificate.").log(log)
             );
         }
-        if !lock(&known.state).managed {
-            self.journal.change(|journal| journal::heard(journal, id, now))?;
+        if !lock(&node.state).managed {
+            self.journal.change(|journal| journal::record_first_heartbeat(journal, id, now))?;
         }
-        let hostname = self.named(id, &known, under);
+        let hostname = self.advance_rename(id, &node, name_in_use);
         let from = from.to_canonical();
-        let state = &mut *lock(&known.state);
+        let state = &mut *lock(&node.state);
         let heartbeat = heartbeat.into_report();
-        let heard = self.hear(id, state, call, &heartbeat, from, now);
+        let heard = self.identify_instance(id, state, call, &heartbeat, from, now);
         state.dirty = true;
         let (Some(heard), Some(record)) = (heard, &mut state.record) else {
-            return Err(Refusal::identity(format!("node {id} was removed")));
+            return Err(Refusal::invalid_identity(format!("node {id} was removed")));
         };
         let caller = match (&heard.verdict, heard.frozen) {
-            (Verdict::Refused, _) => CallerKind::Refused,
+            (HeartbeatVerdict::Refused, _) => CallerKind::Refused,
             (_, true) => CallerKind::Frozen,
-            (_, false) => CallerKind::Free,
+            (_, false) => CallerKind::Sole,
         };
         let mut extensions = Extensions::default();
-        if caller == CallerKind::Free && [EXTENSIONS, REQUESTS].iter().all(|name| heartbeat.features.has(name)) {
+        if caller == CallerKind::Sole && [EXTENSIONS, REQUESTS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(REQUESTS, "1");
         }
-        if caller == CallerKind::Free && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
+        if caller == CallerKind::Sole && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
         }
         let reply = HeartbeatReply {
@@ -98,12 +103,12 @@ impl Fleet {
             extensions,
         };
         let orders = heartbeat.orders.clone();
-        let asker =
+        let querying_start =
             orders.as_ref().and_then(|report| report.freshness.as_ref()).and_then(|_| heartbeat.start_id.clone());
-        let carries = Carries::of(&heartbeat.features);
-        let accepted = AcceptedHeartbeat { reply, orders, asker, caller, carries, at: now };
+        let supported_kinds = SupportedKinds::from_features(&heartbeat.features);
+        let accepted = AcceptedHeartbeat { reply, orders, querying_start, caller, supported_kinds, at: now };
         self.heartbeats.fetch_add(1, Ordering::Relaxed);
-        if heard.verdict == Verdict::Refused {
+        if heard.verdict == HeartbeatVerdict::Refused {
             // Its start is recorded, but the node's state comes only from the instance that was kept.
             return Ok(accepted);
         }
@@ -126,18 +131,18 @@ impl Fleet {
 
     /// Advances a rename. A heartbeat under the new name completes it; one under the former name gets the new name in
     /// its reply.
-    fn named(&self, id: &NodeId, known: &Arc<Known>, under: Under) -> Option<Hostname> {
-        let renaming = lock(&known.state).renaming().cloned()?;
-        if under == Under::Former {
+    fn advance_rename(&self, id: &NodeId, node: &Arc<NodeEntry>, name_in_use: NameInUse) -> Option<Hostname> {
+        let renaming = lock(&node.state).renaming().cloned()?;
+        if name_in_use == NameInUse::Former {
             return Some(renaming.to);
         }
         let done = self.journal.change(|journal| {
-            journal::renamed(journal, id, &renaming.from, &renaming.to);
+            journal::complete_rename(journal, id, &renaming.from, &renaming.to);
             Ok(())
         });
         match done {
             Ok(()) => {
-                self.follow_name(id);
+                self.sync_name(id);
                 tracing::info!(node = %id, from = %renaming.from, to = %renaming.to, "a node is now using its new name");
             }
             // The next heartbeat retries.
@@ -149,15 +154,15 @@ impl Fleet {
     }
 
     /// Reloads a node's name from the journal.
-    pub(crate) fn follow_name(&self, id: &NodeId) {
-        if let Some(known) = self.nodes.get(id) {
-            lock(&known.state).follow_name(self.journal.read().device(id));
+    pub(crate) fn sync_name(&self, id: &NodeId) {
+        if let Some(node) = self.nodes.get(id) {
+            lock(&node.state).sync_name(self.journal.read().machine(id));
         }
     }
 
     /// Returns the hostname that the machine reports, if it differs from the node's name.
-    pub(crate) fn reported_name(&self, id: &NodeId) -> Result<Option<Hostname>, Refusal> {
-        let known = self.nodes.get(id).ok_or_else(|| Refusal::unknown_node(id))?;
-        Ok(lock(&known.state).heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
+    pub(crate) fn reported_new_hostname(&self, id: &NodeId) -> Result<Option<Hostname>, Refusal> {
+        let node = self.nodes.get(id).ok_or_else(|| Refusal::unknown_node(id))?;
+        Ok(lock(&node.state).heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
     }
 }

@@ -5,10 +5,10 @@
 use std::net::IpAddr;
 
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::node::report::{NodeCall, Purpose, Question};
+use lucia_proto::node::report::{BareReport, NodeCall, Purpose};
 
 use super::Fleet;
-use super::nodes::Lapsed;
+use super::nodes::ExpiredCertificate;
 use crate::lock::lock;
 use crate::parts::journal;
 use crate::refusal::Refusal;
@@ -17,8 +17,9 @@ impl Fleet {
     /// Records that a node leaves. A repeated call writes nothing.
     pub(crate) fn leave(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<(), Refusal> {
         let now = self.clock.now();
-        let (known, ..) = self.node_call::<Question>(id, Purpose::Leave, call, Lapsed::Refused, from, now)?;
-        if self.journal.read().device(id).is_some_and(|device| lock(&known.state).has_left(device)) {
+        let (known, ..) =
+            self.authenticate_node::<BareReport>(id, Purpose::Leave, call, ExpiredCertificate::Refused, from, now)?;
+        if self.journal.read().machine(id).is_some_and(|machine| lock(&known.state).has_left(machine)) {
             return Ok(());
         }
         self.journal.change(|journal| journal::leave(journal, id, now))

@@ -11,17 +11,17 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::DeviceRow;
+use lucia_proto::files::journal::MachineRow;
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::report::{Proof, ProofError, Purpose, Report, Verified};
-use lucia_proto::node::state::SnapshotState;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, ChainError, Usage};
 use lucia_proto::pki::key::NodePublicKey;
 
-use super::clones::Thread;
+use super::clones::ChainState;
 use crate::lock::{lock, read, write};
 use crate::parts::verifier::Verifier;
 use crate::refusal::{self, Refusal};
@@ -32,13 +32,13 @@ use crate::store::samples::Samples;
 const LEAVE_GRACE: Duration = Duration::from_secs(60);
 
 /// Every machine in the journal, by id.
-pub(super) struct Nodes {
-    known: RwLock<BTreeMap<NodeId, Arc<Known>>>,
+pub(super) struct NodeRegistry {
+    entries: RwLock<BTreeMap<NodeId, Arc<NodeEntry>>>,
     verifier: Arc<Verifier>,
 }
 
 /// One machine.
-pub(super) struct Known {
+pub(super) struct NodeEntry {
     pub(super) key: NodePublicKey,
     pub(super) state: Mutex<NodeState>,
 }
@@ -51,17 +51,17 @@ pub(super) struct NodeState {
     /// Whether `record` is newer than its file.
     pub(super) dirty: bool,
     /// Whether it is queued for a priority write because of a new start.
-    pub(super) first: bool,
+    pub(super) has_priority_write: bool,
     /// Whether the journal says Managed: then a heartbeat needs no disk.
     pub(super) managed: bool,
     pub(super) samples: Samples,
     pub(super) means: UnwrittenMeans,
     /// The chain values of its current start.
-    pub(super) thread: Thread,
+    pub(super) chain_state: ChainState,
     /// Its former and new name, from a rename until its first heartbeat under the new one.
     renaming: Option<Renaming>,
     /// The digest of the last valid certificate as sent, when that verdict expires, and which name it has.
-    verdict: Option<(Digest, UnixTime, Under)>,
+    verdict: Option<(Digest, UnixTime, NameInUse)>,
 }
 
 /// A rename in progress.
@@ -73,7 +73,7 @@ pub(super) struct Renaming {
 
 /// Which of its names a node calls under.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Under {
+pub(super) enum NameInUse {
     /// The approved one.
     Approved,
     /// Its name before the rename.
@@ -94,18 +94,18 @@ impl NodeState {
     }
 
     /// A later heartbeat shows that the key is still in use, whatever was announced.
-    pub(super) fn has_left(&self, device: &DeviceRow) -> bool {
-        device.left_at.is_some_and(|left| self.last_seen().is_none_or(|seen| seen <= left.plus(LEAVE_GRACE)))
+    pub(super) fn has_left(&self, machine: &MachineRow) -> bool {
+        machine.left_at.is_some_and(|left| self.last_seen().is_none_or(|seen| seen <= left.plus(LEAVE_GRACE)))
     }
 
     /// The state that people see; `refused` means that the worker bars its key.
-    pub(super) fn snapshot(&self, device: &DeviceRow, refused: bool, now: UnixTime) -> SnapshotState {
+    pub(super) fn liveness(&self, machine: &MachineRow, refused: bool, now: UnixTime) -> Liveness {
         if refused {
-            SnapshotState::Barred
-        } else if self.has_left(device) {
-            SnapshotState::Left
+            Liveness::Barred
+        } else if self.has_left(machine) {
+            Liveness::Left
         } else {
-            SnapshotState::of(self.last_seen(), now)
+            Liveness::from_last_seen(self.last_seen(), now)
         }
     }
 
@@ -114,19 +114,19 @@ impl NodeState {
     }
 
     /// Updates its name from the journal.
-    pub(super) fn follow_name(&mut self, device: Option<&DeviceRow>) {
-        let named = |row: &DeviceRow| Some(Renaming { from: row.former_hostname.clone()?, to: row.hostname.clone()? });
-        let renaming = device.and_then(named);
+    pub(super) fn sync_name(&mut self, machine: Option<&MachineRow>) {
+        let named = |row: &MachineRow| Some(Renaming { from: row.former_hostname.clone()?, to: row.hostname.clone()? });
+        let renaming = machine.and_then(named);
         if self.renaming != renaming {
             (self.renaming, self.verdict) = (renaming, None);
         }
     }
 
     /// Returns the name in its certificate, given which of its names that matched.
-    pub(super) fn called(&self, under: Under) -> Option<&Hostname> {
-        match (&self.renaming, under) {
-            (Some(renaming), Under::Former) => Some(&renaming.from),
-            (Some(renaming), Under::Approved) => Some(&renaming.to),
+    pub(super) fn certificate_name(&self, name_in_use: NameInUse) -> Option<&Hostname> {
+        match (&self.renaming, name_in_use) {
+            (Some(renaming), NameInUse::Former) => Some(&renaming.from),
+            (Some(renaming), NameInUse::Approved) => Some(&renaming.to),
             (None, _) => self.record.as_ref().map(|record| &record.hostname),
         }
     }
@@ -138,35 +138,35 @@ impl NodeState {
 
 /// Whether a call accepts an expired certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lapsed {
+pub(super) enum ExpiredCertificate {
     /// Only a currently valid one.
     Refused,
     /// An expired one too, for renewal only.
-    Taken,
+    Accepted,
 }
 
-impl Nodes {
+impl NodeRegistry {
     pub(super) fn new(verifier: Arc<Verifier>) -> Self {
-        Self { known: RwLock::default(), verifier }
+        Self { entries: RwLock::default(), verifier }
     }
 
-    pub(super) fn get(&self, id: &NodeId) -> Option<Arc<Known>> {
-        read(&self.known).get(id).cloned()
+    pub(super) fn get(&self, id: &NodeId) -> Option<Arc<NodeEntry>> {
+        read(&self.entries).get(id).cloned()
     }
 
     /// Returns all machines, by id.
-    pub(super) fn all(&self) -> Vec<(NodeId, Arc<Known>)> {
-        let known = read(&self.known);
+    pub(super) fn all(&self) -> Vec<(NodeId, Arc<NodeEntry>)> {
+        let known = read(&self.entries);
         known.iter().map(|(id, node)| (id.clone(), Arc::clone(node))).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        read(&self.known).len()
+        read(&self.entries).len()
     }
 
     /// Returns the next `most` machines after `last`, wrapping around and ending with it.
-    pub(super) fn after(&self, last: Option<&NodeId>, most: usize) -> Vec<(NodeId, Arc<Known>)> {
-        let known = read(&self.known);
+    pub(super) fn next_after(&self, last: Option<&NodeId>, most: usize) -> Vec<(NodeId, Arc<NodeEntry>)> {
+        let known = read(&self.entries);
         let after = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let before = last.into_iter().flat_map(|last| known.range(..=last));
         let next = known.range::<NodeId, _>(after).chain(before).take(most);
@@ -176,15 +176,15 @@ impl Nodes {
     /// Adds a machine, unless it is already known.
     pub(super) fn add(&self, key: NodePublicKey, record: Option<IdentityRecord>, managed: bool) {
         let id = key.fingerprint().node_id();
-        let mut known = write(&self.known);
+        let mut known = write(&self.entries);
         known.entry(id).or_insert_with(|| {
-            Arc::new(Known { key, state: Mutex::new(NodeState { record, managed, ..NodeState::default() }) })
+            Arc::new(NodeEntry { key, state: Mutex::new(NodeState { record, managed, ..NodeState::default() }) })
         });
     }
 
     /// Forgets a machine. A call in progress then finds it without a record.
-    pub(super) fn forget(&self, id: &NodeId) {
-        let node = write(&self.known).remove(id);
+    pub(super) fn remove(&self, id: &NodeId) {
+        let node = write(&self.entries).remove(id);
         if let Some(node) = node {
             *lock(&node.state) = NodeState::default();
         }
@@ -193,81 +193,82 @@ impl Nodes {
     /// Keeps the machines that, according to `stays`, are still in the journal.
     pub(super) fn retain(&self, stays: impl Fn(&NodeId) -> bool) {
         let gone: Vec<NodeId> = self.all().into_iter().map(|(id, _)| id).filter(|id| !stays(id)).collect();
-        gone.iter().for_each(|id| self.forget(id));
+        gone.iter().for_each(|id| self.remove(id));
     }
 
     /// Returns the machine whose key made this proof for this purpose. An unknown id or a `refused` one costs the same
     /// single verification and gets the same answer as a wrong key.
-    pub(super) fn prove<T: Report>(
+    pub(super) fn verify_proof<T: Report>(
         &self,
         (id, refused): (&NodeId, bool),
         purpose: Purpose,
         proof: &Proof,
         nonce: &Nonce,
-    ) -> Result<(Arc<Known>, Verified<T>), Refusal> {
+    ) -> Result<(Arc<NodeEntry>, Verified<T>), Refusal> {
         let known = self.get(id).filter(|_| !refused);
-        let key = known.as_ref().map_or_else(|| self.verifier.dummy(), |known| &known.key);
-        self.verifier.count();
+        let key = known.as_ref().map_or_else(|| self.verifier.dummy_key(), |known| &known.key);
+        self.verifier.count_operation();
         let verified = proof.verify::<T>(nonce, key, id, purpose);
         match (known, verified) {
             (Some(known), Ok(verified)) => Ok((known, verified)),
-            (Some(_), Err(error)) => Err(refused_proof(id, &error)),
-            (None, _) if refused => Err(Refusal::identity(format!("the key of node {id} is barred"))),
-            (None, _) => Err(Refusal::identity(format!("node {id} is unknown or was removed"))),
+            (Some(_), Err(error)) => Err(proof_refusal(id, &error)),
+            (None, _) if refused => Err(Refusal::invalid_identity(format!("the key of node {id} is barred"))),
+            (None, _) => Err(Refusal::invalid_identity(format!("node {id} is unknown or was removed"))),
         }
     }
 
     /// Checks that `pem` has this node's key, id and name, and chains to the root. A node being renamed has two names.
-    pub(super) fn certificate(
+    pub(super) fn verify_certificate(
         &self,
-        known: &Known,
+        known: &NodeEntry,
         pem: &str,
-        lapsed: Lapsed,
+        lapsed: ExpiredCertificate,
         now: UnixTime,
-    ) -> Result<Under, Refusal> {
+    ) -> Result<NameInUse, Refusal> {
         let digest = Digest::of(pem.as_bytes());
         let (id, hostname, renaming) = {
             let state = lock(&known.state);
             let Some(record) = &state.record else {
-                return Err(Refusal::identity(format!(
+                return Err(Refusal::invalid_identity(format!(
                     "node {} has no certificate yet",
                     known.key.fingerprint().node_id()
                 )));
             };
-            if let Some((_, _, under)) = state.verdict.filter(|(good, until, _)| *good == digest && now <= *until) {
-                return Ok(under);
+            if let Some((_, _, name_in_use)) = state.verdict.filter(|(good, until, _)| *good == digest && now <= *until)
+            {
+                return Ok(name_in_use);
             }
             let renaming = state.renaming.clone();
             let hostname = renaming.as_ref().map_or(&record.hostname, |renaming| &renaming.to).clone();
             (record.node_id.clone(), hostname, renaming)
         };
         let refused = |error: &dyn std::error::Error| {
-            Refusal::identity(format!("rejected the certificate of node {id}: {}", refusal::chain(error)))
+            Refusal::invalid_identity(format!("rejected the certificate of node {id}: {}", refusal::error_chain(error)))
         };
         let fingerprint = known.key.fingerprint();
         let read = |hostname: &Hostname| {
             let rules = LeafRules { node_id: &id, hostname, fingerprint: &fingerprint };
             Leaf::parse(pem).and_then(|leaf| leaf.check(&rules))
         };
-        let (leaf, under) = match (read(&hostname), &renaming) {
-            (Ok(leaf), _) => (leaf, Under::Approved),
+        let (leaf, name_in_use) = match (read(&hostname), &renaming) {
+            (Ok(leaf), _) => (leaf, NameInUse::Approved),
             (Err(error), None) => return Err(refused(&error)),
-            (Err(error), Some(renaming)) => (read(&renaming.from).map_err(|_| refused(&error))?, Under::Former),
+            (Err(error), Some(renaming)) => (read(&renaming.from).map_err(|_| refused(&error))?, NameInUse::Former),
         };
         let roots = std::slice::from_ref(self.verifier.root());
-        self.verifier.count();
+        self.verifier.count_operation();
         match chain::verify(&leaf, roots, now, Usage::Client) {
             Ok(chain) => {
                 let mut state = lock(&known.state);
                 // If a rename happened meanwhile, the next call verifies again.
                 if state.renaming == renaming {
-                    state.verdict = Some((digest, chain.not_after(), under));
+                    state.verdict = Some((digest, chain.not_after(), name_in_use));
                 }
-                Ok(under)
+                Ok(name_in_use)
             }
-            Err(ChainError::Expired { .. }) if lapsed == Lapsed::Taken => {
-                self.verifier.count();
-                chain::verify_lapsed(&leaf, roots, now).map(|_| under).map_err(|error| refused(&error))
+            Err(ChainError::Expired { .. }) if lapsed == ExpiredCertificate::Accepted => {
+                self.verifier.count_operation();
+                chain::verify_lapsed(&leaf, roots, now).map(|_| name_in_use).map_err(|error| refused(&error))
             }
             Err(error) => Err(refused(&error)),
         }
@@ -275,13 +276,15 @@ impl Nodes {
 }
 
 /// A correctly signed but malformed report gets its own error, since only the key's owner can reach it.
-pub(crate) fn refused_proof(id: &NodeId, error: &ProofError) -> Refusal {
+pub(crate) fn proof_refusal(id: &NodeId, error: &ProofError) -> Refusal {
     match error {
         ProofError::Report(json) => Refusal::logged(
             Code::InvalidBody,
             format!("reportJson: {json}."),
             format!("the report of node {id} is malformed: {json}"),
         ),
-        error => Refusal::identity(format!("rejected the proof for node {id}: {}", refusal::chain(error))),
+        error => {
+            Refusal::invalid_identity(format!("rejected the proof for node {id}: {}", refusal::error_chain(error)))
+        }
     }
 }

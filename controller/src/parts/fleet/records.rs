@@ -7,13 +7,13 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::enrollment::IdentityRecord;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 
 use super::Fleet;
-use super::nodes::{Known, NodeState};
-use crate::bridge::queue::Wanted;
+use super::nodes::{NodeEntry, NodeState};
+use crate::bridge::queue::CertificateRequest;
 use crate::lock::lock;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 
 /// Records written per tick. Each waits for the disk, and heartbeats are not worth keeping it busy.
 const RECORDS_PER_TICK: usize = 8;
@@ -25,7 +25,7 @@ const NEW_STARTS_PER_TICK: usize = 32;
 
 impl Fleet {
     /// Writes one second's share of the records.
-    pub(crate) fn write_some(&self) {
+    pub(crate) fn write_due_records(&self) {
         self.write_new_starts();
         self.write_records(RECORDS_PER_TICK);
     }
@@ -38,15 +38,17 @@ impl Fleet {
     }
 
     /// Stores a newly issued certificate in the node's record.
-    pub(crate) fn certified(
+    pub(crate) fn store_certificate(
         &self,
-        wanted: &Wanted,
+        wanted: &CertificateRequest,
         certificate_pem: PemText<CHAIN_PEM_MAX>,
         certificate_expires_at: UnixTime,
-        phase: DevicePhase,
+        phase: MachinePhase,
     ) -> Result<(), Refusal> {
         let id = &wanted.node_id;
-        let Some(known) = self.nodes.get(id) else { return Err(Refusal::identity(format!("node {id} was removed"))) };
+        let Some(known) = self.nodes.get(id) else {
+            return Err(Refusal::invalid_identity(format!("node {id} was removed")));
+        };
         // The records' lock orders writes and removals. The node's lock is not held during the write, so that its
         // heartbeats continue.
         let records = lock(&self.records);
@@ -66,7 +68,7 @@ impl Fleet {
                 last_seen_at: former.and_then(|record| record.last_seen_at),
                 address: former.and_then(|record| record.address),
                 last_heartbeat: former.and_then(|record| record.last_heartbeat.clone()),
-                lineage: former.map_or_else(|| self.decided(id), |record| record.lineage.clone()),
+                lineage: former.map_or_else(|| self.lineage_from_journal(id), |record| record.lineage.clone()),
             };
             (record, std::mem::replace(&mut state.dirty, false))
         };
@@ -85,14 +87,14 @@ impl Fleet {
             other => {
                 *other = Some(record);
                 state.dirty = false;
-                state.managed = phase == DevicePhase::Managed;
+                state.managed = phase == MachinePhase::Managed;
             }
         }
         Ok(())
     }
 
     /// Deletes a machine's record, and with it its certificate.
-    pub(crate) fn forget_record(&self, id: &NodeId) -> Result<(), Refusal> {
+    pub(crate) fn delete_record(&self, id: &NodeId) -> Result<(), Refusal> {
         let records = lock(&self.records);
         if let Some(node) = self.nodes.get(id) {
             *lock(&node.state) = NodeState::default();
@@ -106,7 +108,7 @@ impl Fleet {
         let (mut due, mut at, mut left) = (Vec::new(), last.clone(), self.nodes.len());
         // Fetch a few at a time: copying a list of thousands each second costs more than writing the records.
         while due.len() < most && left > 0 {
-            let next = self.nodes.after(at.as_ref(), most.min(left));
+            let next = self.nodes.next_after(at.as_ref(), most.min(left));
             left -= next.len().max(1);
             at = next.last().map(|(id, _)| id.clone());
             due.extend(next.into_iter().filter(|(_, node)| lock(&node.state).dirty));
@@ -125,32 +127,33 @@ impl Fleet {
         let ids: Vec<NodeId> = waiting.drain(..some).collect();
         drop(waiting);
         let due: Vec<_> = ids.iter().filter_map(|id| Some((id.clone(), self.nodes.get(id)?))).collect();
-        due.iter().for_each(|(_, node)| lock(&node.state).first = false);
+        due.iter().for_each(|(_, node)| lock(&node.state).has_priority_write = false);
         if !self.write_batch(&due) {
-            due.iter().for_each(|(_, node)| lock(&node.state).first = true);
+            due.iter().for_each(|(_, node)| lock(&node.state).has_priority_write = true);
             let mut waiting = lock(&self.new_starts);
             due.into_iter().rev().for_each(|(id, _)| waiting.push_front(id));
         }
     }
 
     /// Writes the dirty ones of these records, with one wait for the disk.
-    fn write_batch(&self, nodes: &[(NodeId, Arc<Known>)]) -> bool {
+    fn write_batch(&self, nodes: &[(NodeId, Arc<NodeEntry>)]) -> bool {
         // Lock order: records, then a node.
         let records = lock(&self.records);
-        let drafts: Vec<(&Known, IdentityRecord)> = nodes.iter().filter_map(|(_, node)| drafted(node)).collect();
-        let (written_of, drafts): (Vec<&Known>, Vec<IdentityRecord>) = drafts.into_iter().unzip();
+        let drafts: Vec<(&NodeEntry, IdentityRecord)> =
+            nodes.iter().filter_map(|(_, node)| take_dirty_record(node)).collect();
+        let (written_of, drafts): (Vec<&NodeEntry>, Vec<IdentityRecord>) = drafts.into_iter().unzip();
         // Heartbeats of these nodes continue during the write.
         let Err(error) = records.write_all(&drafts) else { return true };
         written_of.iter().for_each(|node| lock(&node.state).dirty = true);
         let first = drafts.first().map(|record| record.node_id.to_string()).unwrap_or_default();
         let others = drafts.len().saturating_sub(1);
-        tracing::warn!(node = %first, others, "cannot save the nodes' last heartbeats: {}", chain(&error));
+        tracing::warn!(node = %first, others, "cannot save the nodes' last heartbeats: {}", error_chain(&error));
         false
     }
 }
 
 /// Returns a node's record if it is dirty, and marks it clean.
-fn drafted(node: &Known) -> Option<(&Known, IdentityRecord)> {
+fn take_dirty_record(node: &NodeEntry) -> Option<(&NodeEntry, IdentityRecord)> {
     let mut state = lock(&node.state);
     if !std::mem::replace(&mut state.dirty, false) {
         return None;

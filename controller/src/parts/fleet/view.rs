@@ -1,20 +1,20 @@
 //! Views of nodes, built from journal, records and samples.
 
 use lucia_people::agents::{AgentLine, AgentsView, keys_skipped};
-use lucia_people::host_api::{NodeLine, NodeView, OrdersHeld, Rename, Sample};
-use lucia_people::name_order::name_key;
+use lucia_people::diagnosis::RefusedOrder;
+use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::updates::{UpdatesLine, UpdatesView};
-use lucia_people::why::RefusedOrder;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, FrozenRow, Journal};
+use lucia_proto::files::journal::{FrozenRow, Journal, MachineRow};
 use lucia_proto::node::agent::{self, AgentVersion};
 use lucia_proto::node::heartbeat::{DirectoryReport, UpdateState, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 
@@ -39,7 +39,7 @@ pub struct ServerRow {
     /// Its directory status at the last heartbeat.
     pub directory: Option<DirectoryReport>,
     /// Its status regarding orders.
-    pub orders: Option<OrdersHeld>,
+    pub orders: Option<NodeOrderStatus>,
     /// Orders for it that were refused.
     pub refused: Vec<RefusedOrder>,
     /// Its last update check, if that failed.
@@ -83,27 +83,28 @@ pub struct CertificateFacts {
 
 impl Fleet {
     /// Every node by hostname.
-    pub(crate) fn lines(&self, now: UnixTime) -> Vec<NodeLine> {
-        by_name(&self.journal.read()).into_iter().filter_map(|device| self.line(device, now)).collect()
+    pub(crate) fn node_lines(&self, now: UnixTime) -> Vec<NodeLine> {
+        nodes_by_name(&self.journal.read()).into_iter().filter_map(|machine| self.node_line(machine, now)).collect()
     }
 
     /// One node with its last hour.
     ///
     /// # Errors
     /// `unknown_node`.
-    pub(crate) fn node(&self, id: &NodeId) -> Result<(NodeView, Option<OrdersReport>), Refusal> {
+    pub(crate) fn node_view(&self, id: &NodeId) -> Result<(NodeView, Option<OrdersReport>), Refusal> {
         let now = self.clock.now();
         let unknown = || Refusal::unknown_node(id);
         let journal = self.journal.read();
-        let device = journal.device(id).filter(|device| device.phase == DevicePhase::Managed).ok_or_else(unknown)?;
-        let task_id = device.task_id.clone().ok_or_else(unknown)?;
-        let refused = self.refuses(id);
-        let view = self.with_state(device, |state| {
+        let machine =
+            journal.machine(id).filter(|machine| machine.phase == MachinePhase::Managed).ok_or_else(unknown)?;
+        let task_id = machine.task_id.clone().ok_or_else(unknown)?;
+        let refused = self.is_refused(id);
+        let view = self.with_state(machine, |state| {
             let heartbeat = state.heartbeat();
             let view = NodeView {
                 server_time: now,
-                node: line(device, state, refused, now)?,
-                fingerprint: device.fingerprint,
+                node: line(machine, state, refused, now)?,
+                fingerprint: machine.fingerprint,
                 task_id: task_id.clone(),
                 os_version: heartbeat.map(|heartbeat| heartbeat.os_version.clone()),
                 uptime_seconds: heartbeat.map(|heartbeat| heartbeat.uptime_seconds),
@@ -112,11 +113,11 @@ impl Fleet {
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())
                     .map_or_else(Vec::new, |runtime| runtime.gpus.clone()),
                 samples: state.samples.view(now),
-                holder: state.lineage().and_then(|lineage| lineage.heard.first().cloned()),
-                frozen: frozen(device, state),
-                kept: device.kept.clone(),
+                instance: state.lineage().and_then(|lineage| lineage.heard.first().cloned()),
+                frozen: frozen_row(machine, state),
+                clone_decision: machine.clone_decision.clone(),
                 last_refused: state.lineage().and_then(|lineage| lineage.last_refused.clone()),
-                renames: renames(&journal, id),
+                renames: recent_renames(&journal, id),
                 orders: None,
                 updates: state.updates().cloned(),
                 usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
@@ -128,12 +129,12 @@ impl Fleet {
     }
 
     /// Every node by hostname.
-    pub(crate) fn servers(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
+    pub(crate) fn server_rows(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
         let now = self.clock.now();
-        let server = |device: &DeviceRow| {
-            let barred = self.refuses(&device.device_id);
-            self.with_state(device, |state| {
-                let line = line(device, state, barred, now)?;
+        let server = |machine: &MachineRow| {
+            let revoked = self.is_refused(&machine.machine_id);
+            self.with_state(machine, |state| {
+                let line = line(machine, state, revoked, now)?;
                 let (sample, loads) = (state.samples.last(now), state.samples.loads(now));
                 let directory = state.heartbeat().and_then(|heartbeat| heartbeat.directory.clone());
                 let report = state.heartbeat().and_then(|heartbeat| heartbeat.orders.clone());
@@ -148,54 +149,54 @@ impl Fleet {
                 Some((ServerRow { line, sample, loads, directory, orders, refused, failed_check, software }, report))
             })
         };
-        by_name(&self.journal.read()).into_iter().filter_map(server).collect()
+        nodes_by_name(&self.journal.read()).into_iter().filter_map(server).collect()
     }
 
     /// The updates of every node, worst first.
     pub fn updates(&self) -> UpdatesView {
         let now = self.clock.now();
-        let line = |device: &DeviceRow| {
-            let (id, hostname) = (device.device_id.clone(), device.hostname.clone()?);
-            let barred = self.refuses(&id);
-            self.with_state(device, |state| {
-                Some(UpdatesLine::new(id, hostname, state.snapshot(device, barred, now), state.updates()))
+        let line = |machine: &MachineRow| {
+            let (id, hostname) = (machine.machine_id.clone(), machine.hostname.clone()?);
+            let revoked = self.is_refused(&id);
+            self.with_state(machine, |state| {
+                Some(UpdatesLine::new(id, hostname, state.liveness(machine, revoked, now), state.updates()))
             })
         };
-        let mut nodes: Vec<_> = by_name(&self.journal.read()).into_iter().filter_map(line).collect();
-        nodes.sort_by_key(UpdatesLine::rank);
+        let mut nodes: Vec<_> = nodes_by_name(&self.journal.read()).into_iter().filter_map(line).collect();
+        nodes.sort_by_key(UpdatesLine::sort_key);
         UpdatesView { server_time: now, nodes }
     }
 
     /// Returns the agent details from this node's last heartbeat.
     pub fn agent_of(&self, id: &NodeId) -> Option<AgentLine> {
-        self.agent(self.journal.read().device(id)?)
+        self.agent_line(self.journal.read().machine(id)?)
     }
 
     /// The kernel and hardware of a node.
     pub fn machine_of(&self, id: &NodeId) -> Option<MachineFacts> {
         let journal = self.journal.read();
-        let device = journal.device(id)?;
+        let machine = journal.machine(id)?;
         let kernel =
-            self.with_state(device, |state| Some(state.heartbeat()?.extensions.get(agent::KERNEL)?.to_owned()));
-        Some(MachineFacts { kernel, inventory: device.inventory.clone() })
+            self.with_state(machine, |state| Some(state.heartbeat()?.extensions.get(agent::KERNEL)?.to_owned()));
+        Some(MachineFacts { kernel, inventory: machine.inventory.clone() })
     }
 
-    fn agent(&self, device: &DeviceRow) -> Option<AgentLine> {
-        self.with_state(device, |state| {
-            Some(AgentLine::new(device.device_id.clone(), device.hostname.clone()?, state.heartbeat()?))
+    fn agent_line(&self, machine: &MachineRow) -> Option<AgentLine> {
+        self.with_state(machine, |state| {
+            Some(AgentLine::new(machine.machine_id.clone(), machine.hostname.clone()?, state.heartbeat()?))
         })
     }
 
     /// Returns the agents of at most `limit` nodes whose name sorts after `after`. A node without a heartbeat has none.
     pub(crate) fn agents_after(&self, after: Option<&Hostname>, limit: usize) -> AgentsView {
         let journal = self.journal.read();
-        let mut devices = by_name(&journal);
-        devices.retain(|device| device.hostname.as_ref() > after);
+        let mut machines = nodes_by_name(&journal);
+        machines.retain(|machine| machine.hostname.as_ref() > after);
         // Clients check that pages are in byte order.
-        devices.sort_by_key(|device| &device.hostname);
-        let next = (devices.len() > limit).then(|| devices.drain(limit..).count());
-        let next = next.and_then(|_| devices.last()?.hostname.clone());
-        let agents = devices.into_iter().filter_map(|device| self.agent(device)).collect();
+        machines.sort_by_key(|machine| &machine.hostname);
+        let next = (machines.len() > limit).then(|| machines.drain(limit..).count());
+        let next = next.and_then(|_| machines.last()?.hostname.clone());
+        let agents = machines.into_iter().filter_map(|machine| self.agent_line(machine)).collect();
         AgentsView { server_time: self.clock.now(), agents, next }
     }
 
@@ -217,44 +218,44 @@ impl Fleet {
         lock(&self.nodes.get(id)?.state).record.as_ref().map(|record| record.hostname.clone())
     }
 
-    fn line(&self, device: &DeviceRow, now: UnixTime) -> Option<NodeLine> {
-        let refused = self.refuses(&device.device_id);
-        self.with_state(device, |state| line(device, state, refused, now))
+    fn node_line(&self, machine: &MachineRow, now: UnixTime) -> Option<NodeLine> {
+        let refused = self.is_refused(&machine.machine_id);
+        self.with_state(machine, |state| line(machine, state, refused, now))
     }
 
-    fn with_state<T>(&self, device: &DeviceRow, view: impl FnOnce(&NodeState) -> Option<T>) -> Option<T> {
-        let known = self.nodes.get(&device.device_id)?;
+    fn with_state<T>(&self, machine: &MachineRow, view: impl FnOnce(&NodeState) -> Option<T>) -> Option<T> {
+        let known = self.nodes.get(&machine.machine_id)?;
         let state = lock(&known.state);
         view(&state)
     }
 }
 
 /// The nodes of the journal, in the order of their names.
-fn by_name(journal: &Journal) -> Vec<&DeviceRow> {
-    let mut nodes: Vec<_> = journal.devices.iter().filter(|device| device.phase == DevicePhase::Managed).collect();
-    nodes.sort_by_cached_key(|device| device.hostname.as_ref().map(|name| name_key(name.as_str())));
+fn nodes_by_name(journal: &Journal) -> Vec<&MachineRow> {
+    let mut nodes: Vec<_> = journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed).collect();
+    nodes.sort_by_cached_key(|machine| machine.hostname.as_ref().map(|name| natural_sort_key(name.as_str())));
     nodes
 }
 
 /// Builds a node's row. `refused` means that the worker bars its key.
-fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> Option<NodeLine> {
+fn line(machine: &MachineRow, state: &NodeState, refused: bool, now: UnixTime) -> Option<NodeLine> {
     let record = state.record.as_ref();
     let last_seen_at = record.and_then(|record| record.last_seen_at);
     let heartbeat = state.heartbeat();
     let new_hostname = heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone());
     Some(NodeLine {
-        node_id: device.device_id.clone(),
-        new_hostname: new_hostname.filter(|new| Some(new) != device.hostname.as_ref()),
-        former_hostname: device.former_hostname.clone(),
+        node_id: machine.machine_id.clone(),
+        new_hostname: new_hostname.filter(|new| Some(new) != machine.hostname.as_ref()),
+        former_hostname: machine.former_hostname.clone(),
         rename_step: None,
         refused: None,
-        hostname: device.hostname.clone()?,
-        verification_code: device.verification_code.clone(),
-        state: state.snapshot(device, refused, now),
+        hostname: machine.hostname.clone()?,
+        verification_code: machine.verification_code.clone(),
+        state: state.liveness(machine, refused, now),
         address: record.and_then(|record| record.address),
         last_seen_at,
         certificate_expires_at: record.map(|record| record.certificate_expires_at),
-        frozen: frozen(device, state).is_some(),
+        frozen: frozen_row(machine, state).is_some(),
         attention: None,
         removing: false,
         failed_units: heartbeat.and_then(|heartbeat| heartbeat.extensions.get(agent::FAILED_UNITS)?.parse().ok()),
@@ -264,20 +265,20 @@ fn line(device: &DeviceRow, state: &NodeState, refused: bool, now: UnixTime) -> 
 }
 
 /// Returns the instances as last seen, or from the journal if the record has none.
-fn frozen(device: &DeviceRow, state: &NodeState) -> Option<FrozenRow> {
+fn frozen_row(machine: &MachineRow, state: &NodeState) -> Option<FrozenRow> {
     let heard = state.lineage().and_then(|lineage| {
         let at = lineage.frozen_at?;
-        Some(FrozenRow { at, holders: lineage.holders.clone() })
+        Some(FrozenRow { at, instances: lineage.instances.clone() })
     });
-    heard.or_else(|| device.frozen.clone())
+    heard.or_else(|| machine.frozen.clone())
 }
 
 /// Returns a node's last renames that are still in the journal's events, oldest first.
-fn renames(journal: &Journal, id: &NodeId) -> Vec<Rename> {
-    let of_it = journal.events.iter().rev().filter(|event| event.device_id.as_ref() == Some(id));
+fn recent_renames(journal: &Journal, id: &NodeId) -> Vec<Rename> {
+    let of_it = journal.events.iter().rev().filter(|event| event.machine_id.as_ref() == Some(id));
     let mut last: Vec<Rename> = of_it
         .filter_map(|event| {
-            let (names, actor) = (event.names.clone()?, Label::fitted(&event.actor.to_string())?);
+            let (names, actor) = (event.names.clone()?, Label::truncated(&event.actor.to_string())?);
             Some(Rename { at: event.at, actor, names })
         })
         .take(RENAMES_SHOWN)

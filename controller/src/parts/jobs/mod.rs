@@ -3,7 +3,7 @@
 //! Nothing here checks a person's role: callers show results to owners and the operator only. Several controllers would have
 //! to share the files of results.
 
-pub(super) mod asks;
+pub(super) mod queries;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_people::jobs::{NodeStage, ProgressView, ResultView};
-use lucia_people::name_order::name_key;
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::waves::RolloutView;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
@@ -26,24 +26,24 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::audit::Audit;
 use super::fleet::Fleet;
-use super::journal::{Keeper, removals};
-use super::lobby::{HeldCall, Lobby};
-use super::orders::{JobNote, NotedEnd, Orders};
-use crate::refusal::{Refusal, chain};
+use super::journal::{JournalStore, removals};
+use super::long_polls::{LongPolls, OpenPoll};
+use super::orders::{JobNote, Orders, ReportedJobEnd};
+use crate::refusal::{Refusal, error_chain};
 use crate::store::JsonFileError;
 use crate::store::results::{ResultFiles, ResultRow};
 
 /// Held calls, asks and results.
 pub struct Jobs {
     clock: Arc<dyn Clock>,
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     audit: Arc<Audit>,
     fleet: Arc<Fleet>,
     orders: Arc<Orders>,
-    lobby: Arc<Lobby>,
+    long_polls: Arc<LongPolls>,
     files: Arc<ResultFiles>,
     /// Recently audited asks, and when. Never held together with another lock.
-    audited_asks: Mutex<BTreeMap<Digest, Duration>>,
+    audited_queries: Mutex<BTreeMap<Digest, Duration>>,
     /// The generation of the journal whose removed nodes have no results left.
     swept: AtomicU64,
     wakes: AtomicU64,
@@ -54,9 +54,9 @@ pub struct Jobs {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobCounts {
     /// `requests` calls held now.
-    pub held_calls: usize,
+    pub open_polls: usize,
     /// Asks open now.
-    pub open_asks: usize,
+    pub open_queries: usize,
     /// Wakes sent since the start.
     pub wakes: u64,
     /// Results stored since the start.
@@ -69,34 +69,42 @@ pub struct JobCounts {
 
 impl Jobs {
     pub(super) fn new(
-        (clock, journal, audit): (Arc<dyn Clock>, Arc<Keeper>, Arc<Audit>),
-        (fleet, orders, lobby): (Arc<Fleet>, Arc<Orders>, Arc<Lobby>),
+        (clock, journal, audit): (Arc<dyn Clock>, Arc<JournalStore>, Arc<Audit>),
+        (fleet, orders, long_polls): (Arc<Fleet>, Arc<Orders>, Arc<LongPolls>),
         files: Arc<ResultFiles>,
     ) -> Self {
-        let (audited_asks, swept, wakes, results) = Default::default();
-        Self { clock, journal, audit, fleet, orders, lobby, files, audited_asks, swept, wakes, results }
+        let (audited_queries, swept, wakes, results) = Default::default();
+        Self { clock, journal, audit, fleet, orders, long_polls, files, audited_queries, swept, wakes, results }
     }
 
     /// Verifies and holds a `requests` call, without waiting for the disk. Also returns the jobs that it says are running.
-    pub(crate) fn hold(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<(HeldCall, Vec<OrderId>), Refusal> {
-        let report = self.fleet.requests(id, call, from)?;
-        Ok((self.lobby.hold(report.node_id, report.start_id), report.running.to_vec()))
+    pub(crate) fn open_long_poll(
+        &self,
+        id: &NodeId,
+        call: &NodeCall,
+        from: IpAddr,
+    ) -> Result<(OpenPoll, Vec<OrderId>), Refusal> {
+        let report = self.fleet.verify_requests_call(id, call, from)?;
+        Ok((self.long_polls.register(report.node_id, report.start_id), report.running.to_vec()))
     }
 
     /// The reply to a held call, if there is one yet.
-    pub(crate) fn reply(&self, call: &HeldCall) -> Option<RequestsReply> {
+    pub(crate) fn poll_reply(&self, call: &OpenPoll) -> Option<RequestsReply> {
         // The node may have been frozen or removed while it waited.
-        let Some(carries) = self.fleet.current(&call.node, &call.start).filter(|_| !call.is_replaced()) else {
+        let Some(supported_kinds) =
+            self.fleet.supported_kinds_if_current(&call.node, &call.start).filter(|_| !call.is_replaced())
+        else {
             return Some(RequestsReply::default());
         };
-        let (wake, unsent) = (self.orders.take_wake(&call.node, carries), self.lobby.take_asks(&call.node));
+        let (wake, unsent) =
+            (self.orders.take_wake(&call.node, supported_kinds), self.long_polls.take_queries(&call.node));
         self.wakes.fetch_add(u64::from(wake), Ordering::Relaxed);
         (wake || !unsent.is_empty()).then(|| RequestsReply { wake, asks: unsent.into_iter().collect() })
     }
 
     /// Records that these jobs have started. A failure loses nothing, because the node says it again.
-    pub(crate) fn started(&self, id: &NodeId, running: &[OrderId]) {
-        if let Err(refusal) = self.orders.note_jobs(starts(id, running)) {
+    pub(crate) fn record_started(&self, id: &NodeId, running: &[OrderId]) {
+        if let Err(refusal) = self.orders.record_jobs(start_notes(id, running)) {
             tracing::warn!(node = %id, "cannot record the start of a job: {refusal}");
         }
     }
@@ -105,10 +113,10 @@ impl Jobs {
     ///
     /// # Errors
     /// As any call of a node; `busy` unless its current instance calls; `persistence_failed`.
-    pub fn report(&self, id: &NodeId, call: BodyCall, from: IpAddr) -> Result<(), Refusal> {
-        let body = self.fleet.results(id, call, from)?;
-        body.answers.iter().for_each(|answer| self.lobby.answer(id, answer));
-        let mut notes = starts(id, &body.running);
+    pub fn accept_results(&self, id: &NodeId, call: BodyCall, from: IpAddr) -> Result<(), Refusal> {
+        let body = self.fleet.verify_results_call(id, call, from)?;
+        body.answers.iter().for_each(|answer| self.long_polls.deliver_answer(id, answer));
+        let mut notes = start_notes(id, &body.running);
         for result in body.results.iter() {
             if !self.orders.awaits_result(result.order, id)? {
                 continue;
@@ -116,12 +124,13 @@ impl Jobs {
             let (received_at, audit_after) = (self.clock.now(), self.audit.size().0);
             let row = ResultRow { schema_version: Version, received_at, audit_after, result: result.clone() };
             let ResultRow { audit_after, result: first, .. } =
-                self.files.keep_first(id, row).map_err(Refusal::persistence)?;
+                self.files.insert_if_absent(id, row).map_err(Refusal::persistence)?;
             self.results.fetch_add(1, Ordering::Relaxed);
-            let end = NotedEnd { output_sha256: Digest::of(&first.output.raw()), summary: first.summary, audit_after };
+            let end =
+                ReportedJobEnd { output_sha256: Digest::of(&first.output.raw()), summary: first.summary, audit_after };
             notes.push(JobNote { order: result.order, node: id.clone(), end: Some(end) });
         }
-        self.orders.note_jobs(notes)
+        self.orders.record_jobs(notes)
     }
 
     /// An order's progress on each node.
@@ -131,18 +140,19 @@ impl Jobs {
     pub fn progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
         let mut view = self.orders.progress(code)?;
         let ended = view.nodes.iter().filter(|node| node.stage == NodeStage::Ended);
-        let kept = self.files.among(view.order, ended.map(|node| node.node_id.clone()));
+        let stored = self.files.nodes_with_result(view.order, ended.map(|node| node.node_id.clone()));
         let journal = self.journal.read();
         let removed = removals(&journal).into_iter().map(|(id, event)| (id, &event.hostname));
-        for (id, hostname) in removed.chain(journal.devices.iter().map(|device| (&device.device_id, &device.hostname)))
+        for (id, hostname) in
+            removed.chain(journal.machines.iter().map(|machine| (&machine.machine_id, &machine.hostname)))
         {
             let at = view.nodes.binary_search_by(|node| node.node_id.cmp(id));
             if let Some(node) = at.ok().and_then(|at| view.nodes.get_mut(at)) {
                 node.hostname.clone_from(hostname);
-                node.has_result = kept.contains(id) && self.fleet.is_there(id);
+                node.has_result = stored.contains(id) && self.fleet.contains(id);
             }
         }
-        view.nodes.sort_by_cached_key(|node| node.hostname.as_ref().map(|name| name_key(name.as_str())));
+        view.nodes.sort_by_cached_key(|node| node.hostname.as_ref().map(|name| natural_sort_key(name.as_str())));
         // 48 bits, which JavaScript reads exactly. Unlike a counter it survives a restart and follows the clock.
         let checksum = Digest::of(&serde_json::to_vec(&(view.state, &view.nodes, &view.wave)).unwrap_or_default());
         view.version = checksum.as_bytes().iter().take(6).fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
@@ -156,9 +166,9 @@ impl Jobs {
     pub fn rollout(&self, code: &VerificationCode) -> Result<RolloutView, Refusal> {
         let (rules, orders) = self.orders.rollout(code)?;
         let waves = orders.iter().map(|id| self.progress(&id.code()));
-        let kept = waves.filter(|wave| !wave.as_ref().is_err_and(|refusal| refusal.code == Code::DraftNotFound));
+        let remaining = waves.filter(|wave| !wave.as_ref().is_err_and(|refusal| refusal.code == Code::DraftNotFound));
         let code = orders.first().map_or_else(|| code.clone(), |id| id.code());
-        Ok(RolloutView { code, rules, waves: kept.collect::<Result<_, _>>()? })
+        Ok(RolloutView { code, rules, waves: remaining.collect::<Result<_, _>>()? })
     }
 
     /// The result of an order on one node, with its output.
@@ -166,8 +176,8 @@ impl Jobs {
     /// # Errors
     /// `draft_not_found`, `result_not_found`; `persistence_failed` if its file is damaged.
     pub fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, Refusal> {
-        let order = OrderId::of(&self.orders.draft(code)?.draft.intent_json);
-        let row = self.files.result(order, node).map_err(Refusal::unreadable)?.filter(|_| self.fleet.is_there(node));
+        let order = OrderId::from_head_json(&self.orders.draft(code)?.draft.head_json);
+        let row = self.files.result(order, node).map_err(Refusal::unreadable)?.filter(|_| self.fleet.contains(node));
         let ResultRow { received_at, result, .. } = row.ok_or_else(|| {
             let message =
                 format!("Node {node} has not reported a result of order {code}, or the result is no longer kept.");
@@ -178,15 +188,15 @@ impl Jobs {
 
     /// Deletes old results and those of removed nodes.
     pub(super) fn tick(&self) {
-        if let Err(error) = self.sweep() {
-            tracing::warn!("cannot delete old results: {}", chain(&error));
+        if let Err(error) = self.prune_results() {
+            tracing::warn!("cannot delete old results: {}", error_chain(&error));
         }
     }
 
-    fn sweep(&self) -> Result<(), JsonFileError> {
+    fn prune_results(&self) -> Result<(), JsonFileError> {
         let journal = self.journal.read();
         if self.swept.load(Ordering::Relaxed) != journal.generation
-            && self.files.retain(&journal.devices.iter().map(|device| &device.device_id).collect())?
+            && self.files.retain(&journal.machines.iter().map(|machine| &machine.machine_id).collect())?
         {
             self.swept.store(journal.generation, Ordering::Relaxed);
         }
@@ -194,12 +204,13 @@ impl Jobs {
     }
 
     pub(super) fn counts(&self) -> JobCounts {
-        let ((held_calls, open_asks), (result_bytes, result_bytes_max)) = (self.lobby.counts(), self.files.usage());
+        let ((open_polls, open_queries), (result_bytes, result_bytes_max)) =
+            (self.long_polls.counts(), self.files.usage());
         let [wakes, results] = [&self.wakes, &self.results].map(|count| count.load(Ordering::Relaxed));
-        JobCounts { held_calls, open_asks, wakes, results, result_bytes, result_bytes_max }
+        JobCounts { open_polls, open_queries, wakes, results, result_bytes, result_bytes_max }
     }
 }
 
-fn starts(node: &NodeId, running: &[OrderId]) -> Vec<JobNote> {
+fn start_notes(node: &NodeId, running: &[OrderId]) -> Vec<JobNote> {
     running.iter().map(|order| JobNote { order: *order, node: node.clone(), end: None }).collect()
 }

@@ -1,17 +1,17 @@
 //! What an operator approves: this key, on this hardware, under this name, onto this disk, or as it runs.
 
 use lucia_people::host_api::{ApproveForm, ERASE};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::limits::INSTALL_AUTHORITY;
 use lucia_proto::base::names::{DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, EventActor, Journal, TaskRow};
-use lucia_proto::node::phase::{DeviceEvent, DevicePhase, TaskPhase};
+use lucia_proto::files::journal::{EventActor, Journal, MachineRow, TaskRow};
+use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskPhase};
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 
-use super::{Refusal, not_found, note, remove, step};
+use super::{Refusal, append_event, apply_transition, machine_not_found, remove};
 
 /// An approval as the operator sent it, and the context to validate it.
 pub(crate) struct Approval<'a> {
@@ -34,59 +34,61 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
             "confirmation: must be {ERASE:?} if a disk is given, because it will be erased, and absent otherwise."
         )));
     }
-    let device = journal.device(id).ok_or_else(|| not_found(id))?;
-    if device.phase != DevicePhase::Discovered {
+    let machine = journal.machine(id).ok_or_else(|| machine_not_found(id))?;
+    if machine.phase != MachinePhase::Discovered {
         return Err(Refusal::new(
             Code::NotPending,
-            format!("Machine {id} is not waiting for approval: its phase is {:?}.", device.phase),
+            format!("Machine {id} is not waiting for approval: its phase is {:?}.", machine.phase),
         ));
     }
-    if device.expires_at <= now {
+    if machine.expires_at <= now {
         return Err(Refusal::new(
             Code::DiscoveryExpired,
             "This discovery is more than 30 min old; run discovery on the machine again.",
         ));
     }
-    if is_own(&form.hostname, own_names) {
+    if is_controller_name(&form.hostname, own_names) {
         return Err(Refusal::invalid("hostname: this is the controller's own name."));
     }
-    let replaced = replaced(journal, id, form)?;
-    if let Some(holder) = holder(journal, &form.hostname).filter(|holder| Some(*holder) != replaced.as_ref()) {
-        return Err(Refusal::new(Code::HostnameInUse, held_by(journal, holder, &form.hostname)));
+    let replaced = replaced_node(journal, id, form)?;
+    if let Some(name_owner) =
+        hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
+    {
+        return Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, name_owner, &form.hostname)));
     }
-    check_disk(device, form.disk_id.as_ref())?;
+    check_disk(machine, form.disk_id.as_ref())?;
     let row = TaskRow {
         task_id: task_id.clone(),
-        device_id: id.clone(),
+        machine_id: id.clone(),
         hostname: form.hostname.clone(),
         disk_id: form.disk_id.clone(),
-        fingerprint: device.fingerprint,
-        inventory_hash: device.inventory_hash,
-        inventory_revision: device.inventory_revision,
+        fingerprint: machine.fingerprint,
+        inventory_hash: machine.inventory_hash,
+        inventory_revision: machine.inventory_revision,
         phase: TaskPhase::Approved,
         approved_at: now,
-        authority_expires_at: now.plus(INSTALL_AUTHORITY).min(device.expires_at),
+        authority_expires_at: now.plus(INSTALL_AUTHORITY).min(machine.expires_at),
         grant: None,
         replaces: form.replaces.clone(),
     };
     if let Some(old) = &replaced {
-        note(journal, now, Act::Replaced, actor, Some(old), Some(&task_id))?;
+        append_event(journal, now, AuditAction::Replaced, actor, Some(old), Some(&task_id))?;
         // As any other removal: the worker suspends it and bars its key.
         remove(journal, old, actor, now)?;
     }
-    make_room(journal, tasks_max)?;
-    step(journal, id, DeviceEvent::OwnerApproved, Code::NotPending)?;
-    if let Some(device) = journal.device_mut(id) {
-        device.hostname = Some(row.hostname.clone());
-        device.task_id = Some(task_id.clone());
-        device.message = None;
+    evict_task_if_full(journal, tasks_max)?;
+    apply_transition(journal, id, MachineEvent::OwnerApproved, Code::NotPending)?;
+    if let Some(machine) = journal.machine_mut(id) {
+        machine.hostname = Some(row.hostname.clone());
+        machine.task_id = Some(task_id.clone());
+        machine.message = None;
     }
     journal.tasks.push(row);
-    note(journal, now, Act::Approved, actor, Some(id), Some(&task_id))
+    append_event(journal, now, AuditAction::Approved, actor, Some(id), Some(&task_id))
 }
 
 /// Whether a node with this name could be mistaken for the controller.
-pub(super) fn is_own(hostname: &Hostname, own_names: &EndpointNames) -> bool {
+pub(super) fn is_controller_name(hostname: &Hostname, own_names: &EndpointNames) -> bool {
     own_names.iter().any(|name| match name {
         EndpointName::Dns(name) => name.as_str().split('.').next() == Some(hostname.as_str()),
         EndpointName::Ip(_) => false,
@@ -94,48 +96,48 @@ pub(super) fn is_own(hostname: &Hostname, own_names: &EndpointNames) -> bool {
 }
 
 /// Whether a machine has this name. One that is being renamed has two.
-pub(crate) fn has_name(device: &DeviceRow, name: &Hostname) -> bool {
-    device.hostname.as_ref() == Some(name) || device.former_hostname.as_ref() == Some(name)
+pub(crate) fn has_name(machine: &MachineRow, name: &Hostname) -> bool {
+    machine.hostname.as_ref() == Some(name) || machine.former_hostname.as_ref() == Some(name)
 }
 
 /// Returns the node, or the machine with an unfinished task, that has this name.
-pub(super) fn holder<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
-    let named = |device: &&DeviceRow| device.phase.needs_task() && has_name(device, hostname);
-    let device = journal.devices.iter().find(named).map(|device| &device.device_id);
+pub(super) fn hostname_owner<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
+    let named = |machine: &&MachineRow| machine.phase.needs_task() && has_name(machine, hostname);
+    let machine = journal.machines.iter().find(named).map(|machine| &machine.machine_id);
     let open = |task: &&TaskRow| !task.phase.is_ended() && task.hostname == *hostname;
-    device.or_else(|| journal.tasks.iter().find(open).map(|task| &task.device_id))
+    machine.or_else(|| journal.tasks.iter().find(open).map(|task| &task.machine_id))
 }
 
 /// Describes who has a name and how to give it to another machine. A node being renamed also keeps its former name, but
 /// `--replaces` would be refused for that one: the controller cannot know which name the worker has.
-fn held_by(journal: &Journal, holder: &NodeId, name: &Hostname) -> String {
-    match journal.device(holder).filter(|row| row.former_hostname.as_ref() == Some(name)) {
-        Some(DeviceRow { hostname: Some(current), .. }) => format!(
-            "{name} is still reserved for {holder}, whose rename to {current} is pending. Choose another name, or \
+fn hostname_in_use_message(journal: &Journal, name_owner: &NodeId, name: &Hostname) -> String {
+    match journal.machine(name_owner).filter(|row| row.former_hostname.as_ref() == Some(name)) {
+        Some(MachineRow { hostname: Some(current), .. }) => format!(
+            "{name} is still reserved for {name_owner}, whose rename to {current} is pending. Choose another name, or \
              wait for the rename to complete. If this is the same machine with a new key, use the name that the \
-             worker's ledger has for {holder}: either approve it as {current} with --replaces {holder}, or undo the \
-             rename with luciactl nodes rename {current} {name} and then approve it as {name} with --replaces {holder}."
+             worker's ledger has for {name_owner}: either approve it as {current} with --replaces {name_owner}, or undo the \
+             rename with luciactl nodes rename {current} {name} and then approve it as {name} with --replaces {name_owner}."
         ),
         _ => format!(
-            "{name} is already used by {holder}. If this is the same machine with a new key, approve it with \
-             --replaces {holder}; otherwise choose another name, or remove that one first."
+            "{name} is already used by {name_owner}. If this is the same machine with a new key, approve it with \
+             --replaces {name_owner}; otherwise choose another name, or remove that one first."
         ),
     }
 }
 
 /// Returns the node that the approval replaces, if it still exists; it must be the one with the name. If it was already
 /// removed, the worker is still informed, because its ledger reserves the name.
-fn replaced(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option<NodeId>, Refusal> {
+fn replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option<NodeId>, Refusal> {
     let Some(old) = &form.replaces else { return Ok(None) };
     let refuse = |why: String| Err(Refusal::invalid(format!("replaces: {why}.")));
     if old == id {
         return refuse("a machine cannot replace itself".to_owned());
     }
-    match journal.device(old) {
+    match journal.machine(old) {
         None => Ok(None),
         Some(row) if row.phase.needs_task() && row.hostname.as_ref() == Some(&form.hostname) => Ok(Some(old.clone())),
         Some(row) if row.former_hostname.as_ref() == Some(&form.hostname) => {
-            Err(Refusal::new(Code::HostnameInUse, held_by(journal, old, &form.hostname)))
+            Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, old, &form.hostname)))
         }
         Some(_) => refuse(format!(
             "{old} is not named {}; a replacement must have the name of the node it replaces",
@@ -144,14 +146,14 @@ fn replaced(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option
     }
 }
 
-fn check_disk(device: &DeviceRow, id: Option<&DiskId>) -> Result<(), Refusal> {
+fn check_disk(machine: &MachineRow, id: Option<&DiskId>) -> Result<(), Refusal> {
     let refuse = |why: &str| Err(Refusal::new(Code::IneligibleDisk, why));
     let id = match id {
-        None if device.running => return Ok(()),
+        None if machine.running => return Ok(()),
         None => {
             return refuse("diskId: this machine is running an installer, so you must choose a disk to erase.");
         }
-        Some(_) if device.running => {
+        Some(_) if machine.running => {
             return refuse(
                 "diskId: this machine is running an installed system and joins as it is, so no disk may be erased. \
                  Approve it without --disk.",
@@ -160,7 +162,7 @@ fn check_disk(device: &DeviceRow, id: Option<&DiskId>) -> Result<(), Refusal> {
         Some(id) => id,
     };
     let refuse = |why: &str| refuse(&format!("Disk {id} {why}; luciactl machines lists the machine's disks."));
-    match device.inventory.disk(id) {
+    match machine.inventory.disk(id) {
         None => refuse("is not in the machine's inventory"),
         Some(disk) if disk.is_removable => refuse("is removable"),
         Some(disk) if disk.is_read_only => refuse("is read-only"),
@@ -170,12 +172,12 @@ fn check_disk(device: &DeviceRow, id: Option<&DiskId>) -> Result<(), Refusal> {
 }
 
 /// Evicts the oldest ended task that no machine refers to, if the table is full.
-fn make_room(journal: &mut Journal, max: usize) -> Result<(), Refusal> {
+fn evict_task_if_full(journal: &mut Journal, max: usize) -> Result<(), Refusal> {
     if journal.tasks.len() < max {
         return Ok(());
     }
-    let held = |id: &TaskId| journal.devices.iter().any(|device| device.task_id.as_ref() == Some(id));
-    let oldest = journal.tasks.iter().position(|task| task.phase.is_ended() && !held(&task.task_id));
+    let is_referenced = |id: &TaskId| journal.machines.iter().any(|machine| machine.task_id.as_ref() == Some(id));
+    let oldest = journal.tasks.iter().position(|task| task.phase.is_ended() && !is_referenced(&task.task_id));
     let full = format!("The limit of {max} installations has been reached; remove machines, or raise limits.tasks.");
     journal.tasks.remove(oldest.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?);
     Ok(())

@@ -1,15 +1,15 @@
 //! The in-memory journal and the only way to change it.
 //!
 //! Every change is a function of (journal, input, now) that either modifies the journal or fails, in which case the
-//! copy is discarded. [`Keeper::change`] runs it on a copy, writes the copy, and only then publishes it: an
+//! copy is discarded. [`JournalStore::change`] runs it on a copy, writes the copy, and only then publishes it: an
 //! acknowledged change is on disk, and a refused one leaves no trace. With several controllers, one holds the lease and
 //! writes.
 
 mod approvals;
 mod clones;
-mod devices;
 mod expiry;
 mod installs;
+mod machines;
 mod names;
 mod removed;
 #[cfg(test)]
@@ -18,56 +18,56 @@ mod tests;
 use std::sync::{Arc, Mutex, RwLock};
 
 use lucia_durable::{LeaseError, crash_point};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{DeviceRow, Event, EventActor, Journal};
-use lucia_proto::node::phase::DeviceEvent;
+use lucia_proto::files::journal::{Event, EventActor, Journal, MachineRow};
+use lucia_proto::node::phase::MachineEvent;
 use tokio::sync::watch;
 
 use crate::lock::{lock, read, write};
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 use crate::store::journal_file::JournalFile;
 
 pub(super) use approvals::{Approval, approve, has_name};
-pub(super) use clones::{freeze, keep, not_frozen, split};
-pub(super) use devices::{Discovery, discover, dismiss, leave, may_appear, moved, reject, remove, restore};
-pub(super) use expiry::{expire, is_anything_over};
-pub(super) use installs::{enrolment, grant, heard, installation, progress};
-pub(super) use names::{Renamed, rename, renamed};
+pub(super) use clones::{freeze, keep_instance, not_frozen, split};
+pub(super) use expiry::{expire, has_expired_entries};
+pub(super) use installs::{check_enrollment, grant, installation, record_first_heartbeat, record_progress};
+pub(super) use machines::{Discovery, check_capacity, discover, dismiss, leave, reject, remove, restore, set_address};
+pub(super) use names::{RenameRequest, complete_rename, rename};
 pub(super) use removed::{removal_of, removals};
 
 /// The actor of automatic events.
 pub(super) const CONTROLLER: &EventActor = &EventActor::Controller;
 /// The actor of events caused by an authenticated machine.
-pub(super) const DEVICE: &EventActor = &EventActor::Device;
+pub(super) const MACHINE: &EventActor = &EventActor::Machine;
 
 /// The journal, its file and the subscribers to its events.
-pub struct Keeper {
+pub struct JournalStore {
     current: RwLock<Arc<Journal>>,
-    writer: Mutex<Writer>,
+    writer: Mutex<JournalWriter>,
     events: watch::Sender<u64>,
     /// Last event and generation at the start.
     opened: (u64, u64),
 }
 
-struct Writer {
+struct JournalWriter {
     file: JournalFile,
     /// Why writing has stopped.
     broken: Option<String>,
 }
 
-impl Keeper {
+impl JournalStore {
     pub(super) fn new(file: JournalFile, journal: Journal) -> Self {
         let events = watch::Sender::new(journal.last_event_id);
-        let writer = Mutex::new(Writer { file, broken: None });
+        let writer = Mutex::new(JournalWriter { file, broken: None });
         let opened = (journal.last_event_id, journal.generation);
         Self { current: RwLock::new(Arc::new(journal)), writer, events, opened }
     }
 
     /// Events and writes since the start.
-    pub(super) const fn since_start(&self, journal: &Journal) -> (u64, u64) {
+    pub(super) const fn counts_since_start(&self, journal: &Journal) -> (u64, u64) {
         let (event, generation) = self.opened;
         (journal.last_event_id.saturating_sub(event), journal.generation.saturating_sub(generation))
     }
@@ -99,7 +99,7 @@ impl Keeper {
         let bytes = journal.to_bytes().map_err(Refusal::persistence)?;
         if let Err(error) = writer.file.write(&bytes, journal.generation) {
             if !error.wrote_nothing() {
-                writer.broken = Some(chain(&error));
+                writer.broken = Some(error_chain(&error));
             }
             return Err(Refusal::persistence(error));
         }
@@ -112,9 +112,9 @@ impl Keeper {
 
     /// Whether this process still owns the state. Once another has taken over, writing stops and the program exits. A
     /// check that fails for another reason, such as lack of descriptors, is inconclusive.
-    pub(super) fn is_ours(&self) -> bool {
+    pub(super) fn owns_lease(&self) -> bool {
         let mut writer = lock(&self.writer);
-        let Err(error @ LeaseError::TakenOver { .. }) = writer.file.check() else { return true };
+        let Err(error @ LeaseError::TakenOver { .. }) = writer.file.check_lease() else { return true };
         if writer.broken.is_none() {
             tracing::error!("{error}");
             writer.broken = Some(error.to_string());
@@ -124,17 +124,17 @@ impl Keeper {
 
     /// Whether the journal is still writable. After a failure that leaves the disk state unknown, only a restart helps.
     /// Waits for a write in progress, so that a hung disk does not look healthy.
-    pub fn writes(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         lock(&self.writer).broken.is_none()
     }
 
     /// Changes with each event; its value is the newest sequence number.
-    pub fn events_changed(&self) -> watch::Receiver<u64> {
+    pub fn subscribe_events(&self) -> watch::Receiver<u64> {
         self.events.subscribe()
     }
 }
 
-fn event(at: UnixTime, kind: Act, actor: &EventActor) -> Result<Event, Refusal> {
+fn event(at: UnixTime, kind: AuditAction, actor: &EventActor) -> Result<Event, Refusal> {
     // Free text is read from old journals, but never written.
     if matches!(actor, EventActor::Other { .. }) {
         return Err(Refusal::invalid("The caller has no name."));
@@ -143,56 +143,56 @@ fn event(at: UnixTime, kind: Act, actor: &EventActor) -> Result<Event, Refusal> 
 }
 
 /// Appends an event.
-fn note(
+fn append_event(
     journal: &mut Journal,
     at: UnixTime,
-    kind: Act,
+    kind: AuditAction,
     actor: &EventActor,
-    device_id: Option<&NodeId>,
+    machine_id: Option<&NodeId>,
     task_id: Option<&TaskId>,
 ) -> Result<(), Refusal> {
-    let event = Event { device_id: device_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
+    let event = Event { machine_id: machine_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
     journal.record(event).map_err(Refusal::persistence)
 }
 
 /// Appends an event about a machine and its current task.
-fn note_about(journal: &mut Journal, id: &NodeId, event: Event) -> Result<(), Refusal> {
-    let task_id = journal.device(id).and_then(|device| device.task_id.clone());
-    journal.record(Event { device_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
+fn append_machine_event(journal: &mut Journal, id: &NodeId, event: Event) -> Result<(), Refusal> {
+    let task_id = journal.machine(id).and_then(|machine| machine.task_id.clone());
+    journal.record(Event { machine_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
 }
 
-fn row<'a>(journal: &'a mut Journal, id: &NodeId) -> Result<&'a mut DeviceRow, Refusal> {
-    journal.device_mut(id).ok_or_else(|| gone(id))
+fn machine_row_mut<'a>(journal: &'a mut Journal, id: &NodeId) -> Result<&'a mut MachineRow, Refusal> {
+    journal.machine_mut(id).ok_or_else(|| machine_removed(id))
 }
 
 /// Advances a machine and its current task by one event, using the tables of `lucia_proto::node::phase`. An ended task
 /// is detached unless the machine failed with it.
-fn step(journal: &mut Journal, id: &NodeId, event: DeviceEvent, code: Code) -> Result<(), Refusal> {
-    let Some(device) = journal.device(id) else { return Err(gone(id)) };
-    let phase = device.phase.on(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
-    let task = device.task_id.clone();
+fn apply_transition(journal: &mut Journal, id: &NodeId, event: MachineEvent, code: Code) -> Result<(), Refusal> {
+    let Some(machine) = journal.machine(id) else { return Err(machine_removed(id)) };
+    let phase = machine.phase.transition(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
+    let task = machine.task_id.clone();
     let mut ended = false;
     if let Some(task) = task.as_ref().and_then(|task| journal.task_mut(task)) {
-        task.phase = task.phase.on(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
+        task.phase = task.phase.transition(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
         ended = task.phase.is_ended();
     }
-    let device = row(journal, id)?;
-    device.phase = phase;
-    if ended && !phase.agrees_with(lucia_proto::node::phase::TaskPhase::Failed) {
-        device.task_id = None;
-        device.hostname = None;
+    let machine = machine_row_mut(journal, id)?;
+    machine.phase = phase;
+    if ended && !phase.is_consistent_with(lucia_proto::node::phase::TaskPhase::Failed) {
+        machine.task_id = None;
+        machine.hostname = None;
     }
     Ok(())
 }
 
 /// The machine was removed between the proof and the change.
-fn gone(id: &NodeId) -> Refusal {
-    Refusal::identity(format!("machine {id} is no longer in the journal"))
+fn machine_removed(id: &NodeId) -> Refusal {
+    Refusal::invalid_identity(format!("machine {id} is no longer in the journal"))
 }
 
 /// The operator named an unknown machine.
-fn not_found(id: &NodeId) -> Refusal {
-    Refusal::new(Code::DeviceNotFound, format!("Unknown machine {id}."))
+fn machine_not_found(id: &NodeId) -> Refusal {
+    Refusal::new(Code::MachineNotFound, format!("Unknown machine {id}."))
 }
 
 /// Opens the discovery window until `until`.
@@ -203,13 +203,18 @@ pub(super) fn open_window(
     now: UnixTime,
 ) -> Result<(), Refusal> {
     journal.window_expires_at = Some(until);
-    note(journal, now, Act::WindowOpened, actor, None, None)
+    append_event(journal, now, AuditAction::WindowOpened, actor, None, None)
 }
 
 /// Closes the discovery window, if open, for the reason `kind`.
-pub(super) fn close_window(journal: &mut Journal, kind: Act, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
+pub(super) fn close_window(
+    journal: &mut Journal,
+    kind: AuditAction,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     if journal.window_expires_at.take().is_none() {
         return Ok(());
     }
-    note(journal, now, kind, actor, None, None)
+    append_event(journal, now, kind, actor, None, None)
 }

@@ -3,39 +3,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_people::host_api::{EventLine, EventsView};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::files::journal::{Event, Journal};
 
-use super::Keeper;
+use super::JournalStore;
 
 /// Returns this node's last removal in the journal's events, or `None` while it exists.
 pub(crate) fn removal_of<'a>(journal: &'a Journal, id: &NodeId) -> Option<&'a Event> {
-    if journal.device(id).is_some() {
+    if journal.machine(id).is_some() {
         return None;
     }
-    let is_its = |event: &&Event| event.kind == Act::Removed && event.device_id.as_ref() == Some(id);
+    let is_its = |event: &&Event| event.kind == AuditAction::Removed && event.machine_id.as_ref() == Some(id);
     journal.events.iter().rev().find(is_its)
 }
 
 /// Returns the removals of all nodes at once, since a list of orders may name many.
 pub(crate) fn removals(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
-    let removed = journal.events.iter().filter(|event| event.kind == Act::Removed);
-    let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.device_id.as_ref()?, event))).collect();
-    for device in &journal.devices {
-        removals.remove(&device.device_id);
+    let removed = journal.events.iter().filter(|event| event.kind == AuditAction::Removed);
+    let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.machine_id.as_ref()?, event))).collect();
+    for machine in &journal.machines {
+        removals.remove(&machine.machine_id);
     }
     removals
 }
 
-impl Keeper {
+impl JournalStore {
     /// Returns the name of every machine that has one, or had one when it was removed.
-    pub fn names(&self) -> BTreeMap<NodeId, Hostname> {
+    pub fn hostnames(&self) -> BTreeMap<NodeId, Hostname> {
         let journal = self.read();
-        let was = journal.events.iter().filter_map(|event| Some((event.device_id.clone()?, event.hostname.clone()?)));
-        let is = journal.devices.iter().filter_map(|device| Some((device.device_id.clone(), device.hostname.clone()?)));
+        let was = journal.events.iter().filter_map(|event| Some((event.machine_id.clone()?, event.hostname.clone()?)));
+        let is =
+            journal.machines.iter().filter_map(|machine| Some((machine.machine_id.clone(), machine.hostname.clone()?)));
         was.chain(is).collect()
     }
 
@@ -43,7 +44,7 @@ impl Keeper {
     pub fn removed_names(&self) -> BTreeSet<Hostname> {
         let mut names = BTreeSet::new();
         for event in &self.read().events {
-            names.extend(event.hostname.clone().filter(|_| event.kind == Act::Removed));
+            names.extend(event.hostname.clone().filter(|_| event.kind == AuditAction::Removed));
             // A replacement that was renamed has freed the name.
             if let Some(renamed) = &event.names {
                 names.remove(&renamed.from);
@@ -65,11 +66,11 @@ fn event_line(event: &Event) -> Option<EventLine> {
     Some(EventLine {
         sequence: event.sequence,
         at: event.at,
-        kind: Label::fitted(event.kind.journal_word())?,
-        actor: Label::fitted(&event.actor.to_string())?,
-        device_id: event.device_id.clone(),
+        kind: Label::truncated(event.kind.journal_name())?,
+        actor: Label::truncated(&event.actor.to_string())?,
+        machine_id: event.machine_id.clone(),
         task_id: event.task_id.clone(),
-        holders: event.holders.clone(),
+        instances: event.instances.clone(),
         names: event.names.clone(),
         hostname: event.hostname.clone(),
     })

@@ -10,27 +10,27 @@ fn discovery(machine: &Machine) -> Discovery<'_> {
         inventory: inventory(1 << 30),
         running: false,
         address: machine.from,
-        limits: Limits { devices: 8, tasks: 8 },
+        limits: Limits { machines: 8, tasks: 8 },
     }
 }
 
 // spec: JO-19
 #[test]
-fn a_second_device_of_the_same_verification_code_is_refused() {
+fn verification_code_collision_is_refused() {
     let (machine, other) = (Machine::new(1), Machine::new(2));
     let now = UnixTime::from_secs(1000);
     let mut journal = Journal::empty();
     discover(&mut journal, discovery(&machine), now).unwrap();
     // Finding two keys with one code would take 2^24 keys, so the row is forged.
     let fingerprint = other.node.fingerprint;
-    journal.devices[0].verification_code = fingerprint.verification_code();
+    journal.machines[0].verification_code = fingerprint.verification_code();
     let refusal = discover(&mut journal, discovery(&other), now).unwrap_err();
     assert_eq!(refusal.code, Code::VerificationCodeCollision);
-    assert_eq!(journal.devices.len(), 1);
+    assert_eq!(journal.machines.len(), 1);
 }
 
 #[test]
-fn who_does_something_is_always_named() {
+fn event_requires_a_named_actor() {
     let mut journal = Journal::empty();
     let now = UnixTime::from_secs(1000);
     let until = now.plus(std::time::Duration::from_secs(60));
@@ -40,8 +40,8 @@ fn who_does_something_is_always_named() {
 }
 
 #[test]
-fn closing_what_is_closed_is_no_event() {
+fn closing_a_closed_window_records_no_event() {
     let mut journal = Journal::empty();
-    close_window(&mut journal, Act::WindowClosed, &EventActor::Operator(0), UnixTime::from_secs(1)).unwrap();
+    close_window(&mut journal, AuditAction::WindowClosed, &EventActor::Operator(0), UnixTime::from_secs(1)).unwrap();
     assert_eq!(journal, Journal::empty());
 }

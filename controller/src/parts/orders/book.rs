@@ -9,10 +9,10 @@ use lucia_proto::orders::{Draft, OrderId, SignedOrder};
 use lucia_proto::pki::key::VerificationCode;
 use tokio::sync::watch;
 
-use super::progress::Entry;
+use super::progress::TrackedOrder;
 use crate::refusal::Refusal;
 use crate::store::JsonFileError;
-use crate::store::drafts::{DraftFiles, DraftRow};
+use crate::store::drafts::{OrderFiles, OrderRow};
 use crate::store::results::ResultFiles;
 
 /// Memory that a job takes for each of its nodes, without the reason of its end.
@@ -20,8 +20,8 @@ const NODE_JOB_BYTES: usize = 256;
 
 /// All orders and their files.
 pub(super) struct OrderBook {
-    files: DraftFiles,
-    entries: BTreeMap<OrderId, Entry>,
+    files: OrderFiles,
+    entries: BTreeMap<OrderId, TrackedOrder>,
     codes: BTreeMap<String, OrderId>,
     /// Where job orders go when they leave the book.
     archive: Arc<ResultFiles>,
@@ -30,50 +30,50 @@ pub(super) struct OrderBook {
 }
 
 impl OrderBook {
-    pub(super) fn open(files: DraftFiles, archive: Arc<ResultFiles>) -> Result<Self, JsonFileError> {
+    pub(super) fn open(files: OrderFiles, archive: Arc<ResultFiles>) -> Result<Self, JsonFileError> {
         let mut orders =
             Self { files, entries: BTreeMap::new(), codes: BTreeMap::new(), archive, changes: watch::Sender::new(0) };
         for row in orders.files.load()? {
             // The file has already been validated.
-            if let Some(entry) = entry(row) {
-                orders.keep(entry);
+            if let Some(entry) = parse_row(row) {
+                orders.insert(entry);
             }
         }
         Ok(orders)
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &TrackedOrder> {
         self.entries.values()
     }
 
-    pub(super) fn get(&self, id: &OrderId) -> Option<&Entry> {
+    pub(super) fn get(&self, id: &OrderId) -> Option<&TrackedOrder> {
         self.entries.get(id)
     }
 
-    pub(super) fn of_code(&self, code: &VerificationCode) -> Option<&Entry> {
+    pub(super) fn get_by_code(&self, code: &VerificationCode) -> Option<&TrackedOrder> {
         self.entries.get(self.codes.get(code.as_str())?)
     }
 
     /// Every wave of this order's rollout.
-    pub(super) fn waves<'a>(&'a self, of: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+    pub(super) fn waves<'a>(&'a self, of: &'a TrackedOrder) -> impl Iterator<Item = &'a TrackedOrder> {
         of.row.wave.iter().flat_map(|wave| &wave.orders).filter_map(|id| self.get(id))
     }
 
     /// Whether a wave of this order's rollout may still start. That depends on all of its orders, so they must stay.
-    pub(super) fn is_rolling(&self, entry: &Entry, now: UnixTime) -> bool {
+    pub(super) fn is_rollout_pending(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
         self.waves(entry).any(|wave| wave.waiting_wave(now).is_some())
     }
 
     /// The order of this code, from the book or else from the archive.
-    pub(super) fn find(&self, code: &VerificationCode) -> Result<Option<Cow<'_, Entry>>, Refusal> {
-        match self.of_code(code) {
+    pub(super) fn find(&self, code: &VerificationCode) -> Result<Option<Cow<'_, TrackedOrder>>, Refusal> {
+        match self.get_by_code(code) {
             Some(entry) => Ok(Some(Cow::Borrowed(entry))),
-            None => Ok(self.archive.archived(code).map_err(Refusal::unreadable)?.and_then(entry).map(Cow::Owned)),
+            None => Ok(self.archive.archived(code).map_err(Refusal::unreadable)?.and_then(parse_row).map(Cow::Owned)),
         }
     }
 
     /// Writes an order back to where [`Self::find`] found it.
-    pub(super) fn write_back(&mut self, entry: Entry, now: UnixTime) -> Result<(), Refusal> {
+    pub(super) fn write_back(&mut self, entry: TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
         if self.entries.contains_key(&entry.id) {
             return self.write(entry);
         }
@@ -91,19 +91,19 @@ impl OrderBook {
 
     /// Gives a code to another order, as a collision would.
     #[cfg(test)]
-    pub(super) fn claim(&mut self, code: &VerificationCode, id: OrderId) {
+    pub(super) fn reassign_code(&mut self, code: &VerificationCode, id: OrderId) {
         self.codes.insert(code.as_str().to_owned(), id);
     }
 
-    fn keep(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: TrackedOrder) {
         self.codes.insert(entry.id.code().as_str().to_owned(), entry.id);
         self.entries.insert(entry.id, entry);
     }
 
     /// Writes to disk first, then to memory.
-    pub(super) fn write(&mut self, entry: Entry) -> Result<(), Refusal> {
+    pub(super) fn write(&mut self, entry: TrackedOrder) -> Result<(), Refusal> {
         self.files.write(&entry.id, &entry.row).map_err(Refusal::persistence)?;
-        self.keep(entry);
+        self.insert(entry);
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
@@ -117,27 +117,27 @@ impl OrderBook {
     }
 
     /// Bytes that these orders take in memory.
-    pub(super) fn bytes<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
-        let bytes = |Entry { row, intent, .. }: &Entry| {
-            let nodes = if intent.kind.is_job() && row.signed_at.is_some() { intent.nodes.len() } else { 0 };
+    pub(super) fn memory_bytes<'a>(entries: impl Iterator<Item = &'a TrackedOrder>) -> usize {
+        let bytes = |TrackedOrder { row, head, .. }: &TrackedOrder| {
+            let nodes = if head.kind.is_job() && row.signed_at.is_some() { head.nodes.len() } else { 0 };
             let reasons =
                 row.jobs.values().filter_map(|job| Some(job.summary.as_ref()?.reason.as_ref()?.as_str().len()));
-            row.draft.intent_json.len() + row.draft.body.len() + nodes * NODE_JOB_BYTES + reasons.sum::<usize>()
+            row.draft.head_json.len() + row.draft.body.len() + nodes * NODE_JOB_BYTES + reasons.sum::<usize>()
         };
         entries.map(bytes).sum()
     }
 }
 
 /// Parses a stored draft, or returns `None` if it is invalid.
-pub(super) fn entry(row: DraftRow) -> Option<Entry> {
-    let read = row.draft.read().ok()?;
-    let (intent, body) = (read.intent().clone(), read.body().clone());
-    let row = row.of_kind(intent.kind);
-    Some(Entry { id: OrderId::of(&row.draft.intent_json), intent, body, row })
+pub(super) fn parse_row(row: OrderRow) -> Option<TrackedOrder> {
+    let read = row.draft.parse().ok()?;
+    let (head, body) = (read.head().clone(), read.body().clone());
+    let row = row.with_format_for(head.kind);
+    Some(TrackedOrder { id: OrderId::from_head_json(&row.draft.head_json), head, body, row })
 }
 
 /// Returns the order in its wire form.
-pub(super) fn signed(entry: &Entry) -> SignedOrder {
-    let Draft { intent_json, body } = entry.row.draft.clone();
-    SignedOrder { intent_json, body, signatures: entry.row.signatures.clone() }
+pub(super) fn to_signed_order(entry: &TrackedOrder) -> SignedOrder {
+    let Draft { head_json, body } = entry.row.draft.clone();
+    SignedOrder { head_json, body, signatures: entry.row.signatures.clone() }
 }

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
+use lucia_people::diagnosis::WipeState;
 use lucia_people::owner_api::{
-    DraftForm, DraftLine, DraftState, DraftView, DraftsView, GoneNode, InForceView, StateOrder,
+    DraftForm, DraftLine, DraftState, DraftView, DraftsView, InForceView, RemovedNode, StateOrder,
 };
-use lucia_people::why::Machine;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
-    DRAFTS_PER_ANSWER_MAX, DRAFTS_TOLD_PER_ANSWER_MAX, ORDER_AHEAD, ORDER_LIFETIME_MAX, ORDER_SIGNATURES_MAX,
-    SIGNED_INTENT_MAX,
+    DRAFT_OUTCOMES_PER_ANSWER_MAX, DRAFTS_PER_ANSWER_MAX, ORDER_AHEAD, ORDER_LIFETIME_MAX, ORDER_SIGNATURES_MAX,
+    SIGNED_ORDER_MAX,
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Event;
@@ -32,27 +32,27 @@ use lucia_proto::orders::{
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
-use super::about::Given;
-use super::book::{OrderBook, entry, signed};
-use super::progress::{Entry, signers};
+use super::book::{OrderBook, parse_row, to_signed_order};
+use super::progress::{TrackedOrder, signers};
+use super::summary::IssuedRevisions;
 use crate::lock::lock;
-use crate::parts::audit::{AuditedChange, By};
+use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removals;
 use crate::random;
-use crate::refusal::{Refusal, chain};
-use crate::store::drafts::DraftRow;
+use crate::refusal::{Refusal, error_chain};
+use crate::store::drafts::OrderRow;
 
 /// The lifetime of a one-time order drafted here. An owner with the page open signs soon.
-const DRAFTED_FOR: Duration = Duration::from_secs(12 * 3600);
+const DRAFT_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Shorter, because a node that returns hours later should not restart then.
-const RESTART_DRAFTED_FOR: Duration = Duration::from_secs(3600);
+const RESTART_DRAFT_LIFETIME: Duration = Duration::from_secs(3600);
 
-const fn lifetime(kind: OrderKind) -> Duration {
+const fn draft_lifetime(kind: OrderKind) -> Duration {
     match kind {
         // A stop must outlive its script's order, or a node that comes back late would still run the script.
         OrderKind::ExecStop => ORDER_LIFETIME_MAX,
-        OrderKind::Restart | OrderKind::RestartService => RESTART_DRAFTED_FOR,
-        _ => DRAFTED_FOR,
+        OrderKind::Restart | OrderKind::RestartService => RESTART_DRAFT_LIFETIME,
+        _ => DRAFT_LIFETIME,
     }
 }
 
@@ -60,54 +60,60 @@ const fn lifetime(kind: OrderKind) -> Duration {
 const SIGNATURES_ROOM: usize = 4096;
 
 /// Builds the refusal for an invalid order or signature, with the code of the failed check and the remedy.
-fn refused(code: OrderCode, log: impl Into<String>) -> Refusal {
-    Refusal::logged(Code::IntentRefused, format!("{}: {}.", code.as_str(), code.cure()), log)
+fn order_refusal(code: OrderCode, log: impl Into<String>) -> Refusal {
+    Refusal::logged(Code::OrderRefused, format!("{}: {}.", code.as_str(), code.hint()), log)
 }
 
 /// Builds the refusal for a malformed draft. An invalid key gets the same message as in luciactl.
-fn unread(draft: &Draft, error: &DraftError) -> Refusal {
+fn malformed_draft(draft: &Draft, error: &DraftError) -> Refusal {
     match SshKeys::first_bad_key(&draft.body) {
-        Some(bad) => Refusal::logged(Code::IntentRefused, format!("The key is invalid: {bad}."), chain(error)),
-        None => refused(OrderCode::Malformed, chain(error)),
+        Some(bad) => Refusal::logged(Code::OrderRefused, format!("The key is invalid: {bad}."), error_chain(error)),
+        None => order_refusal(OrderCode::Malformed, error_chain(error)),
     }
 }
 
 /// Checks whether this draft could be signed and carried out now.
 fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Refusal> {
-    let read = draft.read_new().map_err(|error| unread(draft, &error))?;
-    let intent = read.intent();
-    let bytes = read.signed(Vec::new()).to_bytes().map_err(|error| refused(OrderCode::Malformed, chain(&error)))?;
-    if bytes.len() + SIGNATURES_ROOM > SIGNED_INTENT_MAX {
+    let read = draft.parse_for_signing().map_err(|error| malformed_draft(draft, &error))?;
+    let head = read.head();
+    let bytes = read
+        .with_signatures(Vec::new())
+        .to_bytes()
+        .map_err(|error| order_refusal(OrderCode::Malformed, error_chain(&error)))?;
+    if bytes.len() + SIGNATURES_ROOM > SIGNED_ORDER_MAX {
         let message = "The draft is too large to send; select fewer nodes.";
         return Err(Refusal::invalid(message));
     }
-    if intent.fleet != roster.roster().fleet {
-        return Err(refused(OrderCode::OtherFleet, "the draft is for another fleet"));
+    if head.fleet != roster.roster().fleet {
+        return Err(order_refusal(OrderCode::OtherFleet, "the draft is for another fleet"));
     }
-    let owner = roster.owner(&intent.owner);
-    let owner = owner.ok_or_else(|| refused(OrderCode::OwnerUnknown, "the draft's owner is not in the roster"))?;
+    let owner = roster.owner(&head.owner);
+    let owner =
+        owner.ok_or_else(|| order_refusal(OrderCode::OwnerUnknown, "the draft's owner is not in the roster"))?;
     if owner.role < Role::Owner {
-        return Err(refused(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
+        return Err(order_refusal(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
     }
-    match roster.policy().rule(intent.kind) {
+    match roster.policy().rule(head.kind) {
         Rule::Forbid => {
-            return Err(refused(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
+            return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
         }
         Rule::Allow | Rule::TwoOwners => {}
     }
-    if intent.issued_at > now.plus(ORDER_AHEAD) {
-        return Err(refused(OrderCode::NotYet, "the draft is dated in the future"));
+    if head.issued_at > now.plus(ORDER_AHEAD) {
+        return Err(order_refusal(OrderCode::NotYet, "the draft is dated in the future"));
     }
-    match intent.terms {
-        Terms::Once { not_after, .. } if not_after < now => Err(refused(OrderCode::Expired, "the draft has expired")),
+    match head.terms {
+        Terms::Once { not_after, .. } if not_after < now => {
+            Err(order_refusal(OrderCode::Expired, "the draft has expired"))
+        }
         Terms::Once { .. } | Terms::State { .. } => Ok(()),
     }
 }
 
 /// Whether these signatures satisfy the roster's policy.
-pub(super) fn is_enough(entry: &Entry, roster: &VerifiedRoster) -> bool {
+pub(super) fn has_enough_signatures(entry: &TrackedOrder, roster: &VerifiedRoster) -> bool {
     let signers = signers(&entry.row);
-    signers.contains(&entry.intent.owner)
+    signers.contains(&entry.head.owner)
         && match roster.policy().rule(entry.kind()) {
             Rule::Allow => true,
             Rule::TwoOwners => signers.len() >= 2,
@@ -117,28 +123,28 @@ pub(super) fn is_enough(entry: &Entry, roster: &VerifiedRoster) -> bool {
 
 /// Returns the entry with the signature added, if it is valid.
 fn add_signature(
-    entry: &Entry,
+    entry: &TrackedOrder,
     signature: OrderSignature,
     roster: &VerifiedRoster,
     now: UnixTime,
-) -> Result<Entry, Refusal> {
-    signed(entry)
+) -> Result<TrackedOrder, Refusal> {
+    to_signed_order(entry)
         .check_signature(&signature, entry.kind(), roster)
-        .map_err(|refusal| refused(refusal.code(), chain(&refusal)))?;
+        .map_err(|refusal| order_refusal(refusal.code(), error_chain(&refusal)))?;
     let mut next = entry.clone();
     let signatures = &mut next.row.signatures;
     signatures.retain(|other| other.owner != signature.owner);
-    let is_owners = signature.owner == entry.intent.owner;
+    let is_owners = signature.owner == entry.head.owner;
     // Reserve one slot for the ordering owner, without whose signature the others are worthless.
-    let has_owners = signatures.iter().any(|other| other.owner == entry.intent.owner);
+    let has_owners = signatures.iter().any(|other| other.owner == entry.head.owner);
     if signatures.len() >= ORDER_SIGNATURES_MAX || (!is_owners && !has_owners && !signatures.is_empty()) {
         return Err(Refusal::new(
-            Code::IntentRefused,
+            Code::OrderRefused,
             "The order already has two signatures, or the owner who issued it must sign first.",
         ));
     }
     signatures.push(signature);
-    if next.row.signed_at.is_none() && is_enough(&next, roster) {
+    if next.row.signed_at.is_none() && has_enough_signatures(&next, roster) {
         next.row.signed_at = Some(now);
     }
     if next.row.signatures.len() > entry.row.signatures.len() {
@@ -154,32 +160,32 @@ fn add_signature(
 
 impl Orders {
     /// Returns the order's nodes that were removed before they carried it out, from the journal's events.
-    fn gone(&self, entry: &Entry, removals: &BTreeMap<&NodeId, &Event>) -> Vec<GoneNode> {
-        let told = |node_id: NodeId| match removals.get(&node_id) {
-            Some(event) => GoneNode { node_id, hostname: event.hostname.clone(), removed_at: Some(event.at) },
-            None => GoneNode { node_id, hostname: None, removed_at: None },
+    fn gone_nodes(&self, entry: &TrackedOrder, removals: &BTreeMap<&NodeId, &Event>) -> Vec<RemovedNode> {
+        let to_gone_node = |node_id: NodeId| match removals.get(&node_id) {
+            Some(event) => RemovedNode { node_id, hostname: event.hostname.clone(), removed_at: Some(event.at) },
+            None => RemovedNode { node_id, hostname: None, removed_at: None },
         };
-        entry.gone(|node| self.fleet.is_there(node)).into_iter().map(told).collect()
+        entry.gone_nodes(|node| self.fleet.contains(node)).into_iter().map(to_gone_node).collect()
     }
 
     /// Whether an executor may have the order without having reported on it. The worker sees an order as soon as it is
     /// signed. A node gets it with any later heartbeat, and the controller does not record which.
-    fn is_handed_out(&self, entry: &Entry, now: UnixTime) -> bool {
-        let Some(signed_at) = entry.row.signed_at.filter(|_| !entry.is_held()) else { return false };
+    fn may_be_delivered(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
+        let Some(signed_at) = entry.row.signed_at.filter(|_| !entry.is_unstarted_wave()) else { return false };
         let has_heard = |node: &NodeId| self.fleet.last_seen(node).is_some_and(|last| last >= signed_at);
-        !entry.is_ended(now, |node| self.fleet.is_there(node))
-            && (entry.has(Actor::Worker) || entry.intent.nodes.iter().any(has_heard))
+        !entry.is_finished(now, |node| self.fleet.contains(node))
+            && (entry.has_actor(Actor::Worker) || entry.head.nodes.iter().any(has_heard))
     }
 
     /// Returns the order by which the worker barred this node's key (a removal or a replacement), and what the machine
     /// keeps of its identity.
-    pub(crate) fn end_of(&self, node: &NodeId) -> Option<(VerificationCode, Machine)> {
+    pub(crate) fn revoking_order(&self, node: &NodeId) -> Option<(VerificationCode, WipeState)> {
         let orders = lock(&self.book);
-        let end = orders.all().find(|entry| entry.is_the_end_of(node));
-        end.map(|entry| (entry.id.code(), entry.leaves(node)))
+        let end = orders.all().find(|entry| entry.revoked_key_of(node));
+        end.map(|entry| (entry.id.code(), entry.machine_after_removal(node)))
     }
 
-    pub(super) fn roster_or_none(&self) -> Result<std::sync::Arc<VerifiedRoster>, Refusal> {
+    pub(super) fn require_roster(&self) -> Result<std::sync::Arc<VerifiedRoster>, Refusal> {
         let message = "There is no roster yet. Approve the first owner on the worker's host (lucia-enrollment-worker owner \
              pending).";
         self.people.verified_roster().ok_or_else(|| Refusal::new(Code::NoRoster, message))
@@ -189,49 +195,54 @@ impl Orders {
     ///
     /// # Errors
     /// `intent_refused`, `no_roster`, `verification_code_collision`, `registry_full`, `unknown_node`, `hostname_in_use`.
-    pub fn add_draft(&self, draft: Draft, by: &By) -> Result<DraftView, Refusal> {
-        let intent = Some(OrderId::of(&draft.intent_json));
-        let act = AuditedChange { intent, ..AuditedChange::new(Act::DraftAdded, None) };
-        self.audit.audited(by, &act, || {
+    pub fn add_draft(&self, draft: Draft, by: &Requester) -> Result<DraftView, Refusal> {
+        let order_id = Some(OrderId::from_head_json(&draft.head_json));
+        let act = AuditedChange { order_id, ..AuditedChange::new(AuditAction::DraftAdded, None) };
+        self.audit.run_audited(by, &act, || {
             let now = self.clock.now();
             let new = self.new_entry(draft, by, now)?;
             self.insert(&mut lock(&self.book), new, now)
         })
     }
 
-    pub(super) fn new_entry(&self, draft: Draft, by: &By, now: UnixTime) -> Result<Entry, Refusal> {
-        check_draft(&draft, &*self.roster_or_none()?, now)?;
-        let by = Label::fitted(&by.actor().to_string());
+    pub(super) fn new_entry(&self, draft: Draft, by: &Requester, now: UnixTime) -> Result<TrackedOrder, Refusal> {
+        check_draft(&draft, &*self.require_roster()?, now)?;
+        let by = Label::truncated(&by.actor().to_string());
         let by = by.ok_or_else(|| Refusal::invalid("The caller has no name."))?;
-        let new = entry(DraftRow::new(draft, by, now));
+        let new = parse_row(OrderRow::new(draft, by, now));
         let new =
-            new.ok_or_else(|| refused(OrderCode::Malformed, "cannot parse a draft that was already validated"))?;
-        if new.has(Actor::Node)
-            && let Some(node) = new.intent.nodes.iter().find(|node| !self.fleet.is_there(node))
+            new.ok_or_else(|| order_refusal(OrderCode::Malformed, "cannot parse a draft that was already validated"))?;
+        if new.has_actor(Actor::Node)
+            && let Some(node) = new.head.nodes.iter().find(|node| !self.fleet.contains(node))
         {
             return Err(Refusal::unknown_node(node));
         }
         if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.node()) {
             // The machine's reported name must match before anyone signs.
-            self.enrollment.may_rename(node, name)?;
+            self.enrollment.check_rename(node, name)?;
         }
         Ok(new)
     }
 
-    pub(super) fn insert(&self, orders: &mut OrderBook, new: Entry, now: UnixTime) -> Result<DraftView, Refusal> {
-        if let Some(there) = orders.find(&new.id.code())? {
-            let plan = |entry: &Entry| entry.row.wave.clone().map(|wave| (wave.orders, wave.rules));
-            if there.id == new.id && plan(&there) == plan(&new) {
-                return Ok(view(&there));
+    pub(super) fn insert(
+        &self,
+        orders: &mut OrderBook,
+        new: TrackedOrder,
+        now: UnixTime,
+    ) -> Result<DraftView, Refusal> {
+        if let Some(existing) = orders.find(&new.id.code())? {
+            let plan = |entry: &TrackedOrder| entry.row.wave.clone().map(|wave| (wave.orders, wave.rules));
+            if existing.id == new.id && plan(&existing) == plan(&new) {
+                return Ok(draft_view(&existing));
             }
             let message = "Another draft has the same code; draft the order again to get a new code.";
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
-        let bytes = new.row.draft.intent_json.len() + new.row.draft.body.len();
-        let is_there = |node: &NodeId| self.fleet.is_there(node);
-        let (by, owner) = (&new.row.drafted_by, &new.intent.owner);
-        orders.make_room(by, (owner, new.kind()), bytes, now, is_there)?;
-        let answer = view(&new);
+        let bytes = new.row.draft.head_json.len() + new.row.draft.body.len();
+        let node_exists = |node: &NodeId| self.fleet.contains(node);
+        let (by, owner) = (&new.row.drafted_by, &new.head.owner);
+        orders.make_room(by, (owner, new.kind()), bytes, now, node_exists)?;
+        let answer = draft_view(&new);
         orders.write(new)?;
         Ok(answer)
     }
@@ -240,15 +251,15 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_draft`]; the operator owns no order.
-    pub fn make_draft(&self, form: DraftForm, by: &By) -> Result<DraftView, Refusal> {
-        let By::Owner { id: owner, .. } = by else {
+    pub fn draft_from_form(&self, form: DraftForm, by: &Requester) -> Result<DraftView, Refusal> {
+        let Requester::Owner { id: owner, .. } = by else {
             return Err(Refusal::invalid("Only an owner can draft an order. Sign in as one."));
         };
         let now = self.clock.now();
         let terms = match (form.kind.is_state(), form.subject, form.revision) {
             (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
             (false, None, None) => Terms::Once {
-                not_after: now.plus(lifetime(form.kind)),
+                not_after: now.plus(draft_lifetime(form.kind)),
                 nonce: Nonce::from_bytes(&random::bytes::<32>()?),
             },
             _ => {
@@ -260,11 +271,11 @@ impl Orders {
         };
         let DraftForm { kind, mut nodes, body, .. } = form;
         nodes.sort();
-        let fleet = self.roster_or_none()?.roster().fleet;
+        let fleet = self.require_roster()?.roster().fleet;
         let (owner, issued_at, body_sha256) = (owner.clone(), now, Digest::ZERO);
         let head = OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms };
         let draft = Body::parse(kind, &body).map_err(DraftError::Body).and_then(|body| Draft::new(head, &body));
-        let draft = draft.map_err(|error| unread(&Draft { intent_json: String::new(), body }, &error))?;
+        let draft = draft.map_err(|error| malformed_draft(&Draft { head_json: String::new(), body }, &error))?;
         self.add_draft(draft, by)
     }
 
@@ -275,49 +286,55 @@ impl Orders {
     pub fn drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
-        let before = after.map(|code| orders.of_code(code).ok_or_else(|| not_found(code))).transpose()?;
+        let before = after.map(|code| orders.get_by_code(code).ok_or_else(|| order_not_found(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
-        let entries = newest(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
-        let mut told = 0;
-        let fits = |entry: &&&Entry| {
-            let first = told == 0;
-            told += 1 + entry.row.nodes.len() + entry.gone(|node| self.fleet.is_there(node)).len();
-            first || told <= DRAFTS_TOLD_PER_ANSWER_MAX
+        let entries = newest_first(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
+        let mut outcome_count = 0;
+        let fits = |entry: &&&TrackedOrder| {
+            let first = outcome_count == 0;
+            outcome_count += 1 + entry.row.nodes.len() + entry.gone_nodes(|node| self.fleet.contains(node)).len();
+            first || outcome_count <= DRAFT_OUTCOMES_PER_ANSWER_MAX
         };
-        let drafts = self.lines(&orders, entries.iter().take_while(fits).take(DRAFTS_PER_ANSWER_MAX).copied(), now);
+        let drafts =
+            self.draft_lines(&orders, entries.iter().take_while(fits).take(DRAFTS_PER_ANSWER_MAX).copied(), now);
         Ok(DraftsView { server_time: now, drafts })
     }
 
     /// Every order that `is_wanted` picks, the newest first, with its head and body.
     pub(crate) fn select(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<(DraftLine, OrderHead, Body)> {
         let orders = lock(&self.book);
-        let entries = newest(&orders, |entry| is_wanted(&entry.id, &entry.intent));
-        let lines = self.lines(&orders, entries.iter().copied(), self.clock.now());
-        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.intent.clone(), entry.body.clone())).collect()
+        let entries = newest_first(&orders, |entry| is_wanted(&entry.id, &entry.head));
+        let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
+        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.head.clone(), entry.body.clone())).collect()
     }
 
     /// Every order, the newest first, with the nodes it names.
-    pub(crate) fn listed(&self) -> Vec<(DraftLine, Vec<NodeId>)> {
+    pub(crate) fn list_with_nodes(&self) -> Vec<(DraftLine, Vec<NodeId>)> {
         let orders = lock(&self.book);
-        let entries = newest(&orders, |_| true);
-        let lines = self.lines(&orders, entries.iter().copied(), self.clock.now());
-        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.intent.nodes.clone())).collect()
+        let entries = newest_first(&orders, |_| true);
+        let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
+        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.head.nodes.clone())).collect()
     }
 
-    fn lines<'a>(&self, orders: &OrderBook, entries: impl Iterator<Item = &'a Entry>, now: UnixTime) -> Vec<DraftLine> {
+    fn draft_lines<'a>(
+        &self,
+        orders: &OrderBook,
+        entries: impl Iterator<Item = &'a TrackedOrder>,
+        now: UnixTime,
+    ) -> Vec<DraftLine> {
         let journal = self.journal.read();
         let removals = removals(&journal);
-        let given = Given::of(orders.all());
-        let line = |entry: &Entry| DraftLine {
+        let given = IssuedRevisions::from_orders(orders.all());
+        let line = |entry: &TrackedOrder| DraftLine {
             code: entry.id.code(),
-            intent: entry.id,
+            order_id: entry.id,
             kind: entry.kind(),
-            about: given.about(entry),
-            owner: entry.intent.owner.clone(),
+            about: given.summary(entry),
+            owner: entry.head.owner.clone(),
             signers: signers(&entry.row),
-            state: entry.state(now, |node| self.fleet.is_there(node)),
-            gone: self.gone(entry, &removals),
-            handed_out: self.is_handed_out(entry, now),
+            state: entry.state(now, |node| self.fleet.contains(node)),
+            gone: self.gone_nodes(entry, &removals),
+            handed_out: self.may_be_delivered(entry, now),
             at: entry.row.at,
             drafted_by: entry.row.drafted_by.clone(),
             outcomes: entry.outcomes(),
@@ -327,21 +344,21 @@ impl Orders {
     }
 
     /// The orders in force. `DRAFTS_BYTES_MAX` bounds the answer.
-    pub fn in_force(&self) -> InForceView {
+    pub fn orders_in_force(&self) -> InForceView {
         let (now, book) = (self.clock.now(), lock(&self.book));
-        let mut entries: Vec<&Entry> = book.all().filter(|entry| !entry.row.signatures.is_empty()).collect();
+        let mut entries: Vec<&TrackedOrder> = book.all().filter(|entry| !entry.row.signatures.is_empty()).collect();
         // Within one second, the higher revision is the newer order.
         let revision =
-            |entry: &Entry| if let Terms::State { revision, .. } = entry.intent.terms { revision } else { 0 };
+            |entry: &TrackedOrder| if let Terms::State { revision, .. } = entry.head.terms { revision } else { 0 };
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, revision(entry), entry.id)));
         let (mut given, mut orders) = (Vec::new(), Vec::new());
         for entry in entries {
-            let Terms::State { subject, .. } = &entry.intent.terms else { continue };
+            let Terms::State { subject, .. } = &entry.head.terms else { continue };
             let about = (entry.kind(), subject, entry.row.signatures.iter().map(|one| one.key).collect::<Vec<_>>());
             if !given.contains(&about) {
-                let state = entry.state(now, |node| self.fleet.is_there(node));
-                given.extend(state.was_given().then_some(about));
-                orders.push(StateOrder { code: entry.id.code(), state, order: view(entry) });
+                let state = entry.state(now, |node| self.fleet.contains(node));
+                given.extend(state.is_authorized().then_some(about));
+                orders.push(StateOrder { code: entry.id.code(), state, order: draft_view(entry) });
             }
         }
         InForceView { orders }
@@ -352,21 +369,23 @@ impl Orders {
     /// # Errors
     /// `draft_not_found`.
     pub fn draft(&self, code: &VerificationCode) -> Result<DraftView, Refusal> {
-        lock(&self.book).find(code)?.as_deref().map(view).ok_or_else(|| not_found(code))
+        lock(&self.book).find(code)?.as_deref().map(draft_view).ok_or_else(|| order_not_found(code))
     }
 
     /// One order as a list shows it, even if it has left the list.
     ///
     /// # Errors
     /// `draft_not_found`.
-    pub fn line(&self, code: &VerificationCode) -> Result<DraftLine, Refusal> {
+    pub fn draft_line(&self, code: &VerificationCode) -> Result<DraftLine, Refusal> {
         let orders = lock(&self.book);
         let entry = orders.find(code)?;
-        self.lines(&orders, entry.as_deref().into_iter(), self.clock.now()).pop().ok_or_else(|| not_found(code))
+        self.draft_lines(&orders, entry.as_deref().into_iter(), self.clock.now())
+            .pop()
+            .ok_or_else(|| order_not_found(code))
     }
 
     /// The kind of every order that is still listed.
-    pub(crate) fn kinds(&self) -> BTreeMap<OrderId, OrderKind> {
+    pub(crate) fn kinds_by_order(&self) -> BTreeMap<OrderId, OrderKind> {
         lock(&self.book).all().map(|entry| (entry.id, entry.kind())).collect()
     }
 
@@ -374,14 +393,19 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`, `intent_refused`, `no_roster`.
-    pub fn sign(&self, code: &VerificationCode, signature: OrderSignature, by: &By) -> Result<DraftView, Refusal> {
-        let act = self.act_on(Act::IntentSigned, code);
-        self.audit.audited(by, &act, || {
-            let (now, roster) = (self.clock.now(), self.roster_or_none()?);
+    pub fn sign(
+        &self,
+        code: &VerificationCode,
+        signature: OrderSignature,
+        by: &Requester,
+    ) -> Result<DraftView, Refusal> {
+        let act = self.audited_change_for(AuditAction::OrderSigned, code);
+        self.audit.run_audited(by, &act, || {
+            let (now, roster) = (self.clock.now(), self.require_roster()?);
             let mut orders = lock(&self.book);
-            let there = orders.of_code(code).ok_or_else(|| not_found(code))?;
-            if there.row.signatures.contains(&signature) {
-                return Ok(view(there));
+            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found(code))?;
+            if existing.row.signatures.contains(&signature) {
+                return Ok(draft_view(existing));
             }
             let for_nobody = || {
                 let message =
@@ -389,49 +413,49 @@ impl Orders {
                      drop.";
                 Refusal::new(Code::UnknownNode, message)
             };
-            match there.state(now, |node| self.fleet.is_there(node)) {
-                DraftState::Drafted if there.is_for_nobody(|node| self.fleet.is_there(node)) => return Err(for_nobody()),
+            match existing.state(now, |node| self.fleet.contains(node)) {
+                DraftState::Drafted if existing.all_targets_gone(|node| self.fleet.contains(node)) => return Err(for_nobody()),
                 DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
-                DraftState::Expired => return Err(refused(OrderCode::Expired, "the draft has expired")),
-                DraftState::Stopped => return Err(Refusal::new(Code::IntentRefused, "The rollout has stopped. Start a new one.")),
-                DraftState::Done => return Err(refused(OrderCode::AlreadyDone, "the order was carried out")),
+                DraftState::Expired => return Err(order_refusal(OrderCode::Expired, "the draft has expired")),
+                DraftState::Stopped => return Err(Refusal::new(Code::OrderRefused, "The rollout has stopped. Start a new one.")),
+                DraftState::Done => return Err(order_refusal(OrderCode::AlreadyDone, "the order was carried out")),
                 DraftState::NobodyLeft => return Err(for_nobody()),
                 // A second owner's signature may be what was missing.
                 DraftState::Refused | DraftState::Failed | DraftState::Replaced => {
-                    if let Some(code) = there.is_beyond_signing(|node| self.fleet.is_there(node)) {
-                        return Err(refused(code, "the order was refused"));
+                    if let Some(code) = existing.final_refusal(|node| self.fleet.contains(node)) {
+                        return Err(order_refusal(code, "the order was refused"));
                     }
                 }
             }
             let signer = roster.owner(&signature.owner).map(|owner| owner.name.clone());
             let signer = signer.map(|name| AuditActor::Owner(signature.owner.clone(), name));
-            let mut next = add_signature(there, signature, &roster, now)?;
-            let was_signed = there.row.signed_at.is_some();
-            let (answer, is_new) = (view(&next), !was_signed && next.row.signed_at.is_some());
+            let mut next = add_signature(existing, signature, &roster, now)?;
+            let was_signed = existing.row.signed_at.is_some();
+            let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());
             if is_new {
                 let last = orders.all().filter_map(|entry| entry.row.sequence).max();
                 next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
             }
             orders.write(next.clone())?;
             if is_new {
-                tracing::info!(order = %next.id, kind = next.kind().as_str(), owner = %next.intent.owner, "an order was signed");
+                tracing::info!(order = %next.id, kind = next.kind().as_str(), owner = %next.head.owner, "an order was signed");
             }
             // The order is on disk, so it goes to its executors even if its audit entry fails.
-            self.carry_one(&mut orders, &next.id, now);
+            self.dispatch_order(&mut orders, &next.id, now);
             self.advance_waves(&mut orders, now);
             if is_new && let Some(actor) = signer {
                 // The submission has its own entry. This one records whose order it is.
-                let note = AuditEntry::new(now, actor, Act::OrderGiven);
-                self.audit.note(vec![AuditEntry { intent: Some(next.id), ..note }])?;
+                let note = AuditEntry::new(now, actor, AuditAction::OrderGiven);
+                self.audit.record(vec![AuditEntry { order_id: Some(next.id), ..note }])?;
             }
             Ok(answer)
         })
     }
 
     /// Describes an action on the draft with this code, for the audit log.
-    pub(super) fn act_on(&self, action: Act, code: &VerificationCode) -> AuditedChange {
-        let intent = lock(&self.book).of_code(code).map(|entry| entry.id);
-        AuditedChange { intent, ..AuditedChange::new(action, None) }
+    pub(super) fn audited_change_for(&self, action: AuditAction, code: &VerificationCode) -> AuditedChange {
+        let order_id = lock(&self.book).get_by_code(code).map(|entry| entry.id);
+        AuditedChange { order_id, ..AuditedChange::new(action, None) }
     }
 
     /// Discards an order that was never delivered or can no longer be carried out. An order that may have been
@@ -439,47 +463,47 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`, `intent_refused`.
-    pub fn drop_draft(&self, code: &VerificationCode, by: &By) -> Result<(), Refusal> {
-        let act = self.act_on(Act::DraftDropped, code);
-        self.audit.audited(by, &act, || {
+    pub fn drop_draft(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
+        let act = self.audited_change_for(AuditAction::DraftDropped, code);
+        self.audit.run_audited(by, &act, || {
             let mut orders = lock(&self.book);
-            let there = orders.of_code(code).ok_or_else(|| not_found(code))?;
+            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found(code))?;
             let now = self.clock.now();
-            if orders.is_rolling(there, now) {
-                if !orders.waves(there).all(Entry::is_held) {
+            if orders.is_rollout_pending(existing, now) {
+                if !orders.waves(existing).all(TrackedOrder::is_unstarted_wave) {
                     let message = format!(
                         "The rollout has started. To cancel its remaining waves: luciactl updates cancel {code}"
                     );
-                    return Err(Refusal::new(Code::IntentRefused, message));
+                    return Err(Refusal::new(Code::OrderRefused, message));
                 }
-                let waves: Vec<OrderId> = orders.waves(there).map(|wave| wave.id).collect();
+                let waves: Vec<OrderId> = orders.waves(existing).map(|wave| wave.id).collect();
                 return waves.iter().try_for_each(|id| orders.remove(id));
             }
-            if there.kind().is_job() && (there.is_begun() || self.is_handed_out(there, now)) {
+            if existing.kind().is_job() && (existing.was_executed() || self.may_be_delivered(existing, now)) {
                 let can_stop =
-                    there.kind() == OrderKind::Exec && !there.is_ended(now, |node| self.fleet.is_there(node));
-                let cure = if can_stop {
+                    existing.kind() == OrderKind::Exec && !existing.is_finished(now, |node| self.fleet.contains(node));
+                let hint = if can_stop {
                     "To stop the script: luciactl orders stop"
                 } else {
                     "To see its result: luciactl orders result"
                 };
-                let message = format!("The order has already been sent to a node and cannot be dropped. {cure} {code}");
-                return Err(Refusal::new(Code::IntentRefused, message));
+                let message = format!("The order has already been sent to a node and cannot be dropped. {hint} {code}");
+                return Err(Refusal::new(Code::OrderRefused, message));
             }
-            if there.is_begun() {
+            if existing.was_executed() {
                 let message =
                     "The order was already carried out and cannot be dropped. To undo it, issue another order.";
-                return Err(Refusal::new(Code::IntentRefused, message));
+                return Err(Refusal::new(Code::OrderRefused, message));
             }
-            if self.is_handed_out(there, now) {
-                let until = there.not_after().map(|last| format!(" until {last}")).unwrap_or_default();
+            if self.may_be_delivered(existing, now) {
+                let until = existing.not_after().map(|last| format!(" until {last}")).unwrap_or_default();
                 let message = format!(
                     "The order was already sent and cannot be recalled: a recipient may still carry it out{until}. \
                      If possible, issue an order that undoes it, and check its outcome with luciactl orders."
                 );
-                return Err(Refusal::new(Code::IntentRefused, message));
+                return Err(Refusal::new(Code::OrderRefused, message));
             }
-            let (id, is_over) = (there.id, there.is_ended(now, |node| self.fleet.is_there(node)));
+            let (id, is_over) = (existing.id, existing.is_finished(now, |node| self.fleet.contains(node)));
             // First withdraw it from where it could be carried out.
             self.withdraw_order(&id)?;
             if is_over {
@@ -487,22 +511,22 @@ impl Orders {
             } else {
                 orders.remove(&id)?;
             }
-            self.index_orders(&orders);
+            self.rebuild_index(&orders);
             Ok(())
         })
     }
 }
 
-fn view(entry: &Entry) -> DraftView {
+fn draft_view(entry: &TrackedOrder) -> DraftView {
     DraftView { draft: entry.row.draft.clone(), signatures: entry.row.signatures.clone() }
 }
 
-pub(super) fn not_found(code: &VerificationCode) -> Refusal {
+pub(super) fn order_not_found(code: &VerificationCode) -> Refusal {
     Refusal::new(Code::DraftNotFound, format!("Unknown order {code}."))
 }
 
-fn newest(orders: &OrderBook, is_wanted: impl Fn(&&Entry) -> bool) -> Vec<&Entry> {
-    let mut entries: Vec<&Entry> = orders.all().filter(is_wanted).collect();
+fn newest_first(orders: &OrderBook, is_wanted: impl Fn(&&TrackedOrder) -> bool) -> Vec<&TrackedOrder> {
+    let mut entries: Vec<&TrackedOrder> = orders.all().filter(is_wanted).collect();
     entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, entry.id)));
     entries
 }

@@ -10,12 +10,12 @@ use lucia_proto::orders::OrderId;
 pub(crate) struct JobNote {
     pub(crate) order: OrderId,
     pub(crate) node: NodeId,
-    pub(crate) end: Option<NotedEnd>,
+    pub(crate) end: Option<ReportedJobEnd>,
 }
 
 /// A stored result without its output.
 #[derive(Clone, Debug)]
-pub(crate) struct NotedEnd {
+pub(crate) struct ReportedJobEnd {
     pub(crate) summary: JobSummary,
     pub(crate) output_sha256: Digest,
     /// Its audit line, if it has one yet, comes after this line number.

@@ -7,43 +7,43 @@ use std::collections::BTreeMap;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::jobs::{AuditedJob, NodeProgress, NodeStage, ProgressView, WaitReason};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::node::agent::Carries;
+use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{Actor, Body, OrderId};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
 use super::book::OrderBook;
-use super::drafts::not_found;
-use super::job_note::{JobNote, NotedEnd};
-use super::progress::{Entry, is_done, is_final};
+use super::drafts::order_not_found;
+use super::job_note::{JobNote, ReportedJobEnd};
+use super::progress::{TrackedOrder, is_done, is_final};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::NodeJob;
 
-impl Entry {
+impl TrackedOrder {
     fn awaits_result(&self, order: OrderId, node: &NodeId) -> bool {
         self.id == order
             && self.kind().is_job()
             && self.row.signed_at.is_some()
-            && !self.is_held()
-            && self.names(node)
-            && self.summary(node).is_none()
+            && !self.is_unstarted_wave()
+            && self.targets(node)
+            && self.job_summary(node).is_none()
     }
 
-    fn is_news(&self, note: &JobNote) -> bool {
+    fn is_changed_by(&self, note: &JobNote) -> bool {
         self.awaits_result(note.order, &note.node) && (note.end.is_some() || !self.row.jobs.contains_key(&note.node))
     }
 
     /// A start or an end implies that the node accepted the order, whatever its heartbeats have said.
-    fn note_job(&mut self, JobNote { node, end, .. }: &JobNote, now: UnixTime) {
+    fn record_job(&mut self, JobNote { node, end, .. }: &JobNote, now: UnixTime) {
         self.row.nodes.retain(|outcome| outcome.node_id != *node || is_done(outcome));
-        self.note_node(Outcome { node_id: node.clone(), at: now, refused: None });
+        self.record_node_outcome(Outcome { node_id: node.clone(), at: now, refused: None });
         self.row.jobs.insert(node.clone(), NodeJob { summary: end.as_ref().map(|end| end.summary.clone()) });
     }
 }
@@ -55,7 +55,7 @@ impl Orders {
     }
 
     /// Writes starts and ends durably. Notes that are not news cost no write.
-    pub(crate) fn note_jobs(&self, notes: Vec<JobNote>) -> Result<(), Refusal> {
+    pub(crate) fn record_jobs(&self, notes: Vec<JobNote>) -> Result<(), Refusal> {
         lock(&self.unwritten).extend(notes.iter().cloned());
         let mut book = lock(&self.book);
         let others = std::mem::take(&mut *lock(&self.unwritten));
@@ -66,77 +66,84 @@ impl Orders {
     }
 
     fn write_jobs(&self, book: &mut OrderBook, order: OrderId, notes: &[JobNote]) -> Result<(), Refusal> {
-        let entry = book.find(&order.code())?.filter(|entry| notes.iter().any(|note| entry.is_news(note)));
+        let entry = book.find(&order.code())?.filter(|entry| notes.iter().any(|note| entry.is_changed_by(note)));
         let Some(mut next) = entry.map(std::borrow::Cow::into_owned) else { return Ok(()) };
         let (now, mut ends) = (self.clock.now(), BTreeMap::new());
         for note in notes {
-            if next.is_news(note) {
-                next.note_job(note, now);
+            if next.is_changed_by(note) {
+                next.record_job(note, now);
                 ends.extend(note.end.as_ref().map(|end| (&note.node, end)));
             }
         }
         self.audit_ends(&next, ends, now)?;
         book.write_back(next, now)?;
         let mut relay = lock(&self.relay);
-        notes.iter().for_each(|note| relay.delivered(&note.node, order));
+        notes.iter().for_each(|note| relay.mark_delivered(&note.node, order));
         Ok(())
     }
 
     /// Writes a line for each end that has none yet.
-    fn audit_ends(&self, entry: &Entry, mut ends: BTreeMap<&NodeId, &NotedEnd>, now: UnixTime) -> Result<(), Refusal> {
+    fn audit_ends(
+        &self,
+        entry: &TrackedOrder,
+        mut ends: BTreeMap<&NodeId, &ReportedJobEnd>,
+        now: UnixTime,
+    ) -> Result<(), Refusal> {
         let Some(after) = ends.values().map(|end| end.audit_after).min() else { return Ok(()) };
         // Lines that waited for disk space must be found too.
-        self.audit.note(Vec::new())?;
+        self.audit.record(Vec::new())?;
         for after in (after..self.audit.size().0).step_by(AUDIT_PER_ANSWER_MAX) {
             for line in self.audit.entries(after, AUDIT_PER_ANSWER_MAX)?.entries {
-                if line.action == Act::JobEnded && line.intent == Some(entry.id) {
+                if line.action == AuditAction::JobEnded && line.order_id == Some(entry.id) {
                     ends.retain(|node, _| line.node.as_ref() != Some(*node));
                 }
             }
         }
         let script_sha256 = if let Body::Exec(exec) = &entry.body { Some(exec.script.sha256()) } else { None };
-        let line = |(node, noted): (&NodeId, &NotedEnd)| {
+        let line = |(node, noted): (&NodeId, &ReportedJobEnd)| {
             let JobSummary { end, exit_code, .. } = noted.summary;
             tracing::info!(order = %entry.id, %node, %end, exit_code, "a job has ended");
             let job = Some(AuditedJob { end, exit_code, script_sha256, output_sha256: noted.output_sha256 });
-            let line = AuditEntry::new(now, AuditActor::Node(node.clone()), Act::JobEnded);
-            AuditEntry { node: Some(node.clone()), intent: Some(entry.id), job, ..line }
+            let line = AuditEntry::new(now, AuditActor::Node(node.clone()), AuditAction::JobEnded);
+            AuditEntry { node: Some(node.clone()), order_id: Some(entry.id), job, ..line }
         };
-        self.audit.note(ends.into_iter().map(line).collect())
+        self.audit.record(ends.into_iter().map(line).collect())
     }
 
     /// An order's progress by node id, still without names, results and version.
     pub(crate) fn progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
         let (book, now) = (lock(&self.book), self.clock.now());
-        let entry = book.find(code)?.ok_or_else(|| not_found(code))?.into_owned();
+        let entry = book.find(code)?.ok_or_else(|| order_not_found(code))?.into_owned();
         let wave = self.wave_view(&book, &entry, now);
         drop(book);
-        let nodes = entry.intent.nodes.iter().filter(|_| entry.has(Actor::Node));
+        let nodes = entry.head.nodes.iter().filter(|_| entry.has_actor(Actor::Node));
         let nodes = nodes.map(|node| self.node_progress(&entry, node, now)).collect();
-        let state = entry.state(now, |node| self.fleet.is_there(node));
+        let state = entry.state(now, |node| self.fleet.contains(node));
         Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
     }
 
-    fn node_progress(&self, entry: &Entry, node: &NodeId, now: UnixTime) -> NodeProgress {
-        let stage = entry.stage(node, now, |node| self.fleet.is_there(node));
+    fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, now: UnixTime) -> NodeProgress {
+        let stage = entry.node_stage(node, now, |node| self.fleet.contains(node));
         let (mut waiting, mut refused, mut summary) = (None, None, None);
         match stage {
             NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
-                waiting = self.fleet.obstacle(node, |features| Carries::of(features).has(entry.kind()));
+                waiting = self
+                    .fleet
+                    .wait_reason(node, |features| SupportedKinds::from_features(features).contains(entry.kind()));
                 waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
-                waiting = waiting.or_else(|| entry.is_held().then_some(WaitReason::Wave));
+                waiting = waiting.or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave));
                 if stage == NodeStage::Waiting && lock(&self.relay).is_withheld_for_good(node, entry.id, now) {
                     waiting = Some(WaitReason::Stopped);
                 }
-                refused = entry.of_node(node).filter(|outcome| !is_final(outcome));
+                refused = entry.node_outcome(node).filter(|outcome| !is_final(outcome));
             }
             NodeStage::Refused => {
                 let mut outcomes =
-                    entry.of_node(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
+                    entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
                 refused = outcomes.find(|outcome| is_final(outcome) && !is_done(outcome));
             }
             NodeStage::Ended => {
-                summary = Some(entry.summary(node).cloned().unwrap_or_else(|| JobSummary {
+                summary = Some(entry.job_summary(node).cloned().unwrap_or_else(|| JobSummary {
                     reason: "the node accepted the job but never reported its end".parse().ok(),
                     ..JobSummary::new(JobEnd::Lost, entry.lost_at())
                 }));

@@ -3,20 +3,20 @@
 //! Each order has one file, and the delivery queues are in memory. Several controllers would have to share nodes'
 //! unwritten reports and the worker times that they requested.
 
-mod about;
 mod book;
-mod carry;
+mod dispatch;
 mod drafts;
-mod gate;
+mod eviction;
+mod former_signers;
 mod job_note;
 mod jobs;
-mod leaving;
 mod progress;
 mod relay;
 mod removed;
-mod room;
+mod summary;
 #[cfg(test)]
 mod tests;
+mod wave_gate;
 mod waves;
 
 use std::collections::BTreeSet;
@@ -30,29 +30,29 @@ use tokio::sync::watch;
 use super::audit::Audit;
 use super::enrollment::Enrollment;
 use super::fleet::Fleet;
-use super::journal::Keeper;
-use super::lobby::Lobby;
+use super::journal::JournalStore;
+use super::long_polls::LongPolls;
 use super::open_error::OpenError;
 use super::people::People;
 use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::store::drafts::DraftFiles;
+use crate::store::drafts::OrderFiles;
 use crate::store::results::ResultFiles;
 use book::OrderBook;
 use relay::Relay;
 
-pub(super) use job_note::{JobNote, NotedEnd};
+pub(super) use job_note::{JobNote, ReportedJobEnd};
 
 /// Orders and their delivery.
 ///
-/// Locks are taken in this order: `book`, before any lock of the parts below, then `asked`. `relay` comes last and is
+/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `relay` comes last and is
 /// never held during a write.
 pub struct Orders {
     clock: Arc<dyn Clock>,
     verifier: Arc<Verifier>,
-    journal: Arc<Keeper>,
+    journal: Arc<JournalStore>,
     audit: Arc<Audit>,
     fleet: Arc<Fleet>,
     people: Arc<People>,
@@ -60,7 +60,7 @@ pub struct Orders {
     queue: Arc<OwnerQueue>,
     book: Mutex<OrderBook>,
     /// Orders in the worker's queue.
-    asked: Mutex<BTreeSet<OrderId>>,
+    worker_queued: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
     /// Starts and ends whose callers wait for the book; the first caller writes them all. Never held together with
     /// another lock.
@@ -71,14 +71,14 @@ pub struct Orders {
 impl Orders {
     /// Loads every order, and finds those that are in the worker's queue.
     pub(super) fn open(
-        (clock, verifier, journal): (Arc<dyn Clock>, Arc<Verifier>, Arc<Keeper>),
+        (clock, verifier, journal): (Arc<dyn Clock>, Arc<Verifier>, Arc<JournalStore>),
         (audit, fleet, people, enrollment): (Arc<Audit>, Arc<Fleet>, Arc<People>, Arc<Enrollment>),
-        (queue, lobby): (Arc<OwnerQueue>, Arc<Lobby>),
-        (files, archive): (DraftFiles, Arc<ResultFiles>),
+        (queue, long_polls): (Arc<OwnerQueue>, Arc<LongPolls>),
+        (files, archive): (OrderFiles, Arc<ResultFiles>),
     ) -> Result<Self, OpenError> {
-        let asked = Mutex::new(settle_requests(&queue).map_err(OpenError::Write)?);
+        let worker_queued = Mutex::new(recover_queued_orders(&queue).map_err(OpenError::Write)?);
         let book = Mutex::new(OrderBook::open(files, archive).map_err(OpenError::Drafts)?);
-        let (relay, unwritten) = (Mutex::new(Relay::new(lobby)), Mutex::default());
+        let (relay, unwritten) = (Mutex::new(Relay::new(long_polls)), Mutex::default());
         let changes = lock(&book).changes.subscribe();
         let orders = Self {
             clock,
@@ -90,45 +90,45 @@ impl Orders {
             enrollment,
             queue,
             book,
-            asked,
+            worker_queued,
             relay,
             unwritten,
             changes,
         };
-        orders.index_orders(&lock(&orders.book));
+        orders.rebuild_index(&lock(&orders.book));
         Ok(orders)
     }
 
     /// A number that rises whenever an order changes.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
 
     /// Runs periodic work: writes what nodes and the worker reported, and prepares what they receive next.
     pub(super) fn tick(&self) {
-        self.follow_trust();
-        self.follow_orders();
+        self.sync_trust();
+        self.sync_orders();
         self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 
     /// Updates the bundle and roster that nodes receive.
-    pub(super) fn follow_trust(&self) {
+    pub(super) fn sync_trust(&self) {
         let trust = self.people.trust();
-        lock(&self.relay).follow(trust);
+        lock(&self.relay).sync_trust(trust);
     }
 }
 
 /// Returns the orders queued before the start. Questions are deleted, since a waiting node asks again.
-fn settle_requests(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusal> {
-    let mut asked = BTreeSet::new();
-    for file in queue.requests()? {
+fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusal> {
+    let mut worker_queued = BTreeSet::new();
+    for file in queue.list_requests()? {
         match &file {
-            OwnerFile::OrderHead(id) => {
-                asked.insert(*id);
+            OwnerFile::Order(id) => {
+                worker_queued.insert(*id);
             }
             OwnerFile::Freshness(_) => queue.withdraw(&file)?,
             OwnerFile::Application(_) | OwnerFile::AuditHead => {}
         }
     }
-    Ok(asked)
+    Ok(worker_queued)
 }

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
+use lucia_people::diagnosis::WipeState;
 use lucia_people::jobs::NodeStage;
 use lucia_people::owner_api::DraftState;
-use lucia_people::why::Machine;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;
@@ -19,28 +19,28 @@ use lucia_proto::orders::owner::{KeyUse, OwnerId, Role};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
 
-use crate::store::drafts::{DraftRow, WavePhase, WaveRow, WaveStop};
+use crate::store::drafts::{OrderRow, WavePhase, WaveRow, WaveStop};
 
 /// How long after an order has expired the result of an accepted job is still expected.
-const RESULT_AWAITED: Duration = Duration::from_secs(30 * 86_400);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 
 /// A parsed draft and its stored row.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct TrackedOrder {
     pub(super) id: OrderId,
-    pub(super) intent: OrderHead,
+    pub(super) head: OrderHead,
     pub(super) body: Body,
-    pub(super) row: DraftRow,
+    pub(super) row: OrderRow,
 }
 
 /// Whether a refusal is temporary: the order may succeed at a later heartbeat, once what is missing has arrived.
-pub(super) const fn is_retried(code: OrderCode) -> bool {
+pub(super) const fn is_retryable(code: OrderCode) -> bool {
     matches!(code, OrderCode::NoFreshness | OrderCode::RosterBehind | OrderCode::BundleBehind)
 }
 
 /// Whether an outcome is final for the executor that reported it.
 pub(super) fn is_final(outcome: &Outcome) -> bool {
-    outcome.refused.is_none_or(|code| !is_retried(code))
+    outcome.refused.is_none_or(|code| !is_retryable(code))
 }
 
 /// Whether it was carried out, now or before.
@@ -49,64 +49,67 @@ pub(super) fn is_done(outcome: &Outcome) -> bool {
 }
 
 /// Whether a later order with the same subject replaced it.
-fn is_overtaken(outcome: &Outcome) -> bool {
-    outcome.refused.is_some_and(OrderCode::is_overtaken)
+fn is_superseded(outcome: &Outcome) -> bool {
+    outcome.refused.is_some_and(OrderCode::is_superseded)
 }
 
 /// The owners who signed so far.
-pub(super) fn signers(row: &DraftRow) -> Vec<OwnerId> {
+pub(super) fn signers(row: &OrderRow) -> Vec<OwnerId> {
     row.signatures.iter().map(|signature| signature.owner.clone()).collect()
 }
 
 /// Whether every signer may still give orders with the key they used. The signatures were verified on arrival.
 /// Executors refuse the whole order if one is no longer valid, and so does this.
-pub(super) fn in_force(signatures: &[OrderSignature], roster: &VerifiedRoster) -> Result<(), OrderCode> {
+pub(super) fn check_signers_authorized(
+    signatures: &[OrderSignature],
+    roster: &VerifiedRoster,
+) -> Result<(), OrderCode> {
     signatures.iter().try_for_each(|signature| {
         let owner = roster.owner(&signature.owner).ok_or(OrderCode::OwnerUnknown)?;
         if owner.role < Role::Owner {
             return Err(OrderCode::NotAnOwner);
         }
         let has = |key_use| roster.key(&signature.owner, &signature.key, key_use).is_some();
-        let held = has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey);
-        held.then_some(()).ok_or(OrderCode::KeyUnknown)
+        let has_key = has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey);
+        has_key.then_some(()).ok_or(OrderCode::KeyUnknown)
     })
 }
 
-impl Entry {
+impl TrackedOrder {
     pub(super) const fn kind(&self) -> OrderKind {
-        self.intent.kind
+        self.head.kind
     }
 
-    pub(super) fn has(&self, actor: Actor) -> bool {
+    pub(super) fn has_actor(&self, actor: Actor) -> bool {
         self.kind().actors().contains(&actor)
     }
 
     /// The node, for kinds that target exactly one.
     pub(super) fn node(&self) -> Option<&NodeId> {
-        self.intent.nodes.first()
+        self.head.nodes.first()
     }
 
     /// The last second in which it may be carried out, or `None` for a state order.
     pub(super) const fn not_after(&self) -> Option<UnixTime> {
-        match self.intent.terms {
+        match self.head.terms {
             Terms::Once { not_after, .. } => Some(not_after),
             Terms::State { .. } => None,
         }
     }
 
     /// Whether it has expired. An unsigned draft lasts no longer than an order would.
-    pub(super) fn is_over(&self, now: UnixTime) -> bool {
+    pub(super) fn is_expired(&self, now: UnixTime) -> bool {
         self.not_after().is_some_and(|last| last < now)
             || (self.row.signed_at.is_none() && self.row.at.plus(ORDER_LIFETIME_MAX) < now)
     }
 
-    pub(super) fn of_node(&self, node: &NodeId) -> Option<&Outcome> {
+    pub(super) fn node_outcome(&self, node: &NodeId) -> Option<&Outcome> {
         self.row.nodes.iter().find(|outcome| outcome.node_id == *node)
     }
 
     /// Whether the executors after the worker may act.
     fn is_worker_done(&self) -> bool {
-        !self.has(Actor::Worker) || self.row.worker.as_ref().is_some_and(is_done)
+        !self.has_actor(Actor::Worker) || self.row.worker.as_ref().is_some_and(is_done)
     }
 
     /// Whether it was refused by an executor whose refusal ends it.
@@ -117,13 +120,13 @@ impl Entry {
     }
 
     /// Whether it is a wave that has not started, which no node may get.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_unstarted_wave(&self) -> bool {
         self.row.wave.as_ref().is_some_and(|wave| wave.phase != WavePhase::Started)
     }
 
     /// Its wave, if that may still start.
     pub(super) fn waiting_wave(&self, now: UnixTime) -> Option<&WaveRow> {
-        self.row.wave.as_ref().filter(|_| self.is_held() && !self.is_stopped() && !self.is_over(now))
+        self.row.wave.as_ref().filter(|_| self.is_unstarted_wave() && !self.is_stopped() && !self.is_expired(now))
     }
 
     pub(super) fn wave_stop(&self) -> Option<&WaveStop> {
@@ -133,82 +136,82 @@ impl Entry {
     /// Whether it belongs in the worker's queue.
     pub(super) fn waits_for_worker(&self, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
-            && self.has(Actor::Worker)
+            && self.has_actor(Actor::Worker)
             && !self.row.worker.as_ref().is_some_and(is_final)
             && !self.is_stopped()
-            && !self.is_over(now)
+            && !self.is_expired(now)
     }
 
     /// Whether it must be delivered to this node, now or when its wave starts.
     pub(super) fn waits_for_node(&self, node: &NodeId, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
-            && self.has(Actor::Node)
-            && !self.is_over(now)
+            && self.has_actor(Actor::Node)
+            && !self.is_expired(now)
             && !self.row.jobs.contains_key(node)
-            && self.names(node)
+            && self.targets(node)
             && self.is_worker_done()
             && !self.is_stopped()
-            && !self.of_node(node).is_some_and(is_final)
+            && !self.node_outcome(node).is_some_and(is_final)
     }
 
-    pub(super) fn names(&self, node: &NodeId) -> bool {
-        self.intent.nodes.binary_search(node).is_ok()
+    pub(super) fn targets(&self, node: &NodeId) -> bool {
+        self.head.nodes.binary_search(node).is_ok()
     }
 
     /// Whether some node has yet to receive it.
-    pub(super) fn is_undelivered(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool) -> bool {
-        self.intent.nodes.iter().any(|node| self.waits_for_node(node, now) && is_there(node))
+    pub(super) fn is_undelivered(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> bool {
+        self.head.nodes.iter().any(|node| self.waits_for_node(node, now) && node_exists(node))
     }
 
     /// The script that it stops, once it is signed.
-    pub(super) fn stops(&self) -> Option<OrderId> {
+    pub(super) fn stopped_script(&self) -> Option<OrderId> {
         if let Body::ExecStop(stop) = &self.body { self.row.signed_at.map(|_| stop.order) } else { None }
     }
 
     /// How its job ended on this node.
-    pub(super) fn summary(&self, node: &NodeId) -> Option<&JobSummary> {
+    pub(super) fn job_summary(&self, node: &NodeId) -> Option<&JobSummary> {
         self.row.jobs.get(node)?.summary.as_ref()
     }
 
     /// From when a job without a result counts as lost. A result that comes later still corrects that.
     pub(super) fn lost_at(&self) -> UnixTime {
-        self.not_after().unwrap_or(self.row.at).plus(RESULT_AWAITED)
+        self.not_after().unwrap_or(self.row.at).plus(RESULT_TIMEOUT)
     }
 
     /// How far it is on one node: the table of job states.
-    pub(super) fn stage(&self, node: &NodeId, now: UnixTime, is_there: impl Fn(&NodeId) -> bool) -> NodeStage {
-        if self.summary(node).is_some() {
+    pub(super) fn node_stage(&self, node: &NodeId, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> NodeStage {
+        if self.job_summary(node).is_some() {
             return NodeStage::Ended;
         }
-        let accepted = self.of_node(node).filter(|outcome| is_final(outcome)).map(is_done);
+        let accepted = self.node_outcome(node).filter(|outcome| is_final(outcome)).map(is_done);
         match accepted {
             Some(false) => NodeStage::Refused,
             Some(true) if !self.kind().is_job() => NodeStage::Done,
-            Some(true) | None if !is_there(node) => NodeStage::Gone,
+            Some(true) | None if !node_exists(node) => NodeStage::Gone,
             Some(true) if now > self.lost_at() => NodeStage::Ended,
             Some(true) if self.row.jobs.contains_key(node) => NodeStage::Running,
             Some(true) => NodeStage::Queued,
             None if self.wave_stop().is_some() => NodeStage::Skipped,
             None if self.is_stopped() => NodeStage::Refused,
-            None if self.is_over(now) => NodeStage::Expired,
+            None if self.is_expired(now) => NodeStage::Expired,
             None => NodeStage::Waiting,
         }
     }
 
     /// A signed job is open until it has ended on every node. Then the worst result counts.
-    fn job_state(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
+    fn job_state(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
         use DraftState::{Done, Expired, Failed, NobodyLeft, Refused, Running, Signed};
-        let of_node = |node: &NodeId| match self.stage(node, now, is_there) {
+        let of_node = |node: &NodeId| match self.node_stage(node, now, node_exists) {
             NodeStage::Waiting => Signed,
             NodeStage::Queued | NodeStage::Running => Running,
-            NodeStage::Ended if !self.summary(node).is_some_and(JobSummary::succeeded) => Failed,
+            NodeStage::Ended if !self.job_summary(node).is_some_and(JobSummary::succeeded) => Failed,
             NodeStage::Ended | NodeStage::Done => Done,
             NodeStage::Refused => Refused,
             NodeStage::Expired => Expired,
             NodeStage::Gone => NobodyLeft,
             NodeStage::Skipped => DraftState::Stopped,
         };
-        let states: Vec<DraftState> = self.intent.nodes.iter().map(of_node).collect();
+        let states: Vec<DraftState> = self.head.nodes.iter().map(of_node).collect();
         [Running, Signed, Failed, Refused, Expired, Done]
             .into_iter()
             .find(|state| states.contains(state))
@@ -216,9 +219,9 @@ impl Entry {
     }
 
     /// Whether the controller must do its own part now.
-    pub(super) fn waits_for_controller(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool) -> bool {
+    pub(super) fn waits_for_controller(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> bool {
         if self.row.signed_at.is_none()
-            || !self.has(Actor::Controller)
+            || !self.has_actor(Actor::Controller)
             || self.row.controller.is_some()
             || !self.is_worker_done()
         {
@@ -226,8 +229,10 @@ impl Entry {
         }
         let Some(node) = self.node() else { return false };
         let heard = |offered: Duration| {
-            let told = self.of_node(node).filter(|outcome| is_final(outcome));
-            told.is_some_and(|outcome| now.since(outcome.at) >= offered) || self.is_over(now) || !is_there(node)
+            let reported = self.node_outcome(node).filter(|outcome| is_final(outcome));
+            reported.is_some_and(|outcome| now.since(outcome.at) >= offered)
+                || self.is_expired(now)
+                || !node_exists(node)
         };
         match self.body.effect() {
             Effect::Keeps(_) | Effect::Renames(_) => true,
@@ -238,18 +243,18 @@ impl Entry {
     }
 
     /// Whether it removes the identity, in which case a missing node means success.
-    fn is_an_end(&self) -> bool {
-        self.body.effect().is_an_end()
+    fn removes_identity(&self) -> bool {
+        self.body.effect().removes_identity()
     }
 
     /// Whether it is a signed removal that the node must receive before the controller removes it.
-    pub(super) fn is_ending(&self, now: UnixTime) -> bool {
+    pub(super) fn is_pending_removal(&self, now: UnixTime) -> bool {
         let is_open = self.row.signed_at.is_some() && self.row.controller.is_none();
-        self.is_an_end() && is_open && !self.is_stopped() && !self.is_over(now)
+        self.removes_identity() && is_open && !self.is_stopped() && !self.is_expired(now)
     }
 
     /// Whether the worker barred this node's key by it.
-    pub(super) fn is_the_end_of(&self, node: &NodeId) -> bool {
+    pub(super) fn revoked_key_of(&self, node: &NodeId) -> bool {
         let ends = match self.body.effect() {
             Effect::Replaces(replaced) => replaced == node,
             Effect::Ends | Effect::Wipes => self.node() == Some(node),
@@ -259,38 +264,41 @@ impl Entry {
     }
 
     /// What the machine keeps of its identity after this order has removed it.
-    pub(super) fn leaves(&self, node: &NodeId) -> Machine {
+    pub(super) fn machine_after_removal(&self, node: &NodeId) -> WipeState {
         match self.body.effect() {
-            Effect::Wipes if self.of_node(node).is_some_and(is_done) => Machine::Wiped,
-            Effect::Wipes => Machine::Unheard,
-            Effect::None | Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) | Effect::Renames(_) => Machine::Kept,
+            Effect::Wipes if self.node_outcome(node).is_some_and(is_done) => WipeState::Wiped,
+            Effect::Wipes => WipeState::Unconfirmed,
+            Effect::None | Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) | Effect::Renames(_) => {
+                WipeState::NotWiped
+            }
         }
     }
 
     /// Returns the target nodes that were removed without reporting an outcome.
-    pub(super) fn gone(&self, is_there: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
-        if !self.has(Actor::Node) || self.is_an_end() {
+    pub(super) fn gone_nodes(&self, node_exists: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        if !self.has_actor(Actor::Node) || self.removes_identity() {
             return Vec::new();
         }
         // Whether a node is gone does not depend on the time.
-        let is_gone = |node: &&NodeId| !is_there(node) && self.stage(node, self.row.at, &is_there) == NodeStage::Gone;
-        self.intent.nodes.iter().filter(is_gone).cloned().collect()
+        let is_gone =
+            |node: &&NodeId| !node_exists(node) && self.node_stage(node, self.row.at, &node_exists) == NodeStage::Gone;
+        self.head.nodes.iter().filter(is_gone).cloned().collect()
     }
 
     /// Whether every node that it names is gone.
-    pub(super) fn is_for_nobody(&self, is_there: impl Fn(&NodeId) -> bool) -> bool {
-        let gone = self.gone(is_there).len();
-        gone > 0 && gone == self.intent.nodes.len()
+    pub(super) fn all_targets_gone(&self, node_exists: impl Fn(&NodeId) -> bool) -> bool {
+        let gone = self.gone_nodes(node_exists).len();
+        gone > 0 && gone == self.head.nodes.len()
     }
 
     /// Returns the order's state.
-    pub(super) fn state(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
+    pub(super) fn state(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
         if self.wave_stop().is_some() {
             return DraftState::Stopped;
         }
-        let nobody_left = self.is_for_nobody(is_there);
+        let nobody_left = self.all_targets_gone(node_exists);
         if self.row.signed_at.is_none() {
-            return match (self.is_over(now), nobody_left) {
+            return match (self.is_expired(now), nobody_left) {
                 (true, _) => DraftState::Expired,
                 // With one of two signatures it was never issued, and a client that builds on the last order must not
                 // think that it was.
@@ -299,22 +307,22 @@ impl Entry {
             };
         }
         if self.kind().is_job() {
-            return self.job_state(now, is_there);
+            return self.job_state(now, node_exists);
         }
-        let refused = |outcome: &Outcome| is_final(outcome) && !is_done(outcome) && !is_overtaken(outcome);
+        let refused = |outcome: &Outcome| is_final(outcome) && !is_done(outcome) && !is_superseded(outcome);
         if self.is_stopped() || self.row.nodes.iter().any(refused) {
             return DraftState::Refused;
         }
         if nobody_left {
             return DraftState::NobodyLeft;
         }
-        let node_done = |node: &NodeId| self.of_node(node).is_some_and(is_final) || !is_there(node);
-        let nodes_done = !self.has(Actor::Node) || self.intent.nodes.iter().all(node_done);
-        let controller_done = !self.has(Actor::Controller) || self.row.controller.is_some();
+        let node_done = |node: &NodeId| self.node_outcome(node).is_some_and(is_final) || !node_exists(node);
+        let nodes_done = !self.has_actor(Actor::Node) || self.head.nodes.iter().all(node_done);
+        let controller_done = !self.has_actor(Actor::Controller) || self.row.controller.is_some();
         if self.is_worker_done() && nodes_done && controller_done {
             // Nodes that have a later order instead never reported carrying this one out.
-            if self.row.nodes.iter().any(is_overtaken) { DraftState::Replaced } else { DraftState::Done }
-        } else if self.is_over(now) {
+            if self.row.nodes.iter().any(is_superseded) { DraftState::Replaced } else { DraftState::Done }
+        } else if self.is_expired(now) {
             DraftState::Expired
         } else {
             DraftState::Signed
@@ -322,30 +330,31 @@ impl Entry {
     }
 
     /// Whether nothing more can happen to it, so that it may be evicted.
-    pub(super) fn is_ended(&self, now: UnixTime, is_there: impl Fn(&NodeId) -> bool + Copy) -> bool {
-        self.state(now, is_there).is_over()
+    pub(super) fn is_finished(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> bool {
+        self.state(now, node_exists).is_finished()
             && !self.waits_for_worker(now)
-            && !self.waits_for_controller(now, is_there)
-            && !self.is_undelivered(now, is_there)
+            && !self.waits_for_controller(now, node_exists)
+            && !self.is_undelivered(now, node_exists)
     }
 
     /// Returns why another signature would not help: it was refused for a reason other than a missing second owner, and
     /// no other executor could still carry it out. One node's refusal does not bind the others.
-    pub(super) fn is_beyond_signing(&self, is_there: impl Fn(&NodeId) -> bool) -> Option<OrderCode> {
+    pub(super) fn final_refusal(&self, node_exists: impl Fn(&NodeId) -> bool) -> Option<OrderCode> {
         let lacks = |outcome: &Outcome| outcome.refused == Some(OrderCode::SecondOwnerNeeded);
         let other = |outcome: &&Outcome| is_final(outcome) && !is_done(outcome) && !lacks(outcome);
         let stopped = self.row.worker.iter().chain(&self.row.controller).find(other);
         if let Some(outcome) = stopped {
             return outcome.refused;
         }
-        let is_open = |node: &NodeId| is_there(node) && self.of_node(node).is_none_or(|of| lacks(of) || !is_final(of));
+        let is_open =
+            |node: &NodeId| node_exists(node) && self.node_outcome(node).is_none_or(|of| lacks(of) || !is_final(of));
         let asks = self.row.worker.as_ref().is_some_and(lacks)
-            || (self.has(Actor::Node) && self.intent.nodes.iter().any(is_open));
+            || (self.has_actor(Actor::Node) && self.head.nodes.iter().any(is_open));
         self.row.nodes.iter().find(other).filter(|_| !asks).and_then(|outcome| outcome.refused)
     }
 
     /// Whether any executor has carried it out.
-    pub(super) fn is_begun(&self) -> bool {
+    pub(super) fn was_executed(&self) -> bool {
         let done = |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(is_done);
         done(&self.row.worker) || done(&self.row.controller) || self.row.nodes.iter().any(is_done)
     }
@@ -359,13 +368,13 @@ impl Entry {
     }
 
     /// Records a node's outcome, replacing any earlier one. Returns whether that is news.
-    pub(super) fn note_node(&mut self, outcome: Outcome) -> bool {
+    pub(super) fn record_node_outcome(&mut self, outcome: Outcome) -> bool {
         let Some(former) = self.row.nodes.iter_mut().find(|former| former.node_id == outcome.node_id) else {
             self.row.nodes.push(outcome);
             return true;
         };
         // The node's own report of success takes precedence.
-        let corrects = is_overtaken(former) && is_done(&outcome);
+        let corrects = is_superseded(former) && is_done(&outcome);
         let is_news = corrects || (!is_final(former) && former.refused != outcome.refused);
         if is_news {
             *former = outcome;
@@ -373,15 +382,15 @@ impl Entry {
         is_news
     }
 
-    /// Returns the nodes where `end_by` ended it but which may have carried it out before.
-    pub(super) fn overtaken(&self) -> impl Iterator<Item = (NodeId, OrderId)> {
-        let ended = self.row.nodes.iter().filter(|outcome| is_overtaken(outcome));
+    /// Returns the nodes where `supersede_with` ended it but which may have carried it out before.
+    pub(super) fn superseded_nodes(&self) -> impl Iterator<Item = (NodeId, OrderId)> {
+        let ended = self.row.nodes.iter().filter(|outcome| is_superseded(outcome));
         ended.map(|outcome| (outcome.node_id.clone(), self.id))
     }
 
     /// Whether both orders set the state of the same subject, and this one is earlier.
-    pub(super) fn is_before(&self, other: &Self) -> bool {
-        match (&self.intent.terms, &other.intent.terms) {
+    pub(super) fn is_earlier_revision_of(&self, other: &Self) -> bool {
+        match (&self.head.terms, &other.head.terms) {
             (Terms::State { subject, revision }, Terms::State { subject: of, revision: later }) => {
                 self.kind() == other.kind() && subject == of && revision < later
             }
@@ -390,12 +399,12 @@ impl Entry {
     }
 
     /// Ends it on the nodes that both name, since `later` applies there. Returns whether anything changed.
-    pub(super) fn end_by(&mut self, later: &Self, now: UnixTime) -> bool {
+    pub(super) fn supersede_with(&mut self, later: &Self, now: UnixTime) -> bool {
         let mut changed = false;
-        for node in self.intent.nodes.clone() {
-            if later.intent.nodes.contains(&node) && !self.of_node(&node).is_some_and(is_final) {
+        for node in self.head.nodes.clone() {
+            if later.head.nodes.contains(&node) && !self.node_outcome(&node).is_some_and(is_final) {
                 let refused = Some(OrderCode::OlderRevision);
-                changed |= self.note_node(Outcome { node_id: node, at: now, refused });
+                changed |= self.record_node_outcome(Outcome { node_id: node, at: now, refused });
             }
         }
         changed

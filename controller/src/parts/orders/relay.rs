@@ -10,19 +10,19 @@ use std::time::Duration;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{
-    ANSWER_MAX, FRESHNESS_ASKED_INTERVAL, FRESHNESS_KEPT_MAX, FRESHNESS_QUESTION, ORDERS_TOLD_MAX,
+    ANSWER_MAX, FRESHNESS_PENDING_MAX, FRESHNESS_QUERY_INTERVAL, FRESHNESS_QUERY_LIFETIME, PENDING_ORDERS_LISTED_MAX,
 };
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::Carries;
+use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
 use lucia_proto::orders::freshness::SignedFreshness;
 use lucia_proto::orders::{Effect, OrderCode, OrderId, OrderKind, SignedOrder};
 use lucia_proto::pki::key::VerificationCode;
 
-use super::progress::{in_force, is_retried};
+use super::progress::{check_signers_authorized, is_retryable};
 use crate::parts::fleet::CallerKind;
-use crate::parts::lobby::Lobby;
+use crate::parts::long_polls::LongPolls;
 use crate::parts::people::Trust;
 
 /// Minimum interval between recording two temporary refusals from one node, since each is a write.
@@ -36,7 +36,7 @@ const REPLY_BASE: usize = 1024;
 
 /// An order ready for delivery.
 #[derive(Clone, Debug)]
-pub(super) struct Waiting {
+pub(super) struct PendingOrder {
     pub(super) id: OrderId,
     kind: OrderKind,
     /// Whether it decides about a cloned identity.
@@ -48,7 +48,7 @@ pub(super) struct Waiting {
     bytes: usize,
 }
 
-impl Waiting {
+impl PendingOrder {
     pub(super) fn new(
         (id, kind): (OrderId, OrderKind),
         effect: Effect<'_>,
@@ -56,10 +56,10 @@ impl Waiting {
         signed: SignedOrder,
     ) -> Self {
         let bytes = signed.to_bytes().map_or(usize::MAX, |bytes| bytes.len());
-        Self { id, kind, is_about_instances: effect.is_about_instances(), not_after, signed, splits: false, bytes }
+        Self { id, kind, is_about_instances: effect.resolves_clone(), not_after, signed, splits: false, bytes }
     }
 
-    fn is_over(&self, now: UnixTime) -> bool {
+    fn is_expired(&self, now: UnixTime) -> bool {
         self.not_after.is_some_and(|last| last < now)
     }
 }
@@ -67,8 +67,8 @@ impl Waiting {
 /// An unanswered question from one instance of a node. Only its age or a later question from the same instance ends it,
 /// because a caller that asks nothing or something else may be another instance.
 #[derive(Clone, Debug)]
-struct Question {
-    holder: Option<StartId>,
+struct FreshnessQuery {
+    instance: Option<StartId>,
     nonce: Nonce,
     at: Duration,
     is_written: bool,
@@ -76,7 +76,7 @@ struct Question {
 
 /// The worker's answer to a question, and when it arrived.
 #[derive(Clone, Debug)]
-struct Answered {
+struct FreshnessReply {
     nonce: Nonce,
     at: Duration,
     answer: SignedFreshness,
@@ -99,25 +99,25 @@ pub(super) struct Relay {
     /// Wire sizes of bundle and roster.
     trust_bytes: (usize, usize),
     /// For each node: stops first, then in the order they were signed.
-    waiting: BTreeMap<NodeId, Vec<Arc<Waiting>>>,
+    waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
     /// Decisions about cloned identities (another instance is kept, or none), for instances that have not received them
     /// yet.
-    decisions: BTreeMap<NodeId, Arc<Waiting>>,
+    decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
     /// Orders replaced by a later one with the same subject, which the node may already have carried out.
     overtaken: BTreeSet<(NodeId, OrderId)>,
-    told: Vec<OutcomeNote>,
+    reported: Vec<OutcomeNote>,
     /// The last temporary refusal and its time since boot. A repeat is ignored, and a different one is written at most
     /// once a minute.
     retried: BTreeMap<(NodeId, OrderId), (OrderCode, Duration)>,
     /// One per instance of an identity, a few at most. The worker gets one at a time.
-    questions: BTreeMap<NodeId, Vec<Question>>,
+    queries: BTreeMap<NodeId, Vec<FreshnessQuery>>,
     /// When a node's question was last written. Each is a write, whichever instance asks.
     written: BTreeMap<NodeId, Duration>,
     /// Nodes with a question that was answered or has expired.
     withdrawn: Vec<NodeId>,
-    answers: BTreeMap<NodeId, Vec<Answered>>,
+    answers: BTreeMap<NodeId, Vec<FreshnessReply>>,
     /// When an answer was last delivered, to explain why a node takes no orders.
-    handed: BTreeMap<NodeId, UnixTime>,
+    delivered_at: BTreeMap<NodeId, UnixTime>,
     /// Orders that a node cannot check yet. They go to the back until a reply brings it something to check them with.
     deferred: BTreeMap<NodeId, BTreeSet<OrderId>>,
     /// Nodes with news since their last heartbeat, and the time since boot from which they may be woken.
@@ -125,26 +125,32 @@ pub(super) struct Relay {
     /// Nodes whose last reply had no room for their order.
     crowded: BTreeSet<NodeId>,
     withheld: WithheldScripts,
-    lobby: Arc<Lobby>,
+    long_polls: Arc<LongPolls>,
 }
 
 impl Relay {
-    pub(super) fn new(lobby: Arc<Lobby>) -> Self {
-        Self { lobby, ..Self::default() }
+    pub(super) fn new(long_polls: Arc<LongPolls>) -> Self {
+        Self { long_polls, ..Self::default() }
     }
 
     /// Only news wakes a node, so an order that it cannot take causes no loop.
     fn wake(&mut self, node: &NodeId) {
         if self.waiting.contains_key(node) {
             self.wakes.insert(node.clone(), Duration::ZERO);
-            self.lobby.ring(node);
+            self.long_polls.wake(node);
         }
     }
 
     /// Whether to tell the node now to send a heartbeat.
-    pub(super) fn take_wake(&mut self, node: &NodeId, carries: Carries, now: UnixTime, since_boot: Duration) -> bool {
+    pub(super) fn take_wake(
+        &mut self,
+        node: &NodeId,
+        supported_kinds: SupportedKinds,
+        now: UnixTime,
+        since_boot: Duration,
+    ) -> bool {
         let is_due = self.wakes.get(node).is_some_and(|from| *from <= since_boot)
-            && self.next_order(node, (CallerKind::Free, carries), now).is_some();
+            && self.next_order(node, (CallerKind::Sole, supported_kinds), now).is_some();
         if is_due {
             self.wakes.insert(node.clone(), since_boot.saturating_add(WAKE_AGAIN));
         }
@@ -152,7 +158,7 @@ impl Relay {
     }
 
     /// The node has this order, whether or not a heartbeat has said so yet.
-    pub(super) fn delivered(&mut self, node: &NodeId, order: OrderId) {
+    pub(super) fn mark_delivered(&mut self, node: &NodeId, order: OrderId) {
         if let Some(orders) = self.waiting.get_mut(node) {
             orders.retain(|waiting| waiting.id != order);
         }
@@ -171,10 +177,10 @@ impl Relay {
     }
 
     /// Sets them only if they have changed.
-    pub(super) fn follow(&mut self, trust: Option<Trust>) {
+    pub(super) fn sync_trust(&mut self, trust: Option<Trust>) {
         let is_same = match (&self.trust, &trust) {
-            (Some(held), Some(trust)) => held.is_same(trust),
-            (held, trust) => held.is_none() && trust.is_none(),
+            (Some(current), Some(trust)) => current.is_same(trust),
+            (current, trust) => current.is_none() && trust.is_none(),
         };
         if !is_same {
             self.set_trust(trust);
@@ -184,11 +190,11 @@ impl Relay {
     /// Sets the waiting orders, oldest first for each node, and the decisions about cloned identities.
     pub(super) fn set_orders(
         &mut self,
-        waiting: BTreeMap<NodeId, Vec<Arc<Waiting>>>,
-        decisions: BTreeMap<NodeId, Arc<Waiting>>,
+        waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
+        decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
     ) {
-        let waits = |(node, intent): &(NodeId, OrderId)| {
-            waiting.get(node).is_some_and(|orders| orders.iter().any(|order| order.id == *intent))
+        let waits = |(node, order_id): &(NodeId, OrderId)| {
+            waiting.get(node).is_some_and(|orders| orders.iter().any(|order| order.id == *order_id))
         };
         self.retried.retain(|key, _| waits(key));
         self.deferred.retain(|node, orders| {
@@ -200,12 +206,12 @@ impl Relay {
         let before = std::mem::replace(&mut self.waiting, waiting);
         self.decisions = decisions;
         // An order with a reported but unwritten outcome no longer waits.
-        for told in self.told.iter().filter(|told| !told.outcome.refused.is_some_and(is_retried)) {
-            if let Some(orders) = self.waiting.get_mut(&told.node) {
-                orders.retain(|order| order.id != told.outcome.intent);
+        for reported in self.reported.iter().filter(|reported| !reported.outcome.refused.is_some_and(is_retryable)) {
+            if let Some(orders) = self.waiting.get_mut(&reported.node) {
+                orders.retain(|order| order.id != reported.outcome.order_id);
             }
         }
-        let has_news = |(node, orders): &(&NodeId, &Vec<Arc<Waiting>>)| {
+        let has_news = |(node, orders): &(&NodeId, &Vec<Arc<PendingOrder>>)| {
             let known: BTreeSet<OrderId> = before.get(*node).into_iter().flatten().map(|order| order.id).collect();
             orders.iter().any(|order| !known.contains(&order.id))
         };
@@ -224,7 +230,7 @@ impl Relay {
 
     /// Whether this script is withheld from the node and none of its stops is still on the way there.
     pub(super) fn is_withheld_for_good(&self, node: &NodeId, script: OrderId, now: UnixTime) -> bool {
-        let mut waiting = self.waiting.get(node).into_iter().flatten().filter(|order| !order.is_over(now));
+        let mut waiting = self.waiting.get(node).into_iter().flatten().filter(|order| !order.is_expired(now));
         self.withheld.get(&(node.clone(), script)).is_some_and(|stops| !waiting.any(|order| stops.contains(&order.id)))
     }
 
@@ -234,88 +240,92 @@ impl Relay {
     }
 
     /// Records a node's report and builds the reply.
-    pub(super) fn hear(
+    pub(super) fn on_heartbeat(
         &mut self,
         node: &NodeId,
         report: &OrdersReport,
-        (holder, standing, carries): (Option<&StartId>, CallerKind, Carries),
+        (instance, caller_kind, supported_kinds): (Option<&StartId>, CallerKind, SupportedKinds),
         now: UnixTime,
         since_boot: Duration,
     ) -> OrdersReply {
-        if standing != CallerKind::Refused {
+        if caller_kind != CallerKind::Refused {
             self.wakes.remove(node);
-            report.outcomes.iter().for_each(|outcome| self.note(node, outcome, now, since_boot));
-            report.freshness.iter().for_each(|nonce| self.note_question(node, holder, nonce, since_boot));
+            report.outcomes.iter().for_each(|outcome| self.record_outcome(node, outcome, now, since_boot));
+            report.freshness.iter().for_each(|nonce| self.record_query(node, instance, nonce, since_boot));
         }
-        let reply = self.reply(node, report, (standing, carries), now);
-        if reply.freshness.is_some() && standing != CallerKind::Refused {
-            self.handed.insert(node.clone(), now);
+        let reply = self.build_reply(node, report, (caller_kind, supported_kinds), now);
+        if reply.freshness.is_some() && caller_kind != CallerKind::Refused {
+            self.delivered_at.insert(node.clone(), now);
         }
         reply
     }
 
     /// Returns when this node last received a worker time, since the start.
-    pub(super) fn handed_at(&self, node: &NodeId) -> Option<UnixTime> {
-        self.handed.get(node).copied()
+    pub(super) fn freshness_delivered_at(&self, node: &NodeId) -> Option<UnixTime> {
+        self.delivered_at.get(node).copied()
     }
 
-    fn note(&mut self, node: &NodeId, outcome: &NodeOutcome, now: UnixTime, since_boot: Duration) {
+    fn record_outcome(&mut self, node: &NodeId, outcome: &NodeOutcome, now: UnixTime, since_boot: Duration) {
         let done = outcome.refused.is_none_or(OrderCode::is_repeat);
-        if done && self.overtaken.remove(&(node.clone(), outcome.intent)) {
-            self.told.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
+        if done && self.overtaken.remove(&(node.clone(), outcome.order_id)) {
+            self.reported.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
             return;
         }
         let Some(orders) = self.waiting.get_mut(node) else { return };
-        if !orders.iter().any(|order| order.id == outcome.intent) {
+        if !orders.iter().any(|order| order.id == outcome.order_id) {
             return;
         }
         if done {
-            self.withheld.retain(|(from, _), stops| from != node || !stops.contains(&outcome.intent));
+            self.withheld.retain(|(from, _), stops| from != node || !stops.contains(&outcome.order_id));
         }
-        match outcome.refused.filter(|code| is_retried(*code)) {
+        match outcome.refused.filter(|code| is_retryable(*code)) {
             Some(code) => {
-                self.deferred.entry(node.clone()).or_default().insert(outcome.intent);
-                let key = (node.clone(), outcome.intent);
+                self.deferred.entry(node.clone()).or_default().insert(outcome.order_id);
+                let key = (node.clone(), outcome.order_id);
                 let is_early = |at: Duration| since_boot < at.saturating_add(RETRIED_INTERVAL);
                 if self.retried.get(&key).is_some_and(|(last, at)| *last == code || is_early(*at)) {
                     return;
                 }
                 self.retried.insert(key, (code, since_boot));
             }
-            None => orders.retain(|order| order.id != outcome.intent),
+            None => orders.retain(|order| order.id != outcome.order_id),
         }
-        self.told.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
+        self.reported.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
     }
 
-    fn note_question(&mut self, node: &NodeId, holder: Option<&StartId>, nonce: &Nonce, since_boot: Duration) {
-        if self.answer(node, nonce).is_some() {
+    fn record_query(&mut self, node: &NodeId, instance: Option<&StartId>, nonce: &Nonce, since_boot: Duration) {
+        if self.find_answer(node, nonce).is_some() {
             return;
         }
-        let question = Question { holder: holder.cloned(), nonce: nonce.clone(), at: since_boot, is_written: false };
-        let asked = self.questions.entry(node.clone()).or_default();
-        let has_room = asked.len() < FRESHNESS_KEPT_MAX;
-        match asked.iter_mut().find(|asked| asked.holder.as_ref() == holder) {
-            Some(asked) if asked.nonce != *nonce && since_boot >= asked.at.saturating_add(FRESHNESS_ASKED_INTERVAL) => {
-                *asked = question;
+        let query =
+            FreshnessQuery { instance: instance.cloned(), nonce: nonce.clone(), at: since_boot, is_written: false };
+        let open_queries = self.queries.entry(node.clone()).or_default();
+        let has_room = open_queries.len() < FRESHNESS_PENDING_MAX;
+        match open_queries.iter_mut().find(|open_queries| open_queries.instance.as_ref() == instance) {
+            Some(open_queries)
+                if open_queries.nonce != *nonce
+                    && since_boot >= open_queries.at.saturating_add(FRESHNESS_QUERY_INTERVAL) =>
+            {
+                *open_queries = query;
             }
             // The same question, or another one too soon.
             Some(_) => {}
-            None if has_room => asked.push(question),
+            None if has_room => open_queries.push(query),
             // An instance beyond the limit asks again with each heartbeat, until another one has its answer.
             None => {}
         }
     }
 
-    fn answer(&self, node: &NodeId, nonce: &Nonce) -> Option<&SignedFreshness> {
-        self.answers.get(node)?.iter().find(|kept| kept.nonce == *nonce).map(|kept| &kept.answer)
+    fn find_answer(&self, node: &NodeId, nonce: &Nonce) -> Option<&SignedFreshness> {
+        self.answers.get(node)?.iter().find(|stored| stored.nonce == *nonce).map(|stored| &stored.answer)
     }
 
     /// What the rest is verified with comes first. Whatever does not fit goes with the next heartbeat.
-    fn reply(
+    fn build_reply(
         &mut self,
         node: &NodeId,
         report: &OrdersReport,
-        caller: (CallerKind, Carries),
+        caller: (CallerKind, SupportedKinds),
         now: UnixTime,
     ) -> OrdersReply {
         let mut room = ANSWER_MAX - REPLY_BASE;
@@ -336,7 +346,7 @@ impl Relay {
                 reply.roster = Some(roster.signed().clone());
             }
         }
-        let answer = report.freshness.as_ref().and_then(|nonce| self.answer(node, nonce));
+        let answer = report.freshness.as_ref().and_then(|nonce| self.find_answer(node, nonce));
         if let Some(answer) = answer
             && json::to_string(answer).is_ok_and(|text| fits(text.len()))
         {
@@ -347,7 +357,7 @@ impl Relay {
         }
         let Some(order) = self.next_order(node, caller, now) else { return reply };
         if fits(order.bytes) {
-            reply.intent = Some(Box::new(order.signed.clone()));
+            reply.order = Some(Box::new(order.signed.clone()));
             self.crowded.remove(node);
         } else if self.crowded.insert(node.clone()) {
             self.wake(node);
@@ -357,24 +367,30 @@ impl Relay {
 
     /// Whether it may be delivered: it has not expired and its signers may still give orders. A signer may have left
     /// since the last tick.
-    fn is_given(&self, order: &Waiting, now: UnixTime) -> bool {
+    fn is_deliverable(&self, order: &PendingOrder, now: UnixTime) -> bool {
         let roster = self.trust.as_ref().and_then(|trust| trust.roster.as_ref());
-        !order.is_over(now) && roster.is_some_and(|roster| in_force(&order.signed.signatures, roster).is_ok())
+        !order.is_expired(now)
+            && roster.is_some_and(|roster| check_signers_authorized(&order.signed.signatures, roster).is_ok())
     }
 
     /// An order of a kind that the agent does not support waits for an update, without blocking later ones.
-    fn next_order(&self, node: &NodeId, (standing, carries): (CallerKind, Carries), now: UnixTime) -> Option<&Waiting> {
-        let is_due = |order: &&Arc<Waiting>| {
-            carries.has(order.kind)
-                && self.is_given(order, now)
+    fn next_order(
+        &self,
+        node: &NodeId,
+        (caller_kind, supported_kinds): (CallerKind, SupportedKinds),
+        now: UnixTime,
+    ) -> Option<&PendingOrder> {
+        let is_due = |order: &&Arc<PendingOrder>| {
+            supported_kinds.contains(order.kind)
+                && self.is_deliverable(order, now)
                 && !self.withheld.contains_key(&(node.clone(), order.id))
         };
         let mut waiting = self.waiting.get(node).into_iter().flatten().filter(is_due);
-        let decision = self.decisions.get(node).filter(|order| self.is_given(order, now));
+        let decision = self.decisions.get(node).filter(|order| self.is_deliverable(order, now));
         let split = decision.filter(|order| order.splits);
-        let is_ready = |order: &&Arc<Waiting>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
-        let order = match standing {
-            CallerKind::Free => split.or_else(|| waiting.clone().find(is_ready)).or_else(|| waiting.next()),
+        let is_ready = |order: &&Arc<PendingOrder>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
+        let order = match caller_kind {
+            CallerKind::Sole => split.or_else(|| waiting.clone().find(is_ready)).or_else(|| waiting.next()),
             CallerKind::Frozen => split.or_else(|| waiting.find(|order| order.is_about_instances)),
             CallerKind::Refused => decision,
         };
@@ -383,42 +399,42 @@ impl Relay {
 
     /// Returns the orders that this node gets with its next heartbeats.
     pub(super) fn waiting_for(&self, node: &NodeId, now: UnixTime) -> Vec<VerificationCode> {
-        let waiting = self.waiting.get(node).into_iter().flatten().filter(|order| self.is_given(order, now));
-        waiting.map(|order| order.id.code()).take(ORDERS_TOLD_MAX).collect()
+        let waiting = self.waiting.get(node).into_iter().flatten().filter(|order| self.is_deliverable(order, now));
+        waiting.map(|order| order.id.code()).take(PENDING_ORDERS_LISTED_MAX).collect()
     }
 
     /// Takes the outcomes reported since the last call.
-    pub(super) fn take_told(&mut self) -> Vec<OutcomeNote> {
-        std::mem::take(&mut self.told)
+    pub(super) fn take_outcomes(&mut self) -> Vec<OutcomeNote> {
+        std::mem::take(&mut self.reported)
     }
 
     /// Requeues outcomes that could not be written.
-    pub(super) fn put_back(&mut self, told: Vec<OutcomeNote>) {
-        self.told.splice(0..0, told);
+    pub(super) fn requeue_outcomes(&mut self, reported: Vec<OutcomeNote>) {
+        self.reported.splice(0..0, reported);
     }
 
     /// Returns at most `most` questions to write now, oldest first: one per node, and none for a node with an
     /// unanswered one.
-    pub(super) fn unwritten(&self, most: usize, since_boot: Duration) -> Vec<(NodeId, Nonce)> {
+    pub(super) fn unwritten_queries(&self, most: usize, since_boot: Duration) -> Vec<(NodeId, Nonce)> {
         let is_early = |node: &NodeId| {
             let written = self.written.get(node);
-            written.is_some_and(|at| since_boot < at.saturating_add(FRESHNESS_ASKED_INTERVAL))
+            written.is_some_and(|at| since_boot < at.saturating_add(FRESHNESS_QUERY_INTERVAL))
         };
-        let next = |(node, asked): (&NodeId, &Vec<Question>)| {
-            let is_free = !asked.iter().any(|question| question.is_written) && !is_early(node);
-            let oldest = asked.iter().filter(|_| is_free).min_by_key(|question| question.at)?;
+        let next = |(node, open_queries): (&NodeId, &Vec<FreshnessQuery>)| {
+            let is_free = !open_queries.iter().any(|query| query.is_written) && !is_early(node);
+            let oldest = open_queries.iter().filter(|_| is_free).min_by_key(|query| query.at)?;
             Some((oldest.at, node.clone(), oldest.nonce.clone()))
         };
-        let mut open: Vec<_> = self.questions.iter().filter_map(next).collect();
+        let mut open: Vec<_> = self.queries.iter().filter_map(next).collect();
         // An owner may be watching a node that has an order waiting.
         open.sort_by_key(|(at, node, _)| (!self.waiting.contains_key(node), *at));
         open.into_iter().take(most).map(|(_, node, nonce)| (node, nonce)).collect()
     }
 
     /// Marks a question as written.
-    pub(super) fn written(&mut self, node: &NodeId, nonce: &Nonce, since_boot: Duration) {
-        let asked = self.questions.get_mut(node).into_iter().flatten();
-        asked.filter(|question| question.nonce == *nonce).for_each(|question| question.is_written = true);
+    pub(super) fn mark_written(&mut self, node: &NodeId, nonce: &Nonce, since_boot: Duration) {
+        let open_queries = self.queries.get_mut(node).into_iter().flatten();
+        open_queries.filter(|query| query.nonce == *nonce).for_each(|query| query.is_written = true);
         self.written.insert(node.clone(), since_boot);
     }
 
@@ -426,58 +442,58 @@ impl Relay {
     pub(super) fn take_withdrawn(&mut self) -> Vec<NodeId> {
         let mut withdrawn = std::mem::take(&mut self.withdrawn);
         // Another question overwrites the same file instead.
-        withdrawn.retain(|node| !self.questions.contains_key(node));
+        withdrawn.retain(|node| !self.queries.contains_key(node));
         withdrawn
     }
 
     /// Returns the written questions that have no answer.
-    pub(super) fn unanswered(&self) -> Vec<(NodeId, Nonce)> {
-        let of = |(node, asked): (&NodeId, &Vec<Question>)| {
-            let written = asked.iter().find(|question| question.is_written)?;
+    pub(super) fn unanswered_queries(&self) -> Vec<(NodeId, Nonce)> {
+        let of = |(node, open_queries): (&NodeId, &Vec<FreshnessQuery>)| {
+            let written = open_queries.iter().find(|query| query.is_written)?;
             Some((node.clone(), written.nonce.clone()))
         };
-        self.questions.iter().filter_map(of).collect()
+        self.queries.iter().filter_map(of).collect()
     }
 
     /// Records the worker's answer to a question.
-    pub(super) fn answered(&mut self, node: NodeId, nonce: Nonce, answer: SignedFreshness, since_boot: Duration) {
+    pub(super) fn record_answer(&mut self, node: NodeId, nonce: Nonce, answer: SignedFreshness, since_boot: Duration) {
         self.withdrawn.push(node.clone());
-        self.end(&node, |question| question.nonce == nonce);
+        self.remove_queries(&node, |query| query.nonce == nonce);
         self.wake(&node);
-        let kept = self.answers.entry(node).or_default();
-        kept.push(Answered { nonce, at: since_boot, answer });
-        if kept.len() > FRESHNESS_KEPT_MAX {
-            kept.remove(0);
+        let stored = self.answers.entry(node).or_default();
+        stored.push(FreshnessReply { nonce, at: since_boot, answer });
+        if stored.len() > FRESHNESS_PENDING_MAX {
+            stored.remove(0);
         }
     }
 
     /// Forgets a node's matching questions. Returns whether there were any.
-    fn end(&mut self, node: &NodeId, ends: impl Fn(&Question) -> bool) -> bool {
-        let Some(asked) = self.questions.get_mut(node) else { return false };
-        let before = asked.len();
-        asked.retain(|question| !ends(question));
-        let ended = asked.len() < before;
-        if asked.is_empty() {
-            self.questions.remove(node);
+    fn remove_queries(&mut self, node: &NodeId, ends: impl Fn(&FreshnessQuery) -> bool) -> bool {
+        let Some(open_queries) = self.queries.get_mut(node) else { return false };
+        let before = open_queries.len();
+        open_queries.retain(|query| !ends(query));
+        let ended = open_queries.len() < before;
+        if open_queries.is_empty() {
+            self.queries.remove(node);
         }
         ended
     }
 
     /// Forgets removed nodes, and questions and answers older than the time for which a node repeats a question.
-    pub(super) fn retain(&mut self, since_boot: Duration, is_there: impl Fn(&NodeId) -> bool) {
-        let is_over = |at: Duration| since_boot >= at.saturating_add(FRESHNESS_QUESTION);
-        let nodes: Vec<NodeId> = self.questions.keys().cloned().collect();
+    pub(super) fn prune(&mut self, since_boot: Duration, node_exists: impl Fn(&NodeId) -> bool) {
+        let is_expired = |at: Duration| since_boot >= at.saturating_add(FRESHNESS_QUERY_LIFETIME);
+        let nodes: Vec<NodeId> = self.queries.keys().cloned().collect();
         for node in nodes {
-            let is_gone = !is_there(&node);
-            if self.end(&node, |question| is_gone || is_over(question.at)) {
+            let is_gone = !node_exists(&node);
+            if self.remove_queries(&node, |query| is_gone || is_expired(query.at)) {
                 self.withdrawn.push(node);
             }
         }
-        self.written.retain(|_, at| since_boot < at.saturating_add(FRESHNESS_ASKED_INTERVAL));
-        self.handed.retain(|node, _| is_there(node));
-        self.answers.retain(|node, kept| {
-            kept.retain(|answered| !is_over(answered.at));
-            is_there(node) && !kept.is_empty()
+        self.written.retain(|_, at| since_boot < at.saturating_add(FRESHNESS_QUERY_INTERVAL));
+        self.delivered_at.retain(|node, _| node_exists(node));
+        self.answers.retain(|node, stored| {
+            stored.retain(|answered| !is_expired(answered.at));
+            node_exists(node) && !stored.is_empty()
         });
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::why::{KeyEnd, Machine, Removed};
-use lucia_proto::base::acts::Act;
+use lucia_people::diagnosis::{KeyRevocation, RemovalSummary, WipeState};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::OrderKind;
@@ -14,41 +14,43 @@ use crate::parts::journal::removal_of;
 
 impl Orders {
     /// Returns the nodes that a signed removal names, unless it was refused or has expired.
-    pub(crate) fn removing(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn nodes_being_removed(&self) -> BTreeSet<NodeId> {
         let (now, book) = (self.clock.now(), lock(&self.book));
         let signed =
             book.all().filter(|entry| entry.kind() == OrderKind::RemoveIdentity && entry.row.signed_at.is_some());
         signed
-            .filter(|entry| !entry.is_stopped() && !entry.is_over(now))
+            .filter(|entry| !entry.is_stopped() && !entry.is_expired(now))
             .filter_map(|entry| entry.node().cloned())
             .collect()
     }
 
     /// Describes a removed node. Returns `None` if it still exists or nothing records it.
-    pub fn removed(&self, id: &NodeId) -> Option<Removed> {
+    pub fn removed_node(&self, id: &NodeId) -> Option<RemovalSummary> {
         // Lock the orders first, as everywhere.
-        let ordered = self.end_of(id);
+        let ordered = self.revoking_order(id);
         let has_owner = self.people.verified_roster().is_some();
         let journal = self.journal.read();
         let event = removal_of(&journal, id)?;
         let before = event.sequence.checked_sub(1);
         let replaced = journal.events.iter().find(|other| {
-            Some(other.sequence) == before && other.kind == Act::Replaced && other.device_id.as_ref() == Some(id)
+            Some(other.sequence) == before
+                && other.kind == AuditAction::Replaced
+                && other.machine_id.as_ref() == Some(id)
         });
         let task = replaced.and_then(|event| event.task_id.as_ref());
-        let heir = journal.devices.iter().find(|device| task.is_some() && device.task_id.as_ref() == task);
-        Some(Removed {
+        let heir = journal.machines.iter().find(|machine| task.is_some() && machine.task_id.as_ref() == task);
+        Some(RemovalSummary {
             node_id: id.clone(),
             hostname: event.hostname.clone(),
             at: event.at,
-            by: Label::fitted(&event.actor.to_string())?,
+            by: Label::truncated(&event.actor.to_string())?,
             replaced: replaced.is_some(),
-            heir: heir.map(|device| device.verification_code.clone()),
-            machine: ordered.as_ref().map_or(Machine::Kept, |(_, machine)| *machine),
+            successor: heir.map(|machine| machine.verification_code.clone()),
+            machine: ordered.as_ref().map_or(WipeState::NotWiped, |(_, machine)| *machine),
             key: match (ordered, has_owner) {
-                (Some((code, _)), _) => KeyEnd::Barred(code),
-                (None, true) => KeyEnd::AwaitsConfirmation,
-                (None, false) => KeyEnd::AwaitsWorker,
+                (Some((code, _)), _) => KeyRevocation::Revoked(code),
+                (None, true) => KeyRevocation::AwaitsConfirmation,
+                (None, false) => KeyRevocation::AwaitsWorker,
             },
         })
     }

@@ -5,50 +5,50 @@
 use std::collections::BTreeSet;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::name_order::name_key;
-use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split};
-use lucia_proto::base::acts::Act;
+use lucia_people::name_order::natural_sort_key;
+use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::Carries;
+use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
 use super::book::OrderBook;
-use super::gate::{WaveGate, decide, needs_signature};
-use super::progress::Entry;
+use super::progress::TrackedOrder;
+use super::wave_gate::{WaveGate, evaluate_gate, needs_signature};
 use crate::lock::lock;
-use crate::parts::audit::{AuditedChange, By};
+use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removal_of;
 use crate::random;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
 
 fn bad_plan(why: BadPlan) -> Refusal {
     Refusal::invalid(format!("Cannot plan the rollout: {why}."))
 }
 
-fn check_waves(waves: &[Entry], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
+fn check_waves(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
     let first = waves.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
-    let is_alike = |wave: &Entry| wave.body == first.body && wave.intent.owner == first.intent.owner;
+    let is_alike = |wave: &TrackedOrder| wave.body == first.body && wave.head.owner == first.head.owner;
     if first.kind() != OrderKind::InstallUpdates || !waves.iter().all(is_alike) {
         return Err(Refusal::invalid("All waves must be install-updates orders with the same owner and body."));
     }
     let mut seen = BTreeSet::new();
-    if let Some(node) = waves.iter().flat_map(|wave| &wave.intent.nodes).find(|node| !seen.insert(*node)) {
+    if let Some(node) = waves.iter().flat_map(|wave| &wave.head.nodes).find(|node| !seen.insert(*node)) {
         return Err(Refusal::invalid(format!("Node {node} is in more than one wave.")));
     }
-    let valid_for = waves.iter().filter_map(Entry::not_after).min().unwrap_or(now).since(now);
+    let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().unwrap_or(now).since(now);
     rules.check(waves.len(), valid_for).map_err(bad_plan)
 }
 
 impl OrderBook {
-    fn wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
+    fn find_wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
         let wave = self.find(code)?.and_then(|entry| entry.row.wave.clone());
         wave.ok_or_else(|| {
             Refusal::new(Code::DraftNotFound, format!("There is no rollout {code}. See luciactl orders"))
@@ -67,17 +67,17 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_draft`]; `invalid_onboarding_request` for a plan that cannot work.
-    pub fn add_rollout(&self, form: RolloutDrafts, by: &By) -> Result<VerificationCode, Refusal> {
+    pub fn add_rollout(&self, form: RolloutDrafts, by: &Requester) -> Result<VerificationCode, Refusal> {
         let RolloutDrafts { drafts, rules } = form;
-        let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::of(&draft.intent_json)).collect();
+        let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
         let first = *orders.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
-        let act = AuditedChange { intent: Some(first), ..AuditedChange::new(Act::DraftAdded, None) };
-        self.audit.audited(by, &act, || {
+        let act = AuditedChange { order_id: Some(first), ..AuditedChange::new(AuditAction::DraftAdded, None) };
+        self.audit.run_audited(by, &act, || {
             let now = self.clock.now();
             let waves =
                 drafts.into_iter().map(|draft| self.new_entry(draft, by, now)).collect::<Result<Vec<_>, _>>()?;
             check_waves(&waves, rules, now)?;
-            let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::Held };
+            let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::NotStarted };
             let mut book = lock(&self.book);
             let new: Vec<&OrderId> = wave.orders.iter().filter(|id| book.get(id).is_none()).collect();
             for mut entry in waves {
@@ -95,10 +95,10 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_rollout`].
-    pub fn make_rollout(&self, form: &RolloutForm, by: &By) -> Result<VerificationCode, Refusal> {
+    pub fn rollout_from_form(&self, form: &RolloutForm, by: &Requester) -> Result<VerificationCode, Refusal> {
         let owner = by.owner().ok_or_else(|| Refusal::invalid("Only an owner can draft a rollout. Sign in as one."))?;
         let (first, then) = (form.first.parse().map_err(bad_plan)?, form.then.parse().map_err(bad_plan)?);
-        let (issued_at, fleet) = (self.clock.now(), self.roster_or_none()?.roster().fleet);
+        let (issued_at, fleet) = (self.clock.now(), self.require_roster()?.roster().fleet);
         let body = Body::InstallUpdates(InstallUpdates { scope: form.scope, held_too: form.held_too });
         let draft = |nodes: &[NodeId]| {
             let nonce = Nonce::from_bytes(&random::bytes::<32>()?);
@@ -106,28 +106,28 @@ impl Orders {
             let (kind, owner, mut nodes) = (body.kind(), owner.clone(), nodes.to_vec());
             nodes.sort();
             Draft::new(OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at, terms }, &body)
-                .map_err(|error| Refusal::invalid(format!("Cannot draft a wave: {}.", chain(&error))))
+                .map_err(|error| Refusal::invalid(format!("Cannot draft a wave: {}.", error_chain(&error))))
         };
-        let drafts = split(&form.nodes, first, then).map_err(bad_plan)?.into_iter().map(draft);
+        let drafts = split_into_waves(&form.nodes, first, then).map_err(bad_plan)?.into_iter().map(draft);
         self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, by)
     }
 
     /// The rules and orders of the rollout that this wave belongs to.
     pub(crate) fn rollout(&self, code: &VerificationCode) -> Result<(WaveRules, Vec<OrderId>), Refusal> {
-        lock(&self.book).wave(code).map(|wave| (wave.rules, wave.orders))
+        lock(&self.book).find_wave(code).map(|wave| (wave.rules, wave.orders))
     }
 
     /// Stops the waves that have not started.
     ///
     /// # Errors
     /// `draft_not_found`; `intent_refused` if no wave is left.
-    pub fn cancel_rollout(&self, code: &VerificationCode, by: &By) -> Result<(), Refusal> {
-        self.audit.audited(by, &self.act_on(Act::RolloutStopped, code), || {
+    pub fn cancel_rollout(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
+        self.audit.run_audited(by, &self.audited_change_for(AuditAction::RolloutStopped, code), || {
             let mut book = lock(&self.book);
-            let orders = book.wave(code)?.orders;
+            let orders = book.find_wave(code)?.orders;
             if self.stop_waves(&mut book, &orders, &WaveStop::Canceled(by.actor().to_string()))? == 0 {
                 let message = "Nothing is left to cancel: every wave has already started or stopped.";
-                return Err(Refusal::new(Code::IntentRefused, message));
+                return Err(Refusal::new(Code::OrderRefused, message));
             }
             Ok(())
         })
@@ -145,8 +145,8 @@ impl Orders {
         Ok(stopped)
     }
 
-    fn gate(&self, book: &OrderBook, wave: (OrderId, &WaveRow), now: UnixTime) -> WaveGate {
-        decide(wave, |id| book.get(id), |node| self.fleet.is_there(node), |node| self.fleet.last_seen(node), now)
+    fn wave_gate(&self, book: &OrderBook, wave: (OrderId, &WaveRow), now: UnixTime) -> WaveGate {
+        evaluate_gate(wave, |id| book.get(id), |node| self.fleet.contains(node), |node| self.fleet.last_seen(node), now)
     }
 
     /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.
@@ -159,60 +159,60 @@ impl Orders {
 
     fn advance_wave(&self, book: &mut OrderBook, id: OrderId, now: UnixTime) -> Result<(), Refusal> {
         let Some(wave) = book.get(&id).and_then(|entry| entry.waiting_wave(now)).cloned() else { return Ok(()) };
-        match self.gate(book, (id, &wave), now) {
+        match self.wave_gate(book, (id, &wave), now) {
             WaveGate::Unsigned
             | WaveGate::Behind
             | WaveGate::Running(_)
             | WaveGate::Paused(_)
-            | WaveGate::Unheard(_) => {}
-            WaveGate::FormerEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
+            | WaveGate::AwaitingHeartbeats(_) => {}
+            WaveGate::PreviousEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
             WaveGate::Start => {
                 book.write_wave(&id, WaveRow { phase: WavePhase::Started, ..wave })?;
-                self.index_orders(book);
+                self.rebuild_index(book);
                 tracing::info!(order = %id, "a wave has started");
             }
             WaveGate::Stop(why) => {
                 self.stop_waves(book, &wave.orders, &why)?;
-                tracing::warn!(order = %id, "{}", self.stop_words(book, &wave, &why));
-                let line = AuditEntry::new(now, AuditActor::Controller, Act::RolloutStopped);
-                self.audit.note(vec![AuditEntry { intent: Some(id), ..line }])?;
+                tracing::warn!(order = %id, "{}", self.describe_stop(book, &wave, &why));
+                let line = AuditEntry::new(now, AuditActor::Controller, AuditAction::RolloutStopped);
+                self.audit.record(vec![AuditEntry { order_id: Some(id), ..line }])?;
             }
         }
         Ok(())
     }
 
     /// An order's place in its rollout, and why it has not started.
-    pub(super) fn wave_view(&self, book: &OrderBook, entry: &Entry, now: UnixTime) -> Option<WaveView> {
+    pub(super) fn wave_view(&self, book: &OrderBook, entry: &TrackedOrder, now: UnixTime) -> Option<WaveView> {
         let wave = entry.row.wave.as_ref()?;
         let (rollout, before) = (wave.orders.first()?.code(), wave.orders.iter().position(|id| *id == entry.id)?);
         let former = before.checked_sub(1).and_then(|at| book.get(wave.orders.get(at)?));
-        let names = |nodes: &[NodeId]| self.names(nodes, nodes.len(), former);
+        let names = |nodes: &[NodeId]| self.describe_nodes(nodes, nodes.len(), former);
         let stopped = |why: &str| (WaveState::Stopped, Some(why.to_owned()));
         let (state, why) = match &wave.phase {
             WavePhase::Started => (WaveState::Started, None),
-            WavePhase::Stopped(why) => stopped(&self.stop_words(book, wave, why)),
-            WavePhase::Held if entry.is_stopped() => {
+            WavePhase::Stopped(why) => stopped(&self.describe_stop(book, wave, why)),
+            WavePhase::NotStarted if entry.is_stopped() => {
                 stopped("The rollout stopped because its signature is no longer accepted.")
             }
-            WavePhase::Held if entry.is_over(now) => {
+            WavePhase::NotStarted if entry.is_expired(now) => {
                 stopped("The order expired before this wave could start. Start a new rollout for the remaining nodes.")
             }
-            WavePhase::Held => {
-                let why = match self.gate(book, (entry.id, wave), now) {
+            WavePhase::NotStarted => {
+                let why = match self.wave_gate(book, (entry.id, wave), now) {
                     WaveGate::Unsigned => {
                         format!("The rollout starts once every wave is signed: luciactl sign {rollout}")
                     }
-                    WaveGate::Behind | WaveGate::FormerEnded => format!("Waiting for wave {before}."),
+                    WaveGate::Behind | WaveGate::PreviousEnded => format!("Waiting for wave {before}."),
                     WaveGate::Running(nodes) => format!("Waiting for wave {before} to finish on {}.", names(&nodes)),
-                    WaveGate::Paused(until) if entry.is_over(until) => {
+                    WaveGate::Paused(until) if entry.is_expired(until) => {
                         format!("Paused until {until}, but the order expires before then.")
                     }
                     WaveGate::Paused(until) => format!("Paused until {until}."),
-                    WaveGate::Unheard(nodes) => {
+                    WaveGate::AwaitingHeartbeats(nodes) => {
                         format!("Checking that updated nodes are still online; not confirmed yet: {}.", names(&nodes))
                     }
                     WaveGate::Start => "Starting.".to_owned(),
-                    WaveGate::Stop(why) => self.stop_words(book, wave, &why),
+                    WaveGate::Stop(why) => self.describe_stop(book, wave, &why),
                 };
                 (WaveState::Waiting, Some(why))
             }
@@ -226,22 +226,25 @@ impl Orders {
         })
     }
 
-    fn stop_words(&self, book: &OrderBook, wave: &WaveRow, why: &WaveStop) -> String {
+    fn describe_stop(&self, book: &OrderBook, wave: &WaveRow, why: &WaveStop) -> String {
         match why {
             WaveStop::Failed(nodes) => {
                 // A node that failed first and was removed later stopped the rollout by failing.
                 let has_failed = |node: &NodeId| {
-                    wave.orders.iter().filter_map(|id| book.get(id)?.summary(node)).any(|job| !job.succeeded())
+                    wave.orders.iter().filter_map(|id| book.get(id)?.job_summary(node)).any(|job| !job.succeeded())
                 };
                 let (failed, removed): (Vec<NodeId>, Vec<NodeId>) =
-                    nodes.first.iter().cloned().partition(|node| self.fleet.is_there(node) || has_failed(node));
+                    nodes.first.iter().cloned().partition(|node| self.fleet.contains(node) || has_failed(node));
                 let mut causes = Vec::new();
                 if !failed.is_empty() {
-                    causes.push(format!("the update failed on {}", self.names(&failed, failed.len(), None)));
+                    causes.push(format!("the update failed on {}", self.describe_nodes(&failed, failed.len(), None)));
                 }
                 if !removed.is_empty() {
                     let verb = if removed.len() == 1 { "was" } else { "were" };
-                    causes.push(format!("{} {verb} removed from the fleet", self.names(&removed, removed.len(), None)));
+                    causes.push(format!(
+                        "{} {verb} removed from the fleet",
+                        self.describe_nodes(&removed, removed.len(), None)
+                    ));
                 }
                 let more = match (nodes.count as usize).saturating_sub(nodes.first.len()) {
                     0 => String::new(),
@@ -257,19 +260,21 @@ impl Orders {
     }
 
     /// Names the first few of `count` nodes, each with what keeps it from carrying out `order`.
-    fn names(&self, nodes: &[NodeId], count: usize, order: Option<&Entry>) -> String {
+    fn describe_nodes(&self, nodes: &[NodeId], count: usize, order: Option<&TrackedOrder>) -> String {
         let name = |node: &NodeId| {
             let name =
                 self.fleet.certified_name(node).or_else(|| removal_of(&self.journal.read(), node)?.hostname.clone());
             let name = name.map_or_else(|| node.to_string(), |name| name.to_string());
             let obstacle = order.and_then(|order| {
-                needs_signature(order, node)
-                    .or_else(|| self.fleet.obstacle(node, |features| Carries::of(features).has(order.kind())))
+                needs_signature(order, node).or_else(|| {
+                    self.fleet
+                        .wait_reason(node, |features| SupportedKinds::from_features(features).contains(order.kind()))
+                })
             });
-            name + &obstacle.map(|why| format!(" ({})", why.words())).unwrap_or_default()
+            name + &obstacle.map(|why| format!(" ({})", why.describe())).unwrap_or_default()
         };
         let mut named: Vec<String> = nodes.iter().take(NODES_NAMED).map(name).collect();
-        named.sort_by_cached_key(|name| name_key(name));
+        named.sort_by_cached_key(|name| natural_sort_key(name));
         match count.saturating_sub(named.len()) {
             0 => named.join(", "),
             more => format!("{} and {more} more", named.join(", ")),

@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::owner_api::Applied;
-use lucia_proto::base::acts::Act;
+use lucia_people::owner_api::ApplicationReceipt;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, APPLICATIONS_MAX, APPLICATIONS_OPEN_PER_SOURCE};
@@ -18,7 +18,7 @@ use lucia_proto::orders::owner::{self, OwnerId, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, KeyError, NodePublicKey, VerificationCode};
 
 use super::People;
-use super::waiting::{Decision, WaitingApplication, has};
+use super::pending_applications::{ApplicationDecision, WaitingApplication, roster_grants};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::source::Source;
@@ -43,11 +43,11 @@ impl People {
     /// Removes applications that are no longer pending.
     pub(super) fn expire_applications(&self) {
         let roster = self.verified_roster();
-        let is_there = |application: &Application| {
+        let is_in_roster = |application: &Application| {
             let key = application.key().ok();
-            key.is_some_and(|key| roster.as_ref().is_some_and(|roster| has(roster, application, &key)))
+            key.is_some_and(|key| roster.as_ref().is_some_and(|roster| roster_grants(roster, application, &key)))
         };
-        if let Err(refusal) = lock(&self.waiting).expire(&self.queue, self.clock.now(), is_there) {
+        if let Err(refusal) = lock(&self.waiting).expire(&self.queue, self.clock.now(), is_in_roster) {
             tracing::warn!(code = refusal.code.as_str(), "cannot delete expired applications: {refusal}");
         }
     }
@@ -60,7 +60,7 @@ impl People {
         let mut waiting: Vec<_> = open
             .filter_map(|open| {
                 let key = NodePublicKey::from_pem(&open.application.public_key_pem).ok()?;
-                let (name, code) = (open.application.name.clone(), owner::code(&key));
+                let (name, code) = (open.application.name.clone(), owner::verification_code(&key));
                 let is_passkey = open.application.passkey.is_some();
                 Some(Applicant { name, is_passkey, code, fingerprint: key.fingerprint(), until: open.expires_at })
             })
@@ -74,33 +74,33 @@ impl People {
     /// # Errors
     /// `bad_key`, `invalid_onboarding_request` for a signature by another key, `too_many_requests`, `registry_full` if
     /// too many are pending.
-    pub fn apply(&self, asked: Application, from: IpAddr) -> Result<Applied, Refusal> {
-        self.applications_asked.allow(from, self.clock.since_boot())?;
-        self.verifier.count();
+    pub fn apply(&self, request: Application, from: IpAddr) -> Result<ApplicationReceipt, Refusal> {
+        self.application_rates.allow(from, self.clock.since_boot())?;
+        self.verifier.count_operation();
         let roster = self.verified_roster();
-        let key = asked.verify_in(roster.as_deref()).map_err(|error| refused(&error))?;
-        let verification_code = owner::code(&key);
-        let (now, id) = (self.clock.now(), OwnerId::of(&key.fingerprint()));
+        let key = request.verify_in(roster.as_deref()).map_err(|error| application_refusal(&error))?;
+        let verification_code = owner::verification_code(&key);
+        let (now, id) = (self.clock.now(), OwnerId::from_first_key(&key.fingerprint()));
         // The worker checks this again, but the applicant should learn of a mistake immediately.
-        asked.is_for(&self.verifier.fleet(), now).map_err(|error| refused(&error))?;
-        if roster.is_some_and(|roster| has(&roster, &asked, &key)) {
+        request.check_fleet_and_age(&self.verifier.fleet_id(), now).map_err(|error| application_refusal(&error))?;
+        if roster.is_some_and(|roster| roster_grants(&roster, &request, &key)) {
             // A member of the roster has nothing to wait for, and gets the same answer as anyone else.
-            return Ok(Applied { verification_code, expires_at: now.plus(APPLICATION_LIFETIME) });
+            return Ok(ApplicationReceipt { verification_code, expires_at: now.plus(APPLICATION_LIFETIME) });
         }
-        if asked.passkey.is_some() && self.signs_in(&key) {
+        if request.passkey.is_some() && self.is_sign_in_passkey(&key) {
             let message = "This is a sign-in passkey. It cannot also sign orders, because a sign-in prompt could then be \
                  abused to sign one. Create a separate passkey for orders on the page.";
             return Err(Refusal::invalid(message));
         }
         // Accept nothing that cannot be audited.
-        self.audit.note(Vec::new())?;
-        let source = Source::of(from);
+        self.audit.record(Vec::new())?;
+        let source = Source::from_address(from);
         let mut applications = lock(&self.waiting);
-        let (gone, expires_at) = match applications.decide(&id, &asked, source, now) {
-            Decision::Same(expires_at) => return Ok(Applied { verification_code, expires_at }),
-            Decision::Write(expires_at) => (None, expires_at),
-            Decision::Instead(gone, expires_at) => (Some(gone), expires_at),
-            Decision::Full => {
+        let (gone, expires_at) = match applications.decide(&id, &request, source, now) {
+            ApplicationDecision::Same(expires_at) => return Ok(ApplicationReceipt { verification_code, expires_at }),
+            ApplicationDecision::Write(expires_at) => (None, expires_at),
+            ApplicationDecision::Evict(gone, expires_at) => (Some(gone), expires_at),
+            ApplicationDecision::Full => {
                 let message = format!(
                     "Too many applications are pending (the limit is {APPLICATIONS_MAX}, and \
                      {APPLICATIONS_OPEN_PER_SOURCE} per address). Try again in 1 h, or have some decided on the \
@@ -109,28 +109,28 @@ impl People {
                 return Err(Refusal::new(Code::RegistryFull, message));
             }
         };
-        let file = ApplicationFile { schema_version: Version, application: asked.clone(), expires_at };
+        let file = ApplicationFile { schema_version: Version, application: request.clone(), expires_at };
         let bytes = file.to_bytes().map_err(Refusal::persistence)?;
         let queue = &self.queue;
-        queue.ask(&OwnerFile::Application(id.clone()), &bytes)?;
+        queue.write_request(&OwnerFile::Application(id.clone()), &bytes)?;
         if let Some(gone) = gone {
             queue.withdraw(&OwnerFile::Application(gone.clone()))?;
             applications.0.remove(&gone);
             tracing::info!(owner = %gone, "dropped an application from the source with the most pending ones");
         }
-        tracing::info!(owner = %id, name = %asked.name, %from, "received an application to become an owner");
-        let actor = AuditActor::Applicant(id.clone(), asked.name.clone());
-        let note = AuditEntry::new(now, actor, Act::ApplicationReceived);
-        self.audit.note(vec![AuditEntry { from: Some(from), ..note }])?;
-        applications.0.insert(id, WaitingApplication { application: asked, expires_at, source: Some(source) });
-        Ok(Applied { verification_code, expires_at })
+        tracing::info!(owner = %id, name = %request.name, %from, "received an application to become an owner");
+        let actor = AuditActor::Applicant(id.clone(), request.name.clone());
+        let note = AuditEntry::new(now, actor, AuditAction::ApplicationReceived);
+        self.audit.record(vec![AuditEntry { from: Some(from), ..note }])?;
+        applications.0.insert(id, WaitingApplication { application: request, expires_at, source: Some(source) });
+        Ok(ApplicationReceipt { verification_code, expires_at })
     }
 }
 
-fn refused(error: &ApplicationError) -> Refusal {
+fn application_refusal(error: &ApplicationError) -> Refusal {
     let error = match error {
         ApplicationError::Key(error) => error,
-        ApplicationError::NoOwner | ApplicationError::OtherFleet(_) | ApplicationError::OtherTime { .. } => {
+        ApplicationError::NoOwner | ApplicationError::OtherFleet(_) | ApplicationError::ClockSkew { .. } => {
             return Refusal::invalid(format!("The application was rejected: {error}."));
         }
     };

@@ -6,27 +6,27 @@ use std::sync::Arc;
 use lucia_people::owner_api::NamesView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::LIST_FILE_MAX;
-use lucia_proto::base::text::shown;
-use lucia_proto::files::owner_queue::{BARRED_FILE, NAMES_FILE};
+use lucia_proto::base::text::escape;
+use lucia_proto::files::owner_queue::{NAMES_FILE, REVOKED_FILE};
 use lucia_proto::orders::lists::{ListEntry, ListError, SignedList, VerifiedList};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use lucia_proto::pki::key::Fingerprint;
-use lucia_proto::pki::taken::Taken;
+use lucia_proto::pki::rollback::HighWaterMark;
 
 use super::People;
 use super::trust::ListsRead;
-use crate::bridge::files::Answers;
+use crate::bridge::files::AnswerDir;
 use crate::lock::{lock, read, write};
-use crate::parts::fleet::BarredKeys;
-use crate::refusal::chain;
-use crate::store::barred;
+use crate::parts::fleet::RevokedKeySet;
+use crate::refusal::error_chain;
+use crate::store::revoked;
 
 /// Reads one of the worker's lists and verifies it as its consumers do. Returns `None` if it has been read before.
-fn next<E: ListEntry>(
-    answers: Option<&Answers>,
+fn read_changed_list<E: ListEntry>(
+    answers: Option<&AnswerDir>,
     file: &str,
     seen: &mut Option<(Digest, u64)>,
-    held: Option<&Taken>,
+    current: Option<&HighWaterMark>,
     (bundle, fleet): (&VerifiedBundle, &Digest),
 ) -> Result<Option<VerifiedList<E>>, String> {
     let Some(bytes) = answers.map_or(Ok(None), |answers| answers.read(file, LIST_FILE_MAX))? else { return Ok(None) };
@@ -36,64 +36,75 @@ fn next<E: ListEntry>(
     }
     let taken: Result<_, ListError> = SignedList::from_bytes(&bytes)
         .and_then(|signed| signed.verify(bundle, fleet))
-        .and_then(|list| list.supersedes(held, bundle).map(|()| list));
-    let list = taken.map_err(|error| format!("rejected {file} in owner-responses: {}", chain(&error)))?;
+        .and_then(|list| list.check_supersedes(current, bundle).map(|()| list));
+    let list = taken.map_err(|error| format!("rejected {file} in owner-responses: {}", error_chain(&error)))?;
     *seen = looked_at;
     Ok(Some(list))
 }
 
 impl People {
     /// Loads the worker's lists if they have changed. If one is rejected, the current one stays.
-    pub(super) fn follow_lists(&self) {
+    pub(super) fn sync_lists(&self) {
         let Some(trust) = self.trust() else { return };
-        let fleet = self.verifier.fleet();
+        let fleet = self.verifier.fleet_id();
         let by = (trust.bundle.as_ref(), &fleet);
         // Problems with the directory are reported when the roster is read.
-        let answers = self.queue.answers().ok();
+        let answers = self.queue.open_answers().ok();
         let mut seen = lock(&self.lists);
-        let ListsRead { barred: looked_at, names, kept, .. } = &mut *seen;
+        let ListsRead { revoked: looked_at, names, stored, .. } = &mut *seen;
         let mut trouble = Vec::new();
-        let mut held = self.fleet.barred();
+        let mut current = self.fleet.verified_revocations();
         // A list not signed by the bundle's worker is from a retired worker. Its successor's list replaces it whatever
         // its number; until then its keys stay barred.
         let version = Some(by.0.bundle().version);
-        if let Some((signed, tried)) = kept.as_mut().filter(|(_, tried)| *tried != version) {
+        if let Some((signed, tried)) = stored.as_mut().filter(|(_, tried)| *tried != version) {
             *tried = version;
             if let Ok(before) = signed.verify(by.0, by.1) {
                 let before = Arc::new(before);
-                self.fleet.bar(BarredKeys::Verified(Arc::clone(&before)));
-                held = Some(before);
-                *kept = None;
+                self.fleet.set_revoked_keys(RevokedKeySet::Verified(Arc::clone(&before)));
+                current = Some(before);
+                *stored = None;
             }
         }
         let before = *looked_at;
-        match next::<Fingerprint>(answers.as_ref(), BARRED_FILE, looked_at, held.as_ref().map(|held| held.taken()), by)
-        {
-            Ok(Some(list)) => match barred::write(&self.dir, list.signed()) {
+        match read_changed_list::<Fingerprint>(
+            answers.as_ref(),
+            REVOKED_FILE,
+            looked_at,
+            current.as_ref().map(|current| current.high_water_mark()),
+            by,
+        ) {
+            Ok(Some(list)) => match revoked::write(&self.dir, list.signed()) {
                 Ok(()) => {
-                    self.fleet.bar(BarredKeys::Verified(Arc::new(list)));
-                    *kept = None;
+                    self.fleet.set_revoked_keys(RevokedKeySet::Verified(Arc::new(list)));
+                    *stored = None;
                 }
                 Err(error) => {
                     // A list that is not on disk does not take effect, and is retried.
                     *looked_at = before;
-                    trouble.push(chain(&error));
+                    trouble.push(error_chain(&error));
                 }
             },
             Ok(None) => {}
             Err(error) => trouble.push(error),
         }
-        let held = read(&self.names).clone();
-        match next(answers.as_ref(), NAMES_FILE, names, held.as_ref().map(|held| held.taken()), by) {
+        let current = read(&self.names).clone();
+        match read_changed_list(
+            answers.as_ref(),
+            NAMES_FILE,
+            names,
+            current.as_ref().map(|current| current.high_water_mark()),
+            by,
+        ) {
             Ok(Some(list)) => *write(&self.names) = Some(Arc::new(list)),
             Ok(None) => {}
             Err(error) => trouble.push(error),
         }
-        let said = trouble.join("; ");
-        if said != seen.said && !said.is_empty() {
-            tracing::warn!("the worker's lists: {}", shown(&said));
+        let message = trouble.join("; ");
+        if message != seen.last_warning && !message.is_empty() {
+            tracing::warn!("the worker's lists: {}", escape(&message));
         }
-        seen.said = said;
+        seen.last_warning = message;
     }
 
     /// Returns the nodes' names as the worker signed them, with the bundle that identifies the signer.

@@ -4,14 +4,14 @@
 
 mod applications;
 mod lists;
+mod passkey_requests;
+mod pending_applications;
 mod read_only;
-mod requests;
 mod roster;
 mod sessions;
 mod sign_in;
 mod tokens;
 mod trust;
-mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, RwLock};
@@ -24,29 +24,29 @@ use lucia_proto::base::limits::{
     TOKEN_CALLS_PER_SOURCE,
 };
 use lucia_proto::base::time::{Clock, UnixTime};
-use lucia_proto::orders::lists::Names;
+use lucia_proto::orders::lists::VerifiedNames;
 
 use super::audit::Audit;
 use super::challenges::Challenges;
-use super::fleet::{BarredKeys, Fleet};
+use super::fleet::{Fleet, RevokedKeySet};
 use super::open_error::OpenError;
 use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
-use crate::source::{Bucket, Rates};
+use crate::source::{Bucket, SourceRateLimiter};
 use crate::store::passkeys::Passkeys;
 use crate::store::tokens::TokenStore;
-use crate::store::{barred, roster_mark};
+use crate::store::{revoked, roster_mark};
+use passkey_requests::PasskeyRequests;
+use pending_applications::WaitingApplications;
 use read_only::ReadOnlySessions;
-use requests::PasskeyRequests;
 use sessions::Sessions;
 use trust::{FilesRead, ListsRead};
-use waiting::WaitingApplications;
 
 pub use applications::Applicant;
-pub use requests::WaitingPasskey;
+pub use passkey_requests::WaitingPasskey;
 pub use roster::OwnerCall;
-pub use sign_in::{AskedPasskey, InSession, NewSession};
-pub use tokens::TokenHolder;
+pub use sign_in::{NewSession, PasskeyStatus, SessionUser};
+pub use tokens::VerifiedToken;
 pub(super) use trust::Trust;
 
 /// The controller's state about people.
@@ -72,14 +72,14 @@ pub struct People {
     /// By hash, since the start.
     tokens_used: Mutex<BTreeMap<Digest, TokenUse>>,
     trust: RwLock<Option<Trust>>,
-    names: RwLock<Option<Arc<Names>>>,
+    names: RwLock<Option<Arc<VerifiedNames>>>,
     /// Calls with a proof, and changes in a session.
-    calls: Rates,
-    applications_asked: Rates,
-    sign_ins_tried: Rates,
-    passkeys_asked: Rates,
+    calls: SourceRateLimiter,
+    application_rates: SourceRateLimiter,
+    sign_in_rates: SourceRateLimiter,
+    passkey_request_rates: SourceRateLimiter,
     /// Calls with a token, valid or not.
-    token_calls: Rates,
+    token_calls: SourceRateLimiter,
 }
 
 /// A token's last use and rate limit.
@@ -97,9 +97,9 @@ impl People {
         (queue, dir): (Arc<OwnerQueue>, Arc<PrivateDir>),
         (passkey_dir, token_dir): (PrivateDir, PrivateDir),
     ) -> Result<Self, OpenError> {
-        let kept = barred::read(&dir).map_err(OpenError::RosterMark)?;
-        let (kept, keys) = kept.map(|kept| ((kept.signed, None), kept.keys)).unzip();
-        fleet.bar(BarredKeys::Before(keys.unwrap_or_default()));
+        let stored = revoked::read(&dir).map_err(OpenError::RosterMark)?;
+        let (stored, keys) = stored.map(|stored| ((stored.signed, None), stored.keys)).unzip();
+        fleet.set_revoked_keys(RevokedKeySet::Stored(keys.unwrap_or_default()));
         let mark = roster_mark::read(&dir).map_err(OpenError::RosterMark)?;
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
         Ok(Self {
@@ -110,7 +110,7 @@ impl People {
             fleet,
             dir,
             seen: Mutex::new(FilesRead { mark, ..FilesRead::default() }),
-            lists: Mutex::new(ListsRead { kept, ..ListsRead::default() }),
+            lists: Mutex::new(ListsRead { stored, ..ListsRead::default() }),
             requests: Mutex::default(),
             waiting: Mutex::new(WaitingApplications::load(&queue).map_err(OpenError::Write)?),
             passkeys: Mutex::new(Passkeys::open(passkey_dir).map_err(OpenError::Passkeys)?),
@@ -121,23 +121,23 @@ impl People {
             trust: RwLock::default(),
             names: RwLock::default(),
             queue,
-            calls: Rates::new(OWNER_CALLS_PER_SOURCE, second),
-            applications_asked: Rates::new(APPLICATIONS_PER_SOURCE, minute),
-            sign_ins_tried: Rates::new(SIGN_INS_PER_SOURCE, minute),
-            passkeys_asked: Rates::new(PASSKEY_REQUESTS_PER_SOURCE, minute),
-            token_calls: Rates::new(TOKEN_CALLS_PER_SOURCE, second),
+            calls: SourceRateLimiter::new(OWNER_CALLS_PER_SOURCE, second),
+            application_rates: SourceRateLimiter::new(APPLICATIONS_PER_SOURCE, minute),
+            sign_in_rates: SourceRateLimiter::new(SIGN_INS_PER_SOURCE, minute),
+            passkey_request_rates: SourceRateLimiter::new(PASSKEY_REQUESTS_PER_SOURCE, minute),
+            token_calls: SourceRateLimiter::new(TOKEN_CALLS_PER_SOURCE, second),
         })
     }
 
     /// Loads the worker's files if they have changed.
-    pub(super) fn follow(&self) {
-        self.follow_worker();
-        self.follow_lists();
+    pub(super) fn sync_with_worker(&self) {
+        self.sync_roster();
+        self.sync_lists();
     }
 
     /// Runs periodic work: loads the worker's newest files and removes what has expired.
     pub(super) fn tick(&self) {
-        self.follow();
+        self.sync_with_worker();
         self.expire_applications();
         self.expire_sign_ins();
         self.expire_tokens();

@@ -30,7 +30,7 @@ pub(super) struct ReadOnlySession {
 
 impl ReadOnlySession {
     fn is_live(&self, now: Duration, roster: &VerifiedRoster) -> bool {
-        let vouching = roster.caller(&self.started_by);
+        let vouching = roster.find_owner_key(&self.started_by);
         now < self.begun.saturating_add(SESSION_LIFETIME)
             && vouching.is_some_and(|(owner, _)| owner.id == self.owner && owner.role == self.role)
     }

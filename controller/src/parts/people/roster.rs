@@ -10,13 +10,13 @@ use lucia_durable::DirError;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::owner_api::RosterView;
 use lucia_people::read_only::ReadScope;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::QUEUE_FILE_MAX;
 use lucia_proto::files::owner_queue::{BUNDLE_FILE, ROSTER_FILE};
 use lucia_proto::node::challenge::Scope;
 use lucia_proto::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
-use lucia_proto::orders::owner_proof::{Arrived, Method, OwnerProof, OwnerProofError, VerifiedRequest};
+use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerProofError, ReceivedRequest, VerifiedRequest};
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, Signature};
 
@@ -24,8 +24,8 @@ use super::People;
 use super::read_only::ReadOnlySessions;
 use super::trust::{self, FilesRead, Trust};
 use crate::lock::{lock, read, write};
-use crate::parts::challenges::Whose;
-use crate::refusal::{Refusal, chain};
+use crate::parts::challenges::ChallengeUser;
+use crate::refusal::{Refusal, error_chain};
 use crate::store::roster_mark;
 
 /// A request that came with an owner's proof.
@@ -58,16 +58,16 @@ impl People {
     }
 
     /// Returns a person's role when using this owner key, or `None` once the key has been removed.
-    pub(crate) fn role_by(&self, owner: &OwnerId, key: Option<&Fingerprint>) -> Option<Role> {
+    pub(crate) fn role_with_key(&self, owner: &OwnerId, key: Option<&Fingerprint>) -> Option<Role> {
         let roster = self.verified_roster()?;
-        let is_there = |key: &Fingerprint| roster.key(owner, key, KeyUse::OwnerKey).is_some();
-        key.is_none_or(is_there).then(|| roster.owner(owner).map(|owner| owner.role)).flatten()
+        let has_key = |key: &Fingerprint| roster.key(owner, key, KeyUse::OwnerKey).is_some();
+        key.is_none_or(has_key).then(|| roster.owner(owner).map(|owner| owner.role)).flatten()
     }
 
     /// Whether the roster still has this person with this owner key. Used for work that outlasts the authentication of
     /// its call.
     pub fn is_key_of(&self, owner: &OwnerId, key: &Fingerprint) -> bool {
-        self.role_by(owner, Some(key)).is_some()
+        self.role_with_key(owner, Some(key)).is_some()
     }
 
     /// The read-only sessions that are live by the clock and the roster.
@@ -87,7 +87,7 @@ impl People {
     }
 
     /// Returns the roster as the worker signed it, with the bundle that identifies the signer.
-    pub fn roster(&self) -> RosterView {
+    pub fn roster_view(&self) -> RosterView {
         let trust = self.trust();
         RosterView {
             roster: trust.as_ref().and_then(|trust| trust.roster.as_ref()).map(|roster| roster.signed().clone()),
@@ -96,14 +96,14 @@ impl People {
     }
 
     /// Loads the worker's bundle and roster if they have changed.
-    pub(super) fn follow_worker(&self) {
+    pub(super) fn sync_roster(&self) {
         let mut seen = lock(&self.seen);
         let mut trouble = Vec::new();
-        let answers = self.queue.answers().map_err(|error| match error {
+        let answers = self.queue.open_answers().map_err(|error| match error {
             DirError::Missing { .. } => {
                 trouble.push("the enrollment worker has not created owner-responses yet".to_owned())
             }
-            error => trouble.push(chain(&error)),
+            error => trouble.push(error_chain(&error)),
         });
         let read =
             |file| answers.as_ref().ok()?.read(file, QUEUE_FILE_MAX).map_err(|error| trouble.push(error)).ok()?;
@@ -113,12 +113,12 @@ impl People {
         if seen.files == Some(files) && trouble.is_empty() {
             return;
         }
-        let held = self.trust();
+        let current = self.trust();
         let root = self.verifier.root();
         let (next, refused) =
-            trust::next(held.as_ref(), seen.mark.as_ref(), root, bundle.as_deref(), roster.as_deref());
-        trouble.extend(refused.iter().map(|error| chain(error)));
-        match next.map(|next| self.mark(&mut seen, next)).transpose() {
+            trust::updated_trust(current.as_ref(), seen.mark.as_ref(), root, bundle.as_deref(), roster.as_deref());
+        trouble.extend(refused.iter().map(|error| error_chain(error)));
+        match next.map(|next| self.persist_roster_mark(&mut seen, next)).transpose() {
             Ok(next) => {
                 *write(&self.trust) = next;
                 seen.files = Some(files);
@@ -126,17 +126,17 @@ impl People {
             // A roster whose mark was not written does not take effect, and is retried.
             Err(refusal) => trouble.push(refusal.log),
         }
-        let said = trouble.join("; ");
-        if said != seen.said && !said.is_empty() {
-            tracing::warn!("owners: {}", lucia_proto::base::text::shown(&said));
+        let message = trouble.join("; ");
+        if message != seen.last_warning && !message.is_empty() {
+            tracing::warn!("owners: {}", lucia_proto::base::text::escape(&message));
         }
-        seen.said = said;
+        seen.last_warning = message;
     }
 
     /// Writes the roster's mark before the roster takes effect.
-    fn mark(&self, seen: &mut FilesRead, next: Trust) -> Result<Trust, Refusal> {
+    fn persist_roster_mark(&self, seen: &mut FilesRead, next: Trust) -> Result<Trust, Refusal> {
         let Some(roster) = &next.roster else { return Ok(next) };
-        let (taken, former) = (roster.taken(), seen.mark);
+        let (taken, former) = (roster.high_water_mark(), seen.mark);
         if former != Some(taken) {
             roster_mark::write(&self.dir, &taken).map_err(Refusal::persistence)?;
             seen.mark = Some(taken);
@@ -146,7 +146,7 @@ impl People {
             // If the entry cannot be written it stays pending. The roster takes effect anyway, since it may have
             // removed someone.
             let now = self.clock.now();
-            let _ = self.audit.note(vec![AuditEntry::new(now, AuditActor::Worker, Act::RosterTaken)]);
+            let _ = self.audit.record(vec![AuditEntry::new(now, AuditActor::Worker, AuditAction::RosterTaken)]);
         }
         Ok(next)
     }
@@ -159,32 +159,38 @@ impl People {
     ///
     /// # Errors
     /// `too_many_requests`, `challenge_refused`, `actor_required`.
-    pub fn caller(&self, call: &OwnerCall<'_>, from: IpAddr) -> Result<(VerifiedRequest, Option<ReadScope>), Refusal> {
+    pub fn authenticate_owner(
+        &self,
+        call: &OwnerCall<'_>,
+        from: IpAddr,
+    ) -> Result<(VerifiedRequest, Option<ReadScope>), Refusal> {
         self.calls.allow(from, self.clock.since_boot())?;
         let OwnerCall { proof, method, target, body } = *call;
-        let nonce = self.challenges.open(&proof.challenge_id, &Scope::Owner, from)?;
-        let dummy = self.verifier.dummy();
-        self.verifier.count();
+        let nonce = self.challenges.verify(&proof.challenge_id, &Scope::Owner, from)?;
+        let dummy = self.verifier.dummy_key();
+        self.verifier.count_operation();
         let Some(roster) = self.verified_roster() else {
             // Do the same work as with a roster.
             let _ = Signature::from_text(&proof.signature)
                 .and_then(|signature| dummy.verify(proof.request_json.as_bytes(), &signature));
-            return Err(Refusal::actor("there is no roster yet to check the key against"));
+            return Err(Refusal::actor_required("there is no roster yet to check the key against"));
         };
-        let fleet = self.verifier.fleet();
-        let arrived = Arrived { fleet: &fleet, method, target, body };
+        let fleet = self.verifier.fleet_id();
+        let arrived = ReceivedRequest { fleet: &fleet, method, target, body };
         let session = self.read_only_sessions().find(&proof.key).cloned();
         // The roster goes first, so that no session can claim another person's owner key.
-        let Some(session) = session.filter(|_| roster.caller(&proof.key).is_none()) else {
-            let verified = proof.verify(&nonce, &roster, dummy, &arrived).map_err(|error| refused_proof(&error))?;
-            self.challenges.accept(&proof.challenge_id, Whose::Owner(&verified.owner().id))?;
+        let Some(session) = session.filter(|_| roster.find_owner_key(&proof.key).is_none()) else {
+            let verified =
+                proof.verify(&nonce, &roster, dummy, &arrived).map_err(|error| owner_proof_refusal(&error))?;
+            self.challenges.consume(&proof.challenge_id, ChallengeUser::Owner(&verified.owner().id))?;
             return Ok((verified, None));
         };
         let caller = roster.owner(&session.owner).map(|owner| (owner, &session.key));
-        let verified = proof.verify_by(&nonce, caller, dummy, &arrived).map_err(|error| refused_proof(&error))?;
-        self.challenges.accept(&proof.challenge_id, Whose::ReadOnly(&session.owner))?;
-        if let Some(held) = lock(&self.read_only).find(&proof.key) {
-            (held.used, held.from) = (self.clock.since_boot(), from);
+        let verified =
+            proof.verify_with_caller(&nonce, caller, dummy, &arrived).map_err(|error| owner_proof_refusal(&error))?;
+        self.challenges.consume(&proof.challenge_id, ChallengeUser::ReadOnly(&session.owner))?;
+        if let Some(live_session) = lock(&self.read_only).find(&proof.key) {
+            (live_session.used, live_session.from) = (self.clock.since_boot(), from);
         }
         Ok((verified, Some(session.scope)))
     }
@@ -193,13 +199,13 @@ impl People {
     ///
     /// # Errors
     /// `too_many_requests`.
-    pub fn count_change(&self, owner: &OwnerId, from: IpAddr) -> Result<(), Refusal> {
+    pub fn check_change_rate(&self, owner: &OwnerId, from: IpAddr) -> Result<(), Refusal> {
         self.calls.allow(from, self.clock.since_boot())?;
-        self.challenges.count_owner(owner)
+        self.challenges.check_owner_rate(owner)
     }
 }
 
 /// Only a malformed header gets a distinct error, and that is detected before any lookup.
-fn refused_proof(error: &OwnerProofError) -> Refusal {
-    Refusal::actor(format!("rejected the owner proof: {}", chain(error)))
+fn owner_proof_refusal(error: &OwnerProofError) -> Refusal {
+    Refusal::actor_required(format!("rejected the owner proof: {}", error_chain(error)))
 }

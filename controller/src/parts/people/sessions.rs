@@ -40,10 +40,10 @@ pub(super) struct Sessions(BTreeMap<Digest, Session>);
 pub(super) type RoleOf<'a> = &'a dyn Fn(&Session) -> Option<Role>;
 
 impl Session {
-    fn is_over(&self, now: Duration, standing: RoleOf<'_>) -> bool {
+    fn is_expired(&self, now: Duration, role_of: RoleOf<'_>) -> bool {
         now >= self.used.saturating_add(SESSION_IDLE)
             || now >= self.begun.saturating_add(SESSION_LIFETIME)
-            || standing(self) != Some(self.role)
+            || role_of(self) != Some(self.role)
     }
 
     /// The latest time at which it ends, for display.
@@ -53,13 +53,13 @@ impl Session {
 }
 
 /// Hashes a token for storage.
-fn kept(token: &str) -> Digest {
+fn token_hash(token: &str) -> Digest {
     Digest::of(token.as_bytes())
 }
 
 /// A session's name in calls: its truncated hash, which reveals nothing about the token.
-fn code(kept: &Digest) -> Option<VerificationCode> {
-    kept.to_string().parse::<Fingerprint>().ok().map(|digest| digest.verification_code())
+fn session_code(hash: &Digest) -> Option<VerificationCode> {
+    hash.to_string().parse::<Fingerprint>().ok().map(|digest| digest.verification_code())
 }
 
 impl Sessions {
@@ -73,13 +73,13 @@ impl Sessions {
             };
             self.0.remove(&oldest);
         }
-        self.0.insert(kept(token), session);
+        self.0.insert(token_hash(token), session);
     }
 
     /// Finds a token's session, and marks it as used if `uses`. An expired one is removed.
-    pub(super) fn find(&mut self, token: &str, uses: bool, now: Duration, standing: RoleOf<'_>) -> Option<&Session> {
-        let key = kept(token);
-        if self.0.get(&key)?.is_over(now, standing) {
+    pub(super) fn find(&mut self, token: &str, uses: bool, now: Duration, role_of: RoleOf<'_>) -> Option<&Session> {
+        let key = token_hash(token);
+        if self.0.get(&key)?.is_expired(now, role_of) {
             self.0.remove(&key);
             return None;
         }
@@ -91,30 +91,30 @@ impl Sessions {
     }
 
     /// Whether a token's session is live, without marking it as used: background activity keeps no one signed in.
-    pub(super) fn goes_on(&self, token: &str, now: Duration, standing: RoleOf<'_>) -> bool {
-        self.0.get(&kept(token)).is_some_and(|session| !session.is_over(now, standing))
+    pub(super) fn is_live(&self, token: &str, now: Duration, role_of: RoleOf<'_>) -> bool {
+        self.0.get(&token_hash(token)).is_some_and(|session| !session.is_expired(now, role_of))
     }
 
     /// Removes expired sessions.
-    pub(super) fn expire(&mut self, now: Duration, standing: RoleOf<'_>) {
-        self.0.retain(|_, session| !session.is_over(now, standing));
+    pub(super) fn expire(&mut self, now: Duration, role_of: RoleOf<'_>) {
+        self.0.retain(|_, session| !session.is_expired(now, role_of));
     }
 
     /// Ends the sessions that `ends` selects, and returns how many.
     pub(super) fn end(&mut self, ends: impl Fn(&VerificationCode, &Session) -> bool) -> usize {
         let before = self.0.len();
-        self.0.retain(|key, session| !code(key).is_some_and(|code| ends(&code, session)));
+        self.0.retain(|key, session| !session_code(key).is_some_and(|code| ends(&code, session)));
         before - self.0.len()
     }
 
     /// Lists the sessions of `owner`, or all. `current` is the caller's token.
     pub(super) fn view(&self, owner: Option<&OwnerId>, current: Option<&str>) -> Vec<SessionView> {
-        let current = current.map(kept);
+        let current = current.map(token_hash);
         let own = self.0.iter().filter(|(_, session)| owner.is_none_or(|owner| session.owner == *owner));
         let mut views: Vec<SessionView> = own
             .filter_map(|(key, session)| {
                 Some(SessionView {
-                    code: code(key)?,
+                    code: session_code(key)?,
                     owner: session.name.clone(),
                     role: session.role,
                     passkey: session.passkey.clone(),
@@ -159,31 +159,31 @@ mod tests {
 
     // spec: PG-5
     #[test]
-    fn a_session_ends_when_idle_after_half_a_day_and_with_its_owners_standing() {
+    fn session_ends_on_idle_timeout_lifetime_or_role_change() {
         let mut sessions = Sessions::default();
         sessions.begin("one", session("alice", 41, MINUTE));
         assert!(sessions.find("two", true, MINUTE, &owner).is_none());
         assert!(sessions.find("one", true, MINUTE * 30, &owner).is_some());
         // Checking a session without using it does not extend it.
-        assert!(sessions.goes_on("one", MINUTE * 59, &owner));
+        assert!(sessions.is_live("one", MINUTE * 59, &owner));
         assert!(sessions.find("one", false, MINUTE * 59, &owner).is_some());
         assert!(sessions.find("one", true, MINUTE * 60, &owner).is_none());
         assert!(sessions.find("one", true, MINUTE * 31, &owner).is_none(), "it is gone for good");
         // Even in constant use it ends after twelve hours.
         sessions.begin("one", session("alice", 41, MINUTE));
-        let held = (1..).take_while(|n| sessions.find("one", true, MINUTE * (1 + n * 29), &owner).is_some()).count();
-        assert_eq!(held, 12 * 60 / 29);
-        for standing in [None, Some(Role::Viewer)] {
+        let uses = (1..).take_while(|n| sessions.find("one", true, MINUTE * (1 + n * 29), &owner).is_some()).count();
+        assert_eq!(uses, 12 * 60 / 29);
+        for role_of in [None, Some(Role::Viewer)] {
             sessions.begin("one", session("alice", 41, MINUTE));
-            assert!(!sessions.goes_on("one", MINUTE, &|_| standing));
-            sessions.expire(MINUTE, &|_| standing);
-            assert!(sessions.find("one", true, MINUTE, &owner).is_none(), "{standing:?}");
+            assert!(!sessions.is_live("one", MINUTE, &|_| role_of));
+            sessions.expire(MINUTE, &|_| role_of);
+            assert!(sessions.find("one", true, MINUTE, &owner).is_none(), "{role_of:?}");
         }
     }
 
     // spec: PG-6
     #[test]
-    fn a_ninth_session_of_one_person_ends_the_one_that_was_not_used_for_longest() {
+    fn ninth_session_evicts_the_least_recently_used() {
         let mut sessions = Sessions::default();
         sessions.begin("bobs", session("bob", 43, MINUTE));
         for n in 0..8 {
@@ -192,12 +192,12 @@ mod tests {
         assert!(sessions.find("s0", true, MINUTE * 2, &owner).is_some());
         sessions.begin("ninth", session("alice", 41, MINUTE * 3));
         assert_eq!(sessions.view(Some(&session("alice", 41, MINUTE).owner), None).len(), 8);
-        assert!(sessions.goes_on("s0", MINUTE * 3, &owner) && sessions.goes_on("bobs", MINUTE * 3, &owner));
+        assert!(sessions.is_live("s0", MINUTE * 3, &owner) && sessions.is_live("bobs", MINUTE * 3, &owner));
         let views = sessions.view(None, Some("ninth"));
         assert_eq!((views.len(), views.iter().filter(|view| view.current).count()), (9, 1));
         let code = views.iter().find(|view| view.current).unwrap().code.clone();
         assert_eq!(sessions.end(|own, _| *own == code), 1);
-        assert!(!sessions.goes_on("ninth", MINUTE * 3, &owner));
+        assert!(!sessions.is_live("ninth", MINUTE * 3, &owner));
         assert_eq!(sessions.end(|_, session| session.name.as_str() == "alice"), 7);
     }
 }

@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
-use lucia_people::sign_in::{PasskeyAsked, PasskeyForm, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
-use lucia_proto::base::acts::Act;
+use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::PASSKEYS_PER_OWNER_MAX;
 use lucia_proto::node::challenge::Scope;
@@ -18,20 +18,20 @@ use lucia_proto::orders::owner::{OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 
 use super::People;
+use super::passkey_requests::WaitingPasskey;
 use super::read_only::ReadOnlySession;
-use super::requests::WaitingPasskey;
 use super::sessions::Session;
 use crate::lock::lock;
-use crate::parts::audit::{AuditedChange, By};
-use crate::parts::challenges::Whose;
+use crate::parts::audit::{AuditedChange, Requester};
+use crate::parts::challenges::ChallengeUser;
 use crate::random;
-use crate::refusal::{Refusal, chain};
+use crate::refusal::{Refusal, error_chain};
 use crate::source::Source;
 use crate::store::passkeys::Passkey;
 
 /// The owner of a call's session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InSession {
+pub struct SessionUser {
     /// Their id.
     pub id: OwnerId,
     /// Their name.
@@ -42,9 +42,9 @@ pub struct InSession {
 
 /// The state of a submitted passkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AskedPasskey {
+pub enum PasskeyStatus {
     /// It has not been confirmed yet.
-    Waits,
+    Pending,
     /// It signs in the person who confirmed it.
     Confirmed,
     /// It is unknown: it expired after an hour, or was never submitted.
@@ -61,18 +61,18 @@ pub struct NewSession {
 }
 
 /// Every failed sign-in gets the same code and message.
-fn nobody(log: impl Into<String>) -> Refusal {
+fn sign_in_refusal(log: impl Into<String>) -> Refusal {
     let message = "This passkey is not registered here. Add a passkey and confirm its code with luciactl account passkey approve CODE.";
     Refusal::logged(Code::ActorRequired, message, log)
 }
 
 impl People {
     fn session_role(&self, session: &Session) -> Option<Role> {
-        self.role_by(&session.owner, session.confirmed_by.as_ref())
+        self.role_with_key(&session.owner, session.confirmed_by.as_ref())
     }
 
     /// Whether this key is a sign-in passkey.
-    pub(super) fn signs_in(&self, key: &NodePublicKey) -> bool {
+    pub(super) fn is_sign_in_passkey(&self, key: &NodePublicKey) -> bool {
         lock(&self.passkeys).list().iter().any(|passkey| passkey.key == *key)
     }
 
@@ -85,22 +85,22 @@ impl People {
     /// `too_many_requests`, `challenge_refused`, `actor_required`.
     pub fn sign_in(&self, sign_in: &SignIn, origin: &PageOrigin, from: IpAddr) -> Result<NewSession, Refusal> {
         let now = self.clock.since_boot();
-        self.sign_ins_tried.allow(from, now)?;
-        let nonce = self.challenges.open(&sign_in.challenge_id, &Scope::Owner, from)?;
+        self.sign_in_rates.allow(from, now)?;
+        let nonce = self.challenges.verify(&sign_in.challenge_id, &Scope::Owner, from)?;
         let passkey = lock(&self.passkeys).find(&sign_in.credential_id).cloned();
-        self.verifier.count();
-        let key = passkey.as_ref().map_or_else(|| self.verifier.dummy(), |passkey| &passkey.key);
+        self.verifier.count_operation();
+        let key = passkey.as_ref().map_or_else(|| self.verifier.dummy_key(), |passkey| &passkey.key);
         let verified = sign_in.verify(&nonce, key, origin);
-        let passkey = passkey.ok_or_else(|| nobody("unknown passkey"))?;
-        verified.map_err(|error| nobody(format!("sign-in refused: {}", chain(&error))))?;
-        let role = self.role_by(&passkey.owner, passkey.confirmed_by.as_ref());
+        let passkey = passkey.ok_or_else(|| sign_in_refusal("unknown passkey"))?;
+        verified.map_err(|error| sign_in_refusal(format!("sign-in refused: {}", error_chain(&error))))?;
+        let role = self.role_with_key(&passkey.owner, passkey.confirmed_by.as_ref());
         let (Some(role), Some(name)) = (role, self.name_of(&passkey.owner)) else {
-            return Err(nobody("the passkey's owner, or the key that confirmed it, is not in the roster"));
+            return Err(sign_in_refusal("the passkey's owner, or the key that confirmed it, is not in the roster"));
         };
         if self.has_passkey(&passkey.credential_id, &passkey.key) {
-            return Err(nobody("this passkey is now in the roster as a passkey for orders"));
+            return Err(sign_in_refusal("this passkey is now in the roster as a passkey for orders"));
         }
-        self.challenges.accept(&sign_in.challenge_id, Whose::Owner(&passkey.owner))?;
+        self.challenges.consume(&sign_in.challenge_id, ChallengeUser::Owner(&passkey.owner))?;
         let token = URL_SAFE_NO_PAD.encode(random::bytes::<32>()?);
         let session = Session {
             owner: passkey.owner,
@@ -116,12 +116,12 @@ impl People {
         let expires_at = session.expires_at();
         // Better an audit entry without a session than a session without an entry.
         let actor = AuditActor::Owner(session.owner.clone(), name.clone());
-        let note = AuditEntry::new(self.clock.now(), actor, Act::SignedIn);
-        self.audit.note(vec![AuditEntry { from: Some(from), ..note }])?;
+        let note = AuditEntry::new(self.clock.now(), actor, AuditAction::SignedIn);
+        self.audit.record(vec![AuditEntry { from: Some(from), ..note }])?;
         // A passkey removed meanwhile must not start a session, since its removal only ends existing ones.
         let passkeys = lock(&self.passkeys);
         if passkeys.find(&sign_in.credential_id).is_none() {
-            return Err(nobody("the passkey was removed in the meantime"));
+            return Err(sign_in_refusal("the passkey was removed in the meantime"));
         }
         lock(&self.sessions).begin(&token, session);
         drop(passkeys);
@@ -133,20 +133,20 @@ impl People {
     ///
     /// # Errors
     /// `actor_required` for any invalid token.
-    pub fn session(&self, token: &str, uses: bool) -> Result<InSession, Refusal> {
+    pub fn authenticate_session(&self, token: &str, uses: bool) -> Result<SessionUser, Refusal> {
         let mut sessions = lock(&self.sessions);
         let found = sessions.find(token, uses, self.clock.since_boot(), &|session| self.session_role(session));
-        let session = found.ok_or_else(|| Refusal::actor("the session is unknown or has expired"))?;
-        Ok(InSession { id: session.owner.clone(), name: session.name.clone(), role: session.role })
+        let session = found.ok_or_else(|| Refusal::actor_required("the session is unknown or has expired"))?;
+        Ok(SessionUser { id: session.owner.clone(), name: session.name.clone(), role: session.role })
     }
 
     /// Whether a session is live, without marking it as used.
-    pub fn session_goes_on(&self, token: &str) -> bool {
-        lock(&self.sessions).goes_on(token, self.clock.since_boot(), &|session| self.session_role(session))
+    pub fn is_session_live(&self, token: &str) -> bool {
+        lock(&self.sessions).is_live(token, self.clock.since_boot(), &|session| self.session_role(session))
     }
 
     /// Lists the caller's sessions, or all for the operator. `current` is the caller's token.
-    pub fn sessions(&self, by: &By, current: Option<&str>) -> SessionsView {
+    pub fn sessions(&self, by: &Requester, current: Option<&str>) -> SessionsView {
         self.expire_sign_ins();
         let sessions = lock(&self.sessions).view(by.owner(), current);
         let read_only = self.read_only_sessions().view(by.owner());
@@ -160,21 +160,21 @@ impl People {
     pub fn start_read_only(
         &self,
         form: &ReadOnlyForm,
-        by: &By,
+        by: &Requester,
         started_by: Fingerprint,
     ) -> Result<ReadOnlyView, Refusal> {
-        let roster = self.verified_roster().ok_or_else(|| Refusal::actor("there is no roster"))?;
-        let (By::Owner { from, .. }, Some((owner, _))) = (by, roster.caller(&started_by)) else {
-            return Err(Refusal::actor("only an owner key starts a read-only session"));
+        let roster = self.verified_roster().ok_or_else(|| Refusal::actor_required("there is no roster"))?;
+        let (Requester::Owner { from, .. }, Some((owner, _))) = (by, roster.find_owner_key(&started_by)) else {
+            return Err(Refusal::actor_required("only an owner key starts a read-only session"));
         };
         let key = NodePublicKey::from_pem(&form.public_key_pem)
             .map_err(|error| Refusal::new(Code::BadKey, format!("publicKeyPem: {error}.")))?;
         let in_use = || Refusal::new(Code::BadKey, "publicKeyPem: this key is already in use. Generate a new one.");
-        let is_taken =
-            roster.caller(&key.fingerprint()).is_some() || self.read_only_sessions().find(&key.fingerprint()).is_some();
+        let is_taken = roster.find_owner_key(&key.fingerprint()).is_some()
+            || self.read_only_sessions().find(&key.fingerprint()).is_some();
         // The audit comes first: a session must never exist without its line.
         let checked = || if is_taken { Err(in_use()) } else { Ok(()) };
-        self.audit.audited(by, &AuditedChange::new(Act::SignedIn, None), checked)?;
+        self.audit.run_audited(by, &AuditedChange::new(AuditAction::SignedIn, None), checked)?;
         let now = self.clock.since_boot();
         let session = ReadOnlySession {
             key,
@@ -201,7 +201,7 @@ impl People {
     /// # Errors
     /// `session_not_found` if the named session is not theirs; `persistence_failed` if the audit fails, in which case
     /// they are still ended.
-    pub fn end_sessions(&self, by: &By, code: Option<&VerificationCode>) -> Result<(), Refusal> {
+    pub fn end_sessions(&self, by: &Requester, code: Option<&VerificationCode>) -> Result<(), Refusal> {
         let of = by.owner();
         let ends = |own: &VerificationCode, session: &Session| {
             of.is_none_or(|owner| session.owner == *owner) && code.is_none_or(|code| code == own)
@@ -213,22 +213,22 @@ impl People {
         } else {
             Ok(())
         };
-        self.audit.noted(by, &AuditedChange::new(Act::SessionEnded, None), done)
+        self.audit.record_result(by, &AuditedChange::new(AuditAction::SessionEnded, None), done)
     }
 
     /// Accepts a passkey for confirmation. Idempotent for the same passkey.
     ///
     /// # Errors
     /// `bad_key`, `too_many_requests`, `registry_full` if too many are pending.
-    pub fn ask_passkey(&self, form: PasskeyForm, from: IpAddr) -> Result<PasskeyAsked, Refusal> {
+    pub fn request_passkey(&self, form: PasskeyForm, from: IpAddr) -> Result<PasskeyReceipt, Refusal> {
         let now = self.clock.since_boot();
-        self.passkeys_asked.allow(from, now)?;
+        self.passkey_request_rates.allow(from, now)?;
         form.key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
         let code = form.code();
         let full = "Too many passkeys are waiting to be confirmed. Confirm one, or wait up to 1 h.";
-        let left = lock(&self.requests).ask(form, Source::of(from), now);
+        let left = lock(&self.requests).submit(form, Source::from_address(from), now);
         let left = left.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?;
-        Ok(PasskeyAsked { code, expires_at: self.clock.now().plus(left) })
+        Ok(PasskeyReceipt { code, expires_at: self.clock.now().plus(left) })
     }
 
     /// Passkeys that wait to be confirmed, for an owner to dismiss.
@@ -237,14 +237,14 @@ impl People {
     }
 
     /// Returns the state of the passkey submitted under this code. Anyone who knows the code may ask.
-    pub fn asked_passkey(&self, code: &VerificationCode) -> AskedPasskey {
+    pub fn passkey_status(&self, code: &VerificationCode) -> PasskeyStatus {
         // Check in the order in which a confirmation moves it, so that it is found in one of the two places.
         let waits = lock(&self.requests).find(code, self.clock.since_boot()).is_some();
         let confirmed = lock(&self.passkeys).list().iter().any(|passkey| passkey.code == *code);
         match (confirmed, waits) {
-            (true, _) => AskedPasskey::Confirmed,
-            (false, true) => AskedPasskey::Waits,
-            (false, false) => AskedPasskey::Gone,
+            (true, _) => PasskeyStatus::Confirmed,
+            (false, true) => PasskeyStatus::Pending,
+            (false, false) => PasskeyStatus::Gone,
         }
     }
 
@@ -257,13 +257,13 @@ impl People {
     pub fn approve_passkey(
         &self,
         code: &VerificationCode,
-        by: &By,
+        by: &Requester,
         confirmed_by: &Fingerprint,
     ) -> Result<PasskeyView, Refusal> {
-        let act = AuditedChange::new(Act::PasskeyConfirmed, None);
-        self.audit.audited(by, &act, || {
-            let By::Owner { id, name, .. } = by else {
-                return Err(Refusal::actor("the operator has no passkeys"));
+        let act = AuditedChange::new(AuditAction::PasskeyConfirmed, None);
+        self.audit.run_audited(by, &act, || {
+            let Requester::Owner { id, name, .. } = by else {
+                return Err(Refusal::actor_required("the operator has no passkeys"));
             };
             let none = || Refusal::new(Code::PasskeyNotFound, format!("No passkey with code {code} is waiting; add it again."));
             // Only its owner learns that it is confirmed. For anyone else the code is unknown.
@@ -277,11 +277,11 @@ impl People {
                     Refusal::invalid(message)
                 })
             };
-            let mut asked = lock(&self.requests);
-            let form = asked.find(code, self.clock.since_boot()).cloned();
+            let mut requests = lock(&self.requests);
+            let form = requests.find(code, self.clock.since_boot()).cloned();
             let form = form.ok_or_else(|| confirmed().unwrap_or_else(none))?;
             let key = form.key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
-            let asks = lock(&self.waiting).has(&key);
+            let asks = lock(&self.waiting).contains_key(&key);
             if asks || self.has_passkey(&form.credential_id, &key) {
                 let message = "This passkey signs orders, or is waiting to be approved for that. It cannot also sign you in, \
                      because a sign-in prompt could then be abused to sign an order. Create a separate sign-in \
@@ -309,14 +309,14 @@ impl People {
             };
             let view = self.passkey_view(&passkey);
             passkeys.add(passkey, stays).map_err(Refusal::persistence)?;
-            asked.forget(code);
+            requests.remove(code);
             tracing::info!(owner = %name, %code, "a passkey was confirmed");
             Ok(view)
         })
     }
 
     /// Lists the caller's passkeys, or all for the operator.
-    pub fn passkeys(&self, by: &By) -> PasskeysView {
+    pub fn passkeys(&self, by: &Requester) -> PasskeysView {
         let of = by.owner();
         let passkeys = lock(&self.passkeys);
         let own = passkeys.list().iter().filter(|passkey| of.is_none_or(|owner| passkey.owner == *owner));
@@ -333,12 +333,12 @@ impl People {
     ///
     /// # Errors
     /// `passkey_not_found`, `persistence_failed`.
-    pub fn remove_passkey(&self, code: &VerificationCode, by: &By) -> Result<(), Refusal> {
-        let act = AuditedChange::new(Act::PasskeyRemoved, None);
-        self.audit.audited(by, &act, || {
+    pub fn remove_passkey(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
+        let act = AuditedChange::new(AuditAction::PasskeyRemoved, None);
+        self.audit.run_audited(by, &act, || {
             let of = by.owner();
             let may_dismiss = of.is_none_or(|owner| self.role_of(owner) == Some(Role::Owner));
-            let was_waiting = may_dismiss && lock(&self.requests).forget(code);
+            let was_waiting = may_dismiss && lock(&self.requests).remove(code);
             let mut passkeys = lock(&self.passkeys);
             let is_meant = |passkey: &Passkey| passkey.code == *code && of.is_none_or(|owner| passkey.owner == *owner);
             let removed = passkeys.remove(is_meant).map_err(Refusal::persistence)?;

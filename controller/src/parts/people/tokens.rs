@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::token::{TokenForm, TokenMade, TokenName, TokenScopes, TokenSecret, TokenView, TokensView};
-use lucia_proto::base::acts::Act;
+use lucia_people::token::{CreatedToken, TokenForm, TokenName, TokenScopes, TokenSecret, TokenView, TokensView};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKENS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
@@ -17,7 +17,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::{People, TokenUse};
 use crate::lock::lock;
-use crate::parts::audit::{AuditedChange, By};
+use crate::parts::audit::{AuditedChange, Requester};
 use crate::random;
 use crate::refusal::Refusal;
 use crate::source::{Bucket, Rate};
@@ -25,7 +25,7 @@ use crate::store::tokens::Token;
 
 /// The token of a call, and its scopes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TokenHolder {
+pub struct VerifiedToken {
     /// The name that its owner gave it.
     pub name: TokenName,
     /// What it may read.
@@ -33,19 +33,19 @@ pub struct TokenHolder {
 }
 
 /// Every invalid token gets the same code and message.
-fn nobody(log: impl Into<String>) -> Refusal {
+fn invalid_token(log: impl Into<String>) -> Refusal {
     let message = "This API token is invalid or has expired. An owner can create one with luciactl account token add.";
     Refusal::logged(Code::ActorRequired, message, log)
 }
 
 /// A token's name in calls: its truncated hash, which reveals nothing about it.
-fn code(token: &Token) -> Option<VerificationCode> {
+fn token_code(token: &Token) -> Option<VerificationCode> {
     token.hash.to_string().parse::<Fingerprint>().ok().map(|hash| hash.verification_code())
 }
 
 impl People {
     /// Whether a token has not expired and its owner is still an owner.
-    fn goes_on(&self, token: &Token, now: UnixTime) -> bool {
+    fn is_token_valid(&self, token: &Token, now: UnixTime) -> bool {
         now < token.expires_at && self.role_of(&token.owner) == Some(Role::Owner)
     }
 
@@ -53,23 +53,26 @@ impl People {
     ///
     /// # Errors
     /// `actor_required` for any invalid token, `too_many_requests`.
-    pub fn token(&self, presented: Option<&str>, from: IpAddr) -> Result<TokenHolder, Refusal> {
+    pub fn authenticate_token(&self, presented: Option<&str>, from: IpAddr) -> Result<VerifiedToken, Refusal> {
         let since_boot = self.clock.since_boot();
         self.token_calls.allow(from, since_boot)?;
         let secret = presented.and_then(|text| text.parse::<TokenSecret>().ok());
-        let kept = secret.ok_or_else(|| nobody("malformed token"))?.kept();
+        let hash = secret.ok_or_else(|| invalid_token("malformed token"))?.digest();
         let store = lock(&self.tokens);
         // Compare with all of them in constant time, so that timing reveals nothing.
         let mut found = None;
         for token in store.list() {
-            if bool::from(token.hash.as_bytes().ct_eq(kept.as_bytes())) {
+            if bool::from(token.hash.as_bytes().ct_eq(hash.as_bytes())) {
                 found = Some(token);
             }
         }
-        let token = found.ok_or_else(|| nobody("unknown token"))?;
+        let token = found.ok_or_else(|| invalid_token("unknown token"))?;
         let now = self.clock.now();
-        if !self.goes_on(token, now) {
-            return Err(nobody(format!("token {} has expired, or its creator is no longer an owner", token.name)));
+        if !self.is_token_valid(token, now) {
+            return Err(invalid_token(format!(
+                "token {} has expired, or its creator is no longer an owner",
+                token.name
+            )));
         }
         let mut all = lock(&self.tokens_used);
         let used = all.entry(token.hash).or_insert_with(|| TokenUse { at: now, calls: Bucket::default() });
@@ -78,7 +81,7 @@ impl People {
             return Err(Refusal::new(Code::TooManyRequests, message));
         }
         used.at = now;
-        Ok(TokenHolder { name: token.name.clone(), scopes: token.scopes.clone() })
+        Ok(VerifiedToken { name: token.name.clone(), scopes: token.scopes.clone() })
     }
 
     /// Creates a token for the caller. The token itself appears only in this answer.
@@ -86,15 +89,15 @@ impl People {
     /// # Errors
     /// `actor_required` for the operator, who uses the socket; `invalid_onboarding_request` for a duplicate name or at
     /// their limit; `persistence_failed`.
-    pub fn make_token(&self, form: TokenForm, by: &By) -> Result<TokenMade, Refusal> {
-        let act = AuditedChange { token: Some(form.name.clone()), ..AuditedChange::new(Act::TokenMade, None) };
-        self.audit.audited(by, &act, || {
-            let By::Owner { id, .. } = by else {
-                return Err(Refusal::actor("the operator has no tokens"));
+    pub fn create_token(&self, form: TokenForm, by: &Requester) -> Result<CreatedToken, Refusal> {
+        let act = AuditedChange { token: Some(form.name.clone()), ..AuditedChange::new(AuditAction::TokenMade, None) };
+        self.audit.run_audited(by, &act, || {
+            let Requester::Owner { id, .. } = by else {
+                return Err(Refusal::actor_required("the operator has no tokens"));
             };
             let now = self.clock.now();
             let mut store = lock(&self.tokens);
-            let own = store.list().iter().filter(|token| token.owner == *id && self.goes_on(token, now));
+            let own = store.list().iter().filter(|token| token.owner == *id && self.is_token_valid(token, now));
             let refuse = |message: String| Err(Refusal::invalid(message));
             if own.clone().any(|token| token.name == form.name) {
                 return refuse(format!("name: you already have a token named {}; remove it first.", form.name));
@@ -107,19 +110,19 @@ impl People {
                 owner: id.clone(),
                 name: form.name,
                 scopes: form.scopes,
-                hash: secret.kept(),
+                hash: secret.digest(),
                 added_at: now,
                 expires_at: now.plus(form.days.duration()),
             };
             let view = self.token_view(&token).ok_or_else(|| Refusal::new(Code::Busy, "The token has no code."))?;
-            store.add(token, |there| self.goes_on(there, now)).map_err(Refusal::persistence)?;
-            Ok(TokenMade { token: view, secret })
+            store.add(token, |existing| self.is_token_valid(existing, now)).map_err(Refusal::persistence)?;
+            Ok(CreatedToken { token: view, secret })
         })
     }
 
     fn token_view(&self, token: &Token) -> Option<TokenView> {
         Some(TokenView {
-            code: code(token)?,
+            code: token_code(token)?,
             name: token.name.clone(),
             owner: self.name_of(&token.owner),
             scopes: token.scopes.clone(),
@@ -130,7 +133,7 @@ impl People {
     }
 
     /// Lists the caller's tokens, or all for the operator.
-    pub fn tokens(&self, by: &By) -> TokensView {
+    pub fn tokens(&self, by: &Requester) -> TokensView {
         let (of, now) = (by.owner(), self.clock.now());
         let store = lock(&self.tokens);
         let shown = store.list().iter().filter(|token| of.is_none_or(|owner| token.owner == *owner));
@@ -142,15 +145,15 @@ impl People {
     ///
     /// # Errors
     /// `token_not_found`, `persistence_failed`.
-    pub fn remove_token(&self, wanted: &VerificationCode, by: &By) -> Result<(), Refusal> {
+    pub fn remove_token(&self, wanted: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
         let of = by.owner();
         let is_meant =
-            |token: &Token| code(token).as_ref() == Some(wanted) && of.is_none_or(|owner| token.owner == *owner);
+            |token: &Token| token_code(token).as_ref() == Some(wanted) && of.is_none_or(|owner| token.owner == *owner);
         let name = lock(&self.tokens).list().iter().find(|token| is_meant(token)).map(|token| token.name.clone());
-        let act = AuditedChange { token: name, ..AuditedChange::new(Act::TokenRemoved, None) };
-        self.audit.audited(by, &act, || {
+        let act = AuditedChange { token: name, ..AuditedChange::new(AuditAction::TokenRemoved, None) };
+        self.audit.run_audited(by, &act, || {
             let mut store = lock(&self.tokens);
-            let gone = store.forget(is_meant).map_err(Refusal::persistence)?;
+            let gone = store.remove_where(is_meant).map_err(Refusal::persistence)?;
             if gone.is_empty() {
                 return Err(Refusal::new(Code::TokenNotFound, format!("You have no token {wanted}.")));
             }
@@ -168,7 +171,7 @@ impl People {
             return;
         }
         let mut store = lock(&self.tokens);
-        match store.forget(|token| !self.goes_on(token, now)) {
+        match store.remove_where(|token| !self.is_token_valid(token, now)) {
             Ok(gone) => {
                 let mut used = lock(&self.tokens_used);
                 used.retain(|hash, _| gone.iter().all(|token| token.hash != *hash));
@@ -178,7 +181,7 @@ impl People {
             }
             // They no longer work anyway, and are deleted once the disk recovers.
             Err(error) => {
-                tracing::warn!("cannot delete expired API tokens: {}", crate::refusal::chain(&error))
+                tracing::warn!("cannot delete expired API tokens: {}", crate::refusal::error_chain(&error))
             }
         }
     }

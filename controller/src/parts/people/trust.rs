@@ -8,7 +8,7 @@ use std::sync::Arc;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX};
-use lucia_proto::orders::lists::SignedBarred;
+use lucia_proto::orders::lists::SignedRevokedKeys;
 use lucia_proto::orders::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root;
@@ -30,20 +30,20 @@ pub(super) struct FilesRead {
     pub(super) files: Option<(Option<Digest>, Option<Digest>)>,
     pub(super) mark: Option<TakenRoster>,
     /// The last message logged about them, to avoid repeating it.
-    pub(super) said: String,
+    pub(super) last_warning: String,
 }
 
 /// The lists as last read.
 #[derive(Debug, Default)]
 pub(super) struct ListsRead {
     /// The same bytes are not verified twice with the same bundle.
-    pub(super) barred: Option<(Digest, u64)>,
+    pub(super) revoked: Option<(Digest, u64)>,
     pub(super) names: Option<(Digest, u64)>,
     /// The barred list stored before the start, until one is verified, and the bundle version with which its
     /// verification last failed.
-    pub(super) kept: Option<(SignedBarred, Option<u64>)>,
+    pub(super) stored: Option<(SignedRevokedKeys, Option<u64>)>,
     /// The last message logged about them, to avoid repeating it.
-    pub(super) said: String,
+    pub(super) last_warning: String,
 }
 
 impl Trust {
@@ -56,32 +56,32 @@ impl Trust {
 
 /// Returns the trust after reading these files. A rejected file leaves the current value in place; the reasons are for
 /// the log.
-pub(super) fn next(
-    held: Option<&Trust>,
+pub(super) fn updated_trust(
+    current: Option<&Trust>,
     mark: Option<&TakenRoster>,
     root: &Root,
     bundle: Option<&[u8]>,
     roster: Option<&[u8]>,
 ) -> (Option<Trust>, Vec<Failure>) {
     let mut refused = Vec::new();
-    let held_bundle = held.map(|held| &held.bundle);
-    let bundle = bundle.map(|bytes| take_bundle(held_bundle.map(AsRef::as_ref), root, bytes));
+    let current_bundle = current.map(|current| &current.bundle);
+    let bundle = bundle.map(|bytes| accept_bundle(current_bundle.map(AsRef::as_ref), root, bytes));
     let bundle = bundle.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
-    let Some(bundle) = bundle.map(Arc::new).or_else(|| held_bundle.cloned()) else { return (None, refused) };
-    let roster = roster.map(|bytes| take_roster(mark, &bundle, &root.sha256(), bytes));
+    let Some(bundle) = bundle.map(Arc::new).or_else(|| current_bundle.cloned()) else { return (None, refused) };
+    let roster = roster.map(|bytes| accept_roster(mark, &bundle, &root.sha256(), bytes));
     let roster = roster.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
-    let roster = roster.map(Arc::new).or_else(|| held?.roster.clone());
+    let roster = roster.map(Arc::new).or_else(|| current?.roster.clone());
     (Some(Trust { bundle, roster }), refused)
 }
 
-fn take_bundle(held: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, Failure> {
+fn accept_bundle(current: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, Failure> {
     let signed: SignedBundle = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
         .map_err(failed("bundle.json in owner-responses is malformed"))?;
-    let accepted = signed.verify(root).and_then(|verified| bundle::accept(held, verified));
+    let accepted = signed.verify(root).and_then(|verified| bundle::accept(current, verified));
     accepted.map_err(failed("rejected bundle.json in owner-responses"))
 }
 
-fn take_roster(
+fn accept_roster(
     mark: Option<&TakenRoster>,
     bundle: &VerifiedBundle,
     fleet: &Digest,
@@ -101,81 +101,85 @@ mod tests {
 
     const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-    fn text<T: serde::Serialize>(value: &T) -> Vec<u8> {
+    fn to_json<T: serde::Serialize>(value: &T) -> Vec<u8> {
         json::to_string(value).unwrap().into_bytes()
     }
 
     // spec: CO-2
     #[test]
-    fn only_the_fleets_own_roster_is_held_and_it_never_goes_back() {
+    fn foreign_or_older_roster_is_rejected() {
         let mut world = OrderWorld::new(NOW);
         let root = world.ca.root();
-        let bundle = text(world.bundle.signed());
-        let fifth = text(world.roster.signed());
-        let mark = world.roster.taken();
-        let (trust, refused) = next(None, None, &root, Some(&bundle), Some(&fifth));
+        let bundle = to_json(world.bundle.signed());
+        let fifth = to_json(world.roster.signed());
+        let mark = world.roster.high_water_mark();
+        let (trust, refused) = updated_trust(None, None, &root, Some(&bundle), Some(&fifth));
         let trust = trust.unwrap();
         assert!(refused.is_empty() && trust.roster.as_ref().unwrap().version() == 5);
         world.change_roster(|_| ());
-        let (sixth, older) = (text(world.roster.signed()), world.roster.taken());
+        let (sixth, older) = (to_json(world.roster.signed()), world.roster.high_water_mark());
         world.change_roster(|roster| {
             roster.version = 5;
             roster.owners.truncate(1);
         });
-        let another = text(world.roster.signed());
+        let another = to_json(world.roster.signed());
         let foreign = TestCa::with_keys(NOW, 101);
-        let forged = text(&SignedRoster::sign(world.roster.roster(), &foreign.worker_key).unwrap());
-        let version = |held: Option<&Trust>, mark, bundle: &[u8], roster: &[u8]| {
-            let (trust, refused) = next(held, mark, &root, Some(bundle), Some(roster));
+        let forged = to_json(&SignedRoster::sign(world.roster.roster(), &foreign.worker_key).unwrap());
+        let version = |current: Option<&Trust>, mark, bundle: &[u8], roster: &[u8]| {
+            let (trust, refused) = updated_trust(current, mark, &root, Some(bundle), Some(roster));
             (trust.and_then(|trust| Some(trust.roster?.version())), refused.len())
         };
         assert_eq!(version(Some(&trust), Some(&mark), &bundle, &sixth), (Some(6), 0));
-        for (name, held, mark, roster) in [
+        for (name, current, mark, roster) in [
             ("older", Some(&trust), Some(&older), &fifth),
             ("another of the same version", Some(&trust), Some(&mark), &another),
             ("of another worker", Some(&trust), Some(&mark), &forged),
             ("half a file", Some(&trust), Some(&mark), &fifth[..fifth.len() / 2].to_vec()),
         ] {
-            assert_eq!(version(held, mark, &bundle, roster), (Some(5), 1), "{name}");
+            assert_eq!(version(current, mark, &bundle, roster), (Some(5), 1), "{name}");
             // After a restart only the mark remembers.
             assert_eq!(version(None, mark, &bundle, roster), (None, 1), "{name}");
         }
-        let second = text(&world.ca.signed_bundle(2, NOW));
+        let second = to_json(&world.ca.signed_bundle(2, NOW));
         assert_eq!(version(Some(&trust), Some(&mark), &second, &fifth), (Some(5), 1), "an older bundle");
-        let theirs = text(&foreign.signed_bundle(9, NOW));
+        let theirs = to_json(&foreign.signed_bundle(9, NOW));
         assert_eq!(version(Some(&trust), Some(&mark), &theirs, &fifth), (Some(5), 1), "another root's bundle");
         assert_eq!(version(None, None, &theirs, &fifth), (None, 1), "and nothing else");
         // Missing files change nothing.
-        let (same, refused) = next(Some(&trust), Some(&mark), &root, None, None);
+        let (same, refused) = updated_trust(Some(&trust), Some(&mark), &root, None, None);
         assert!(refused.is_empty() && same.unwrap().roster.unwrap().version() == 5);
     }
 
     /// Threat W: a stolen worker key signs a version that no honest roster will ever reach.
     // spec: CO-90
     #[test]
-    fn with_the_bundle_that_retires_a_worker_its_version_binds_no_more_also_after_a_restart() {
+    fn retiring_a_worker_resets_the_roster_version_floor() {
         let mut world = OrderWorld::new(NOW);
         let root = world.ca.root();
         let honest = world.roster.roster().clone();
         world.change_roster(|roster| roster.version = 1 << 53);
-        let (far, taken) = (text(world.roster.signed()), world.roster.taken());
-        let third = text(world.bundle.signed());
-        let held = next(None, None, &root, Some(&third), Some(&far)).0.unwrap();
+        let (far, taken) = (to_json(world.roster.signed()), world.roster.high_water_mark());
+        let third = to_json(world.bundle.signed());
+        let current = updated_trust(None, None, &root, Some(&third), Some(&far)).0.unwrap();
         let fresh = lucia_proto::test_support::key(98);
         let mut bundle = world.ca.bundle(4, NOW);
         bundle.workers = vec![fresh.public().to_pem()];
-        let fourth = text(&SignedBundle::sign(&bundle, &world.ca.root_key).unwrap());
-        let anew = text(&SignedRoster::sign(&honest, &fresh).unwrap());
-        let before = text(&SignedRoster::sign(&honest, &world.ca.worker_key).unwrap());
-        for held in [Some(&held), None] {
-            assert_eq!(next(held, Some(&taken), &root, Some(&third), Some(&before)).1.len(), 1, "its key counts still");
-            let (trust, refused) = next(held, Some(&taken), &root, Some(&fourth), Some(&anew));
+        let fourth = to_json(&SignedBundle::sign(&bundle, &world.ca.root_key).unwrap());
+        let resigned = to_json(&SignedRoster::sign(&honest, &fresh).unwrap());
+        let before = to_json(&SignedRoster::sign(&honest, &world.ca.worker_key).unwrap());
+        for current in [Some(&current), None] {
+            assert_eq!(
+                updated_trust(current, Some(&taken), &root, Some(&third), Some(&before)).1.len(),
+                1,
+                "its key counts still"
+            );
+            let (trust, refused) = updated_trust(current, Some(&taken), &root, Some(&fourth), Some(&resigned));
             let trust = trust.unwrap();
             assert!(refused.is_empty() && trust.roster.as_ref().unwrap().version() == 5, "{refused:?}");
             // Restoring both old files and restarting gains nothing.
-            let taken = trust.roster.as_ref().unwrap().taken();
+            let taken = trust.roster.as_ref().unwrap().high_water_mark();
             for (bundle, roster) in [(&third, &far), (&third, &before), (&fourth, &far)] {
-                let (trust, refused) = next(None, Some(&taken), &root, Some(bundle), Some(roster));
+                let (trust, refused) = updated_trust(None, Some(&taken), &root, Some(bundle), Some(roster));
                 assert!(trust.unwrap().roster.is_none() && refused.len() == 1);
             }
         }

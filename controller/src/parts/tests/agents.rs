@@ -10,18 +10,18 @@ use lucia_proto::orders::{OrderKind, OrderPolicy, Rule};
 
 use super::bench::{Machine, World};
 
-fn say(world: &World, node: &Machine, told: Option<&OrderPolicy>, more: &[&str]) {
-    let mut fields = (*node.beat()).clone();
-    if let Some(policy) = told {
+fn report_policy(world: &World, node: &Machine, reported_policy: Option<&OrderPolicy>, more: &[&str]) {
+    let mut fields = (*node.heartbeat_report()).clone();
+    if let Some(policy) = reported_policy {
         let ours = features();
         let words = ours.names().map(ToString::to_string).chain(more.iter().map(ToString::to_string));
         let names: Vec<_> = words.map(|word| word.parse().unwrap()).collect();
         (fields.features, fields.extensions) = (names.try_into().unwrap(), extensions("0.9.1", policy));
     }
-    hear(world, node, fields);
+    send_heartbeat(world, node, fields);
 }
 
-fn hear(world: &World, node: &Machine, fields: lucia_proto::node::heartbeat::HeartbeatFields) {
+fn send_heartbeat(world: &World, node: &Machine, fields: lucia_proto::node::heartbeat::HeartbeatFields) {
     let call = node.call_with(&Heartbeat::try_from(fields).unwrap(), &node.challenge(world));
     world.parts.heartbeat(node.id(), &call, node.from).unwrap();
 }
@@ -36,14 +36,14 @@ fn version_and_rules_are_those_of_the_last_heartbeat() {
     let world = World::new();
     let node = world.node(1);
     // An older agent supports the kinds it always did, and reports no rules.
-    say(&world, &node, None, &[]);
+    report_policy(&world, &node, None, &[]);
     let before = agents(&world).pop().unwrap();
     assert_eq!((before.version.as_ref(), before.obstacle(OrderKind::SshKey)), (None, None));
     let policy =
         OrderPolicy::allow_all().with(OrderKind::SshKey, Rule::TwoOwners).with(OrderKind::CloneDecision, Rule::Forbid);
-    say(&world, &node, Some(&policy), &["a-later-kind"]);
-    let told = agents(&world).pop().unwrap();
-    assert_eq!(told.version.as_ref().unwrap().as_str(), "0.9.1");
+    report_policy(&world, &node, Some(&policy), &["a-later-kind"]);
+    let agent = agents(&world).pop().unwrap();
+    assert_eq!(agent.version.as_ref().unwrap().as_str(), "0.9.1");
     for (kind, want) in [
         (OrderKind::SshKey, Some(Obstacle::TwoOwners)),
         (OrderKind::CloneDecision, Some(Obstacle::Forbidden)),
@@ -51,17 +51,17 @@ fn version_and_rules_are_those_of_the_last_heartbeat() {
         // The worker carries it out, so nodes' features do not matter.
         (OrderKind::Admit, None),
     ] {
-        assert_eq!(told.obstacle(kind), want, "{kind:?}");
+        assert_eq!(agent.obstacle(kind), want, "{kind:?}");
     }
     // An agent that lists features without this kind does not support it, whatever its rules say.
-    let mut fields = (*node.beat()).clone();
+    let mut fields = (*node.heartbeat_report()).clone();
     fields.features = vec!["extensions".parse().unwrap()].try_into().unwrap();
     fields.extensions = extensions("0.9.1", &OrderPolicy::allow_all());
-    hear(&world, &node, fields.clone());
-    assert_eq!(agents(&world)[0].obstacle(OrderKind::SshKey), Some(Obstacle::NotCarried));
+    send_heartbeat(&world, &node, fields.clone());
+    assert_eq!(agents(&world)[0].obstacle(OrderKind::SshKey), Some(Obstacle::Unsupported));
     // Only its latest report counts.
     fields.extensions = Extensions::try_from(BTreeMap::new()).unwrap();
-    hear(&world, &node, fields);
+    send_heartbeat(&world, &node, fields);
     assert_eq!(agents(&world)[0].version, None);
 }
 
@@ -83,7 +83,7 @@ fn agents_come_by_name_and_in_parts() {
 
 // spec: LC-265
 #[test]
-fn views_have_numbers_in_order_and_paged_calls_keep_the_order_of_bytes() {
+fn views_sort_naturally_and_pages_sort_by_bytes() {
     let world = World::new();
     let [two, ten] = [2, 10].map(|number| world.node(number));
     let (natural, parts) = ([two.id().clone(), ten.id().clone()], &world.parts);

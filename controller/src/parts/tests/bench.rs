@@ -17,18 +17,18 @@ use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::node::challenge::{Challenge, Scope};
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
-use lucia_proto::node::first_contact::{Accepted, DeviceState, Discovered, Grant, Installation};
+use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::node::phase::DevicePhase;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{
-    DeviceCall, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, NodeCall, Progress, Proof, Purpose,
-    Question, Report,
+    BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, NodeCall, Progress,
+    Proof, Purpose, Report,
 };
 use lucia_proto::test_support::{TestCa, TestNode};
 
 use crate::config::Config;
-use crate::parts::{Enrolled, OpenError, Parts, Refusal};
+use crate::parts::{CertificateStatus, OpenError, Parts, Refusal};
 
 pub(crate) const OPERATOR: &EventActor = &EventActor::Operator(0);
 /// The worker's reason for a refusal.
@@ -89,7 +89,7 @@ impl World {
         let config = config(scratch.path(), more);
         let parts = Arc::new(start(&config, &clock, 7).unwrap());
         let world = Self { scratch, clock, ca, config, parts };
-        world.worker_is_there();
+        world.write_worker_status();
         world
     }
 
@@ -114,20 +114,20 @@ impl World {
     }
 
     /// The journal's bytes, which a refusal must not change.
-    pub(crate) fn journal(&self) -> Vec<u8> {
+    pub(crate) fn journal_bytes(&self) -> Vec<u8> {
         std::fs::read(self.file("onboarding/state.json")).unwrap()
     }
 
-    pub(crate) fn window(&self) {
+    pub(crate) fn open_window(&self) {
         self.parts.enrollment.open_window(Minutes::new(60).unwrap(), OPERATOR).unwrap();
     }
 
-    pub(crate) fn phase(&self, machine: &Machine) -> Option<DevicePhase> {
-        self.parts.journal.read().device(&machine.node.node_id).map(|device| device.phase)
+    pub(crate) fn phase(&self, machine: &Machine) -> Option<MachinePhase> {
+        self.parts.journal.read().machine(&machine.node.node_id).map(|machine_row| machine_row.phase)
     }
 
     /// The worker writes its status.
-    pub(crate) fn worker_is_there(&self) {
+    pub(crate) fn write_worker_status(&self) {
         let status = WorkerStatus { schema_version: Version, ready: true, checked_at: self.now() };
         let path = self.file("nodes/enrollment-responses/enrollment-worker.json");
         write(&path, &status.to_bytes().unwrap());
@@ -158,26 +158,26 @@ impl World {
     }
 
     /// A machine that is discovered, approved, installed and certified, but has sent no heartbeat yet.
-    pub(crate) fn certified(&self, number: u8) -> Machine {
+    pub(crate) fn certified_machine(&self, number: u8) -> Machine {
         let mut machine = Machine::new(number);
-        self.window();
+        self.open_window();
         machine.discover(self).unwrap();
         machine.approve(self).unwrap();
         machine.grant(self).unwrap();
-        machine.progress(self, DevicePhase::Installing).unwrap();
-        machine.progress(self, DevicePhase::AwaitingEnrollment).unwrap();
-        self.worker_is_there();
-        assert_eq!(machine.enroll(self).unwrap(), Enrolled::Pending);
+        machine.progress(self, MachinePhase::Installing).unwrap();
+        machine.progress(self, MachinePhase::AwaitingEnrollment).unwrap();
+        self.write_worker_status();
+        assert_eq!(machine.enroll(self).unwrap(), CertificateStatus::Pending);
         let answer = self.signed_answer(&machine);
         self.worker_answers(&machine, Some(answer.clone()));
-        assert_eq!(machine.enroll(self).unwrap(), Enrolled::Ready(answer));
+        assert_eq!(machine.enroll(self).unwrap(), CertificateStatus::Ready(answer));
         machine.certificate = self.ca.issue(&machine.node, self.now());
         machine
     }
 
     /// A managed node.
     pub(crate) fn node(&self, number: u8) -> Machine {
-        let machine = self.certified(number);
+        let machine = self.certified_machine(number);
         machine.heartbeat(self).unwrap();
         machine
     }
@@ -291,12 +291,12 @@ impl Machine {
     }
 
     fn question(&self, world: &World, purpose: Purpose) -> HeaderProof {
-        let proof = self.sign(world, &Question { node_id: self.id().clone(), purpose });
+        let proof = self.sign(world, &BareReport { node_id: self.id().clone(), purpose });
         HeaderProof { certificate_pem: None, proof }
     }
 
-    pub(crate) fn state(&self, world: &World) -> Result<DeviceState, Refusal> {
-        world.parts.enrollment.device_state(self.id(), &self.question(world, Purpose::DeviceState), self.from)
+    pub(crate) fn state(&self, world: &World) -> Result<MachineState, Refusal> {
+        world.parts.enrollment.machine_state(self.id(), &self.question(world, Purpose::MachineState), self.from)
     }
 
     pub(crate) fn installation(&self, world: &World) -> Result<Installation, Refusal> {
@@ -314,7 +314,7 @@ impl Machine {
     }
 
     pub(crate) fn grant_with(&self, world: &World, request: &GrantRequest) -> Result<Grant, Refusal> {
-        world.parts.enrollment.grant(self.id(), &DeviceCall { proof: self.sign(world, request) }, self.from)
+        world.parts.enrollment.issue_grant(self.id(), &MachineCall { proof: self.sign(world, request) }, self.from)
     }
 
     pub(crate) fn grant(&mut self, world: &World) -> Result<Grant, Refusal> {
@@ -323,10 +323,10 @@ impl Machine {
         Ok(grant)
     }
 
-    pub(crate) fn progress(&self, world: &World, phase: DevicePhase) -> Result<Accepted, Refusal> {
+    pub(crate) fn progress(&self, world: &World, phase: MachinePhase) -> Result<Accepted, Refusal> {
         let message = format!("{phase:?}");
         let report = Progress { node_id: self.id().clone(), purpose: Purpose::Progress, phase, message };
-        world.parts.enrollment.progress(self.id(), &DeviceCall { proof: self.sign(world, &report) }, self.from)
+        world.parts.enrollment.report_progress(self.id(), &MachineCall { proof: self.sign(world, &report) }, self.from)
     }
 
     pub(crate) fn enroll_request(&self, purpose: Purpose) -> EnrollRequest {
@@ -334,21 +334,21 @@ impl Machine {
         EnrollRequest { node_id: self.id().clone(), purpose, task_id, csr_pem: self.node.csr() }
     }
 
-    pub(crate) fn enroll_with(&self, world: &World, request: &EnrollRequest) -> Result<Enrolled, Refusal> {
-        world.parts.enrollment.enroll(self.id(), &DeviceCall { proof: self.sign(world, request) }, self.from)
+    pub(crate) fn enroll_with(&self, world: &World, request: &EnrollRequest) -> Result<CertificateStatus, Refusal> {
+        world.parts.enrollment.enroll(self.id(), &MachineCall { proof: self.sign(world, request) }, self.from)
     }
 
-    pub(crate) fn enroll(&self, world: &World) -> Result<Enrolled, Refusal> {
+    pub(crate) fn enroll(&self, world: &World) -> Result<CertificateStatus, Refusal> {
         self.enroll_with(world, &self.enroll_request(Purpose::Enroll))
     }
 
-    pub(crate) fn renew(&self, world: &World) -> Result<Enrolled, Refusal> {
+    pub(crate) fn renew(&self, world: &World) -> Result<CertificateStatus, Refusal> {
         let proof = self.sign(world, &self.enroll_request(Purpose::Renew));
         let call = NodeCall { certificate_pem: self.certificate.clone(), proof };
         world.parts.enrollment.renew(self.id(), &call, self.from)
     }
 
-    pub(crate) fn beat(&self) -> Heartbeat {
+    pub(crate) fn heartbeat_report(&self) -> Heartbeat {
         let text = format!(
             r#"{{"nodeId":"{}","purpose":"heartbeat","hostname":"{}","osVersion":"Debian GNU/Linux 13","uptimeSeconds":60,
             "loadAverage":0.5,"memoryTotalBytes":1024,"memoryAvailableBytes":512}}"#,
@@ -359,7 +359,7 @@ impl Machine {
     }
 
     pub(crate) fn heartbeat_call(&self, challenge: &Challenge) -> NodeCall {
-        self.call_with(&self.beat(), challenge)
+        self.call_with(&self.heartbeat_report(), challenge)
     }
 
     pub(crate) fn call_with(&self, beat: &Heartbeat, challenge: &Challenge) -> NodeCall {
@@ -374,6 +374,6 @@ impl Machine {
 }
 
 /// The code of a refusal, or `None` on success.
-pub(crate) fn code<T>(answer: Result<T, Refusal>) -> Option<Code> {
+pub(crate) fn refusal_code<T>(answer: Result<T, Refusal>) -> Option<Code> {
     answer.err().map(|refusal| refusal.code)
 }

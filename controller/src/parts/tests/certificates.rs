@@ -2,14 +2,14 @@
 
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
-use lucia_proto::node::report::{DeviceCall, HeaderProof, NodeCall, Proof, Purpose, Question};
+use lucia_proto::node::report::{BareReport, HeaderProof, MachineCall, NodeCall, Proof, Purpose};
 use lucia_proto::test_support::hostile_leaves;
 
-use super::bench::{Machine, World, code};
+use super::bench::{Machine, World, refusal_code};
 use crate::parts::Refusal;
 
 #[track_caller]
-fn identity(answer: Result<(), Refusal>) -> String {
+fn assert_identity_invalid(answer: Result<(), Refusal>) -> String {
     let refusal = answer.unwrap_err();
     assert_eq!(refusal.code, Code::NodeIdentityInvalid, "{refusal}");
     refusal.message
@@ -17,10 +17,10 @@ fn identity(answer: Result<(), Refusal>) -> String {
 
 // spec: CE-30
 #[test]
-fn c_no_hostile_certificate_passes_and_none_changes_anything() {
+fn c_hostile_certificates_are_refused_and_change_nothing() {
     let world = World::new();
     let machine = world.node(1);
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     let seen = world.parts.node(machine.id()).unwrap().node.last_seen_at;
     let mut messages = std::collections::BTreeSet::new();
     let mut lapsed = Vec::new();
@@ -45,26 +45,26 @@ fn c_no_hostile_certificate_passes_and_none_changes_anything() {
     // An expired but otherwise valid certificate may renew; see RN-2.
     assert_eq!(lapsed, ["C-9 over", "C-10 authority over"]);
     assert_eq!(messages.len(), 1);
-    assert_eq!(world.journal(), journal);
+    assert_eq!(world.journal_bytes(), journal);
     assert_eq!(world.parts.node(machine.id()).unwrap().node.last_seen_at, seen);
     machine.heartbeat(&world).unwrap();
 }
 
 // spec: PR-9
 #[test]
-fn s_11_every_identity_failure_is_one_answer_for_one_verification() {
+fn s_11_identity_failures_are_indistinguishable() {
     let world = World::new();
     let (machine, other) = (world.node(1), world.node(2));
     let stranger = Machine::new(50);
     let challenge = machine.challenge(&world);
     let wrong_key = {
-        let proof = Proof::sign(&machine.beat(), &challenge, &other.node.key).unwrap();
+        let proof = Proof::sign(&machine.heartbeat_report(), &challenge, &other.node.key).unwrap();
         NodeCall { certificate_pem: machine.certificate.clone(), proof }
     };
     let other_certificate =
         NodeCall { certificate_pem: other.certificate.clone(), ..machine.heartbeat_call(&machine.challenge(&world)) };
     let other_report = {
-        let proof = Proof::sign(&other.beat(), &machine.challenge(&world), &machine.node.key).unwrap();
+        let proof = Proof::sign(&other.heartbeat_report(), &machine.challenge(&world), &machine.node.key).unwrap();
         NodeCall { certificate_pem: machine.certificate.clone(), proof }
     };
     let unknown = {
@@ -84,16 +84,18 @@ fn s_11_every_identity_failure_is_one_answer_for_one_verification() {
         (stranger.id(), unknown),
     ] {
         let before = world.parts.counters().public_key_operations;
-        messages.insert(identity(world.parts.heartbeat(id, &call, machine.from).map(drop)));
+        messages.insert(assert_identity_invalid(world.parts.heartbeat(id, &call, machine.from).map(drop)));
         assert_eq!(world.parts.counters().public_key_operations - before, 1);
     }
     // A signed report that is not a heartbeat gets a specific error, which only its signer can see.
     let answer = world.parts.heartbeat(machine.id(), &other_purpose, machine.from);
-    assert_eq!(code(answer), Some(Code::InvalidBody));
+    assert_eq!(refusal_code(answer), Some(Code::InvalidBody));
     // A question signed for another endpoint.
-    let question = Question { node_id: machine.id().clone(), purpose: Purpose::Installation };
+    let question = BareReport { node_id: machine.id().clone(), purpose: Purpose::Installation };
     let header = HeaderProof { certificate_pem: None, proof: machine.sign(&world, &question) };
-    messages.insert(identity(world.parts.enrollment.device_state(machine.id(), &header, machine.from).map(drop)));
+    messages.insert(assert_identity_invalid(
+        world.parts.enrollment.machine_state(machine.id(), &header, machine.from).map(drop),
+    ));
     assert_eq!(messages.len(), 1);
     // None of them consumed its challenge.
     world.parts.heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from).unwrap();
@@ -101,7 +103,7 @@ fn s_11_every_identity_failure_is_one_answer_for_one_verification() {
 
 // spec: HB-22
 #[test]
-fn a_steady_heartbeat_is_one_public_key_operation_and_no_write() {
+fn steady_heartbeat_costs_one_verification_and_no_write() {
     let world = World::new();
     let machine = world.node(1);
     machine.heartbeat(&world).unwrap();
@@ -117,12 +119,12 @@ fn a_steady_heartbeat_is_one_public_key_operation_and_no_write() {
     assert_eq!(after.heartbeats - before.heartbeats, 50);
     // The cached verdict expires with the chain, which is then checked again and refused.
     world.advance(7 * 24 * 3600);
-    identity(machine.heartbeat(&world));
+    assert_identity_invalid(machine.heartbeat(&world));
 }
 
 // spec: PR-10
 #[test]
-fn what_has_not_the_form_of_a_proof_meets_no_key() {
+fn malformed_proof_is_refused_before_verification() {
     let world = World::new();
     let machine = world.node(1);
     let before = world.parts.counters().public_key_operations;
@@ -137,7 +139,7 @@ fn what_has_not_the_form_of_a_proof_meets_no_key() {
         let mut call = good.clone();
         change(&mut call);
         let answer = world.parts.heartbeat(machine.id(), &call, machine.from);
-        assert_eq!(code(answer), Some(Code::InvalidBody), "{what}");
+        assert_eq!(refusal_code(answer), Some(Code::InvalidBody), "{what}");
     }
     assert_eq!(world.parts.counters().public_key_operations, before);
     world.parts.heartbeat(machine.id(), &good, machine.from).unwrap();
@@ -151,37 +153,41 @@ fn what_has_not_the_form_of_a_proof_meets_no_key() {
     ] {
         let mut proof = machine.sign(&world, &machine.grant_request());
         change(&mut proof);
-        let answer = world.parts.enrollment.grant(machine.id(), &DeviceCall { proof }, machine.from);
-        assert_eq!(code(answer), Some(Code::InvalidBody));
+        let answer = world.parts.enrollment.issue_grant(machine.id(), &MachineCall { proof }, machine.from);
+        assert_eq!(refusal_code(answer), Some(Code::InvalidBody));
     }
     assert_eq!(world.parts.counters().public_key_operations, before);
 }
 
 // spec: PR-11
 #[test]
-fn a_device_call_is_the_devices_own() {
+fn machine_call_requires_the_machines_own_key() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let (machine, other) = (Machine::new(1), Machine::new(2));
     machine.discover(&world).unwrap();
     other.discover(&world).unwrap();
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     let report = machine.grant_request();
     // Signed by the other machine, and by its own key for the other's path.
     let challenge = machine.challenge(&world);
     let proof = Proof::sign(&report, &challenge, &other.node.key).unwrap();
-    identity(world.parts.enrollment.grant(machine.id(), &DeviceCall { proof }, machine.from).map(drop));
+    assert_identity_invalid(
+        world.parts.enrollment.issue_grant(machine.id(), &MachineCall { proof }, machine.from).map(drop),
+    );
     let proof = Proof::sign(&report, &other.challenge(&world), &machine.node.key).unwrap();
-    identity(world.parts.enrollment.grant(other.id(), &DeviceCall { proof }, machine.from).map(drop));
+    assert_identity_invalid(
+        world.parts.enrollment.issue_grant(other.id(), &MachineCall { proof }, machine.from).map(drop),
+    );
     // A key that does not match the id.
     let challenge = world.parts.challenges.issue(&lucia_proto::node::challenge::Scope::Boot, machine.from).challenge();
     let mut call = machine.discover_call(&challenge);
     call.public_key_pem = other.node.key.public().to_pem();
-    identity(world.parts.enrollment.discover(call, machine.from).map(drop));
+    assert_identity_invalid(world.parts.enrollment.discover(call, machine.from).map(drop));
     for bad in ["", "x", "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n", &"x".repeat(1025)] {
         let mut call = machine.discover_call(&challenge);
         call.public_key_pem = bad.to_owned();
-        assert_eq!(code(world.parts.enrollment.discover(call, machine.from)), Some(Code::BadKey), "{bad:?}");
+        assert_eq!(refusal_code(world.parts.enrollment.discover(call, machine.from)), Some(Code::BadKey), "{bad:?}");
     }
-    assert_eq!(world.journal(), journal);
+    assert_eq!(world.journal_bytes(), journal);
 }

@@ -6,11 +6,11 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::challenge::{ChallengeId, Scope};
 
-use super::bench::{Machine, World, code};
+use super::bench::{Machine, World, refusal_code};
 
 // spec: CH-4
 #[test]
-fn s_4_a_challenge_is_of_one_node_and_one_start() {
+fn s_4_challenge_is_bound_to_node_and_process() {
     let world = World::new();
     let (a, b) = (world.node(1), world.node(2));
     let operations = world.parts.counters().public_key_operations;
@@ -22,7 +22,7 @@ fn s_4_a_challenge_is_of_one_node_and_one_start() {
         challenge
     }] {
         let answer = world.parts.heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
-        assert_eq!(code(answer), Some(Code::ChallengeRefused));
+        assert_eq!(refusal_code(answer), Some(Code::ChallengeRefused));
     }
     assert_eq!(world.parts.counters().public_key_operations, operations, "refused before any public-key work");
     // A machine's challenge also works for the node, since both are bound to the id.
@@ -31,13 +31,13 @@ fn s_4_a_challenge_is_of_one_node_and_one_start() {
     let challenge = a.challenge(&world);
     let world = world.restart();
     let answer = world.parts.heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
-    assert_eq!(code(answer), Some(Code::ChallengeRefused));
+    assert_eq!(refusal_code(answer), Some(Code::ChallengeRefused));
     a.heartbeat(&world).unwrap();
 }
 
 // spec: CH-5
 #[test]
-fn s_5_a_challenge_lives_two_minutes_whatever_the_wall_clock_does() {
+fn s_5_challenge_lifetime_ignores_the_wall_clock() {
     for (wait, wall, ok) in
         [(119, 0, true), (121, 0, false), (119, 3600, true), (121, -3600, false), (119, -3600, true)]
     {
@@ -49,7 +49,7 @@ fn s_5_a_challenge_lives_two_minutes_whatever_the_wall_clock_does() {
         world.clock.set_wall(lucia_proto::base::time::UnixTime::from_secs(u64::try_from(now).unwrap()));
         let answer = world.parts.heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from);
         assert_eq!(answer.is_ok(), ok, "{wait} s, wall {wall}: {answer:?}");
-        assert!(ok || code(answer) == Some(Code::ChallengeRefused));
+        assert!(ok || refusal_code(answer) == Some(Code::ChallengeRefused));
     }
 }
 
@@ -84,7 +84,7 @@ fn s_6_the_source_address_binds_by_setting() {
 
 // spec: CH-7
 #[test]
-fn s_7_asking_for_challenges_leaves_nothing_behind() {
+fn s_7_issuing_challenges_stores_nothing() {
     let world = World::new();
     let machine = world.node(1);
     let used = world.parts.counters().used_challenges;
@@ -101,7 +101,7 @@ fn s_7_asking_for_challenges_leaves_nothing_behind() {
 
 // spec: CH-8
 #[test]
-fn used_challenges_are_forgotten_after_two_minutes_and_never_sooner() {
+fn used_challenges_are_pruned_after_two_minutes() {
     let world = World::new();
     let machine = world.node(1);
     let challenge = machine.challenge(&world);
@@ -111,18 +111,18 @@ fn used_challenges_are_forgotten_after_two_minutes_and_never_sooner() {
         world.advance(10);
         world.parts.tick();
         let again = world.parts.heartbeat(machine.id(), &call.clone(), machine.from);
-        assert_eq!(code(again), Some(Code::ChallengeRefused));
+        assert_eq!(refusal_code(again), Some(Code::ChallengeRefused));
     }
     assert!(world.parts.counters().used_challenges > 0);
     world.advance(1);
     world.parts.tick();
     assert_eq!(world.parts.counters().used_challenges, 0);
-    assert_eq!(code(world.parts.heartbeat(machine.id(), &call, machine.from)), Some(Code::ChallengeRefused));
+    assert_eq!(refusal_code(world.parts.heartbeat(machine.id(), &call, machine.from)), Some(Code::ChallengeRefused));
 }
 
 // spec: CH-9
 #[test]
-fn ten_proofs_a_second_a_node_are_taken() {
+fn node_is_limited_to_ten_proofs_per_second() {
     let world = World::new();
     let (a, b) = (world.node(1), world.node(2));
     world.advance(1);
@@ -132,7 +132,7 @@ fn ten_proofs_a_second_a_node_are_taken() {
     let challenge = a.challenge(&world);
     let call = a.heartbeat_call(&challenge);
     let over = world.parts.heartbeat(a.id(), &call.clone(), a.from);
-    assert_eq!(code(over), Some(Code::TooManyRequests));
+    assert_eq!(refusal_code(over), Some(Code::TooManyRequests));
     b.heartbeat(&world).unwrap();
     world.advance(1);
     // The refused one consumed nothing.
@@ -140,7 +140,7 @@ fn ten_proofs_a_second_a_node_are_taken() {
 }
 
 #[test]
-fn the_next_challenge_tells_the_wall_clock() {
+fn next_challenge_reports_wall_clock_time() {
     let world = World::new();
     let machine = Machine::new(1);
     let right = world.now().plus(std::time::Duration::from_secs(86_400));

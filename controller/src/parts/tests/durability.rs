@@ -6,16 +6,16 @@ use std::path::Path;
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_durable::{LeaseError, ReadError, RuleBreach};
 use lucia_proto::base::code::Code;
-use lucia_proto::node::phase::DevicePhase as P;
+use lucia_proto::node::phase::MachinePhase as P;
 
-use super::bench::{Machine, OPERATOR, World, code, start, write};
+use super::bench::{Machine, OPERATOR, World, refusal_code, start, write};
 use crate::parts::OpenError;
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 use crate::store::{Generation, Health, JournalFileError as Journal, JsonFileError, doctor, restore};
 
 /// Returns the error of a start that must fail.
 #[track_caller]
-pub(crate) fn refused(world: &World) -> OpenError {
+pub(crate) fn start_error(world: &World) -> OpenError {
     start(&world.config, &world.clock, 9).err().unwrap()
 }
 
@@ -31,15 +31,15 @@ pub(crate) fn stopped(world: World) -> World {
 #[test]
 fn a_second_controller_is_refused_naming_the_first() {
     let world = World::new();
-    let refused = refused(&world);
-    assert!(matches!(refused, OpenError::Journal(Journal::Lease(LeaseError::Held { .. }))), "{refused:?}");
-    let text = chain(&refused);
+    let refused = start_error(&world);
+    assert!(matches!(refused, OpenError::Journal(Journal::Lease(LeaseError::InUse { .. }))), "{refused:?}");
+    let text = error_chain(&refused);
     assert!(text.contains(".onboarding.lease") && text.contains("pid"), "{text}");
 }
 
 // spec: JO-11
 #[test]
-fn f_10_what_is_not_a_whole_journal_stops_the_start() {
+fn f_10_damaged_journal_prevents_startup() {
     let cut = |path: &Path, keep: usize| {
         let bytes = std::fs::read(path).unwrap();
         std::fs::write(path, &bytes[..keep.min(bytes.len())]).unwrap();
@@ -94,13 +94,13 @@ fn f_10_what_is_not_a_whole_journal_stops_the_start() {
         let path = world.file("onboarding/state.json");
         damage(&path, &cut);
         let before = std::fs::read(&path).ok();
-        let refused = refused(&world);
+        let refused = start_error(&world);
         assert!(matches!(&refused, OpenError::Journal(why) if is(why)), "{name}: {refused:?}");
-        let text = chain(&refused);
+        let text = error_chain(&refused);
         assert!(text.contains("state.json") && text.contains("doctor"), "{name}: {text}");
         assert_eq!(std::fs::read(&path).ok(), before, "{name}: left as it is");
         let report = doctor(&world.config).unwrap();
-        let restores = report.cures.iter().any(|cure| cure.contains("--restore 1"));
+        let restores = report.hints.iter().any(|hint| hint.contains("--restore 1"));
         // A later version's journal is intact and must not be replaced.
         assert!(!report.healthy && restores == (name != "version"), "{name}: {report:?}");
         if name == "version" {
@@ -117,26 +117,26 @@ fn f_10_what_is_not_a_whole_journal_stops_the_start() {
 
 // spec: JO-45
 #[test]
-fn doctor_offers_a_restore_only_where_the_journal_has_to_be_replaced() {
+fn doctor_suggests_restore_only_for_a_damaged_journal() {
     let world = World::new();
     world.node(1);
     let world = stopped(world);
     let chmod = |file: &str, mode| {
         std::fs::set_permissions(world.file(file), std::fs::Permissions::from_mode(mode)).unwrap();
     };
-    let cures = || doctor(&world.config).unwrap().cures;
+    let hints = || doctor(&world.config).unwrap().hints;
     let (state, second) = ("onboarding/state.json", world.file("onboarding/second-name"));
     let before = std::fs::read(world.file(state)).unwrap();
     let hurts: [(&str, &dyn Fn()); 2] = [
         ("chmod 0640", &|| chmod(state, 0o666)),
         ("find -samefile", &|| std::fs::hard_link(world.file(state), &second).unwrap()),
     ];
-    for (cure, hurt) in hurts {
+    for (hint, hurt) in hurts {
         hurt();
-        let text = chain(&refused(&world));
-        assert!(text.contains("state.json") && text.contains("doctor") && text.contains(cure), "{text}");
-        let found = cures();
-        assert!(found.len() == 1 && found[0].contains(cure) && !found[0].contains("--restore"), "{found:?}");
+        let text = error_chain(&start_error(&world));
+        assert!(text.contains("state.json") && text.contains("doctor") && text.contains(hint), "{text}");
+        let found = hints();
+        assert!(found.len() == 1 && found[0].contains(hint) && !found[0].contains("--restore"), "{found:?}");
         // Following its advice fixes it.
         chmod(state, 0o640);
         let _ = std::fs::remove_file(&second);
@@ -148,10 +148,10 @@ fn doctor_offers_a_restore_only_where_the_journal_has_to_be_replaced() {
     for number in 1..=3 {
         chmod(&format!("onboarding/state.json.{number}"), 0o666);
     }
-    let found = cures();
+    let found = hints();
     assert!(found.len() == 1 && found[0].contains("state.json.1") && found[0].contains("chmod"), "{found:?}");
     chmod("onboarding/state.json.1", 0o640);
-    assert!(cures()[0].contains("--restore 1"));
+    assert!(hints()[0].contains("--restore 1"));
 }
 
 // spec: JO-12
@@ -162,11 +162,11 @@ fn marker_and_journal_belong_together() {
     assert!(std::fs::read_to_string(&lease).unwrap().starts_with("Lucia.Onboarding.v1\n"));
     // A journal without its lease came from elsewhere.
     std::fs::remove_file(&lease).unwrap();
-    let foreign = refused(&world);
+    let foreign = start_error(&world);
     assert!(matches!(foreign, OpenError::Journal(Journal::Foreign { .. })), "{foreign:?}");
     let _ = std::fs::remove_file(&lease);
     let report = doctor(&world.config).unwrap();
-    assert!(report.cures.iter().any(|cure| cure.contains("--restore 0")), "{report:?}");
+    assert!(report.hints.iter().any(|hint| hint.contains("--restore 0")), "{report:?}");
     restore(&world.config, Generation::Current).unwrap();
     drop(start(&world.config, &world.clock, 9).unwrap());
     // A lease without its journal means lost state, which is never recreated.
@@ -174,7 +174,7 @@ fn marker_and_journal_belong_together() {
     let journal = std::fs::read(&state).unwrap();
     std::fs::remove_file(&state).unwrap();
     for _ in 0..2 {
-        let lost = refused(&world);
+        let lost = start_error(&world);
         assert!(matches!(lost, OpenError::Journal(Journal::Lost { .. })), "{lost:?}");
         assert!(!state.exists());
     }
@@ -182,15 +182,15 @@ fn marker_and_journal_belong_together() {
     drop(start(&world.config, &world.clock, 9).unwrap());
     // Another program's lease.
     std::fs::write(&lease, "Somebody.else\nx\n").unwrap();
-    let foreign = refused(&world);
+    let foreign = start_error(&world);
     assert!(matches!(foreign, OpenError::Journal(Journal::Lease(LeaseError::Foreign { .. }))), "{foreign:?}");
 }
 
 // spec: JO-13
 #[test]
-fn leftovers_stop_the_first_start_alone() {
+fn leftovers_prevent_only_the_first_start() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let world = stopped(world);
     let pending = world.file("onboarding/.state.json.pending");
     // A leftover of a rarely written file, which no later write would clear.
@@ -205,24 +205,24 @@ fn leftovers_stop_the_first_start_alone() {
         std::fs::remove_file(entry.unwrap().path()).unwrap();
     }
     std::fs::write(&pending, "{").unwrap();
-    let refused = refused(&world);
+    let refused = start_error(&world);
     assert!(matches!(refused, OpenError::Journal(Journal::NotEmpty { .. })), "{refused:?}");
     assert!(!world.file("onboarding/state.json").exists());
 }
 
 // spec: JO-14
 #[test]
-fn former_generations_are_kept() {
+fn former_generations_are_retained() {
     let world = World::new();
     for _ in 0..40 {
-        world.window();
+        world.open_window();
     }
     let report = doctor(&world.config).unwrap();
     let generations: Vec<u64> = report
         .findings
         .iter()
         .filter_map(|finding| match finding.health {
-            Health::Whole { generation, .. } => Some(generation),
+            Health::Intact { generation, .. } => Some(generation),
             _ => None,
         })
         .collect();
@@ -237,60 +237,60 @@ fn former_generations_are_kept() {
 
 // spec: JO-15
 #[test]
-fn after_a_failed_write_nothing_is_changed_until_a_restart() {
+fn failed_write_blocks_changes_until_restart() {
     let world = World::new();
     let machine = world.node(1);
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     let other = Machine::new(2);
     {
         let _plan = fail_at(&world.file("onboarding"), "replace/rename", 1, nix::libc::EIO);
-        assert_eq!(code(other.discover(&world)), Some(Code::PersistenceFailed));
+        assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
     }
-    assert_eq!(code(other.discover(&world)), Some(Code::PersistenceFailed));
+    assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
     assert_eq!(
-        code(world.parts.enrollment.open_window(lucia_people::host_api::Minutes::new(1).unwrap(), OPERATOR)),
+        refusal_code(world.parts.enrollment.open_window(lucia_people::host_api::Minutes::new(1).unwrap(), OPERATOR)),
         Some(Code::PersistenceFailed)
     );
-    assert_eq!(world.journal(), journal);
+    assert_eq!(world.journal_bytes(), journal);
     assert_eq!(world.phase(&other), None, "what was refused is not seen");
     machine.heartbeat(&world).unwrap();
     let world = world.restart();
-    world.window();
+    world.open_window();
     other.discover(&world).unwrap();
 }
 
 // spec: JO-16
 #[test]
-fn f_5_a_full_disk_refuses_one_change_and_no_heartbeat() {
+fn f_5_full_disk_refuses_changes_but_not_heartbeats() {
     let world = World::new();
     let machine = world.node(1);
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     let other = Machine::new(2);
     {
         let _plan = fail_at(world.scratch.path(), "replace/write", 0, nix::libc::ENOSPC);
-        assert_eq!(code(other.discover(&world)), Some(Code::PersistenceFailed));
+        assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
         machine.heartbeat(&world).unwrap();
     }
-    assert_eq!(world.journal(), journal);
+    assert_eq!(world.journal_bytes(), journal);
     other.discover(&world).unwrap();
 }
 
 // spec: JO-44
 #[test]
-fn a_change_of_which_nothing_was_written_is_refused_alone() {
+fn failure_before_writing_refuses_only_that_change() {
     let world = World::new();
     let machine = world.node(1);
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     for step in ["replace/clear", "replace/create"] {
         for errno in [nix::libc::EACCES, nix::libc::EMFILE, nix::libc::EIO, nix::libc::EROFS] {
             let plan = fail_at(&world.file("onboarding"), step, 0, errno);
             assert_eq!(
-                code(world.parts.enrollment.remove(machine.id(), OPERATOR)),
+                refusal_code(world.parts.enrollment.remove(machine.id(), OPERATOR)),
                 Some(Code::PersistenceFailed),
                 "{step}"
             );
             drop(plan);
-            assert_eq!(world.journal(), journal, "{step}");
+            assert_eq!(world.journal_bytes(), journal, "{step}");
         }
     }
     // A journal that cannot be read back does not become an earlier generation.
@@ -298,22 +298,22 @@ fn a_change_of_which_nothing_was_written_is_refused_alone() {
     for mode in [0o666, 0o640] {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
         let answer = Machine::new(2).discover(&world);
-        assert_eq!(code(answer), (mode != 0o640).then_some(Code::PersistenceFailed));
+        assert_eq!(refusal_code(answer), (mode != 0o640).then_some(Code::PersistenceFailed));
     }
     // A write that may have reached the disk stops all later ones; see JO-15.
     for step in ["replace/write", "replace/sync", "replace/rename", "replace/dir-sync"] {
         let world = World::new();
-        world.window();
+        world.open_window();
         let plan = fail_at(&world.file("onboarding"), step, 0, nix::libc::EIO);
-        assert_eq!(code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
+        assert_eq!(refusal_code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
         drop(plan);
-        assert_eq!(code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
+        assert_eq!(refusal_code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
     }
 }
 
 // spec: JO-17
 #[test]
-fn f_2_a_crash_at_any_step_of_a_removal_needs_no_hands() {
+fn f_2_removal_recovers_from_every_crash() {
     let steps = {
         let world = World::new();
         let machine = world.node(1);
@@ -341,7 +341,7 @@ fn f_2_a_crash_at_any_step_of_a_removal_needs_no_hands() {
                 assert!(world.file(&format!("nodes/removals/{}.json", machine.id())).exists(), "step {at}");
                 assert!(!world.file(&format!("nodes/identities/{}.json", machine.id())).exists(), "step {at}");
                 assert!(!world.file(&format!("nodes/enrollment-requests/{}.json", machine.id())).exists(), "step {at}");
-                assert_eq!(code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "step {at}");
+                assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "step {at}");
             }
         }
     }
@@ -349,21 +349,21 @@ fn f_2_a_crash_at_any_step_of_a_removal_needs_no_hands() {
 
 // spec: JO-50 (F-8)
 #[test]
-fn f_8_a_clock_that_is_not_set_yet_refuses_nobody_for_good() {
+fn f_8_unset_clock_refuses_nodes_only_temporarily() {
     let world = World::new();
     let machine = world.node(1);
     machine.heartbeat(&world).unwrap();
     let now = world.now();
     world.clock.set_wall(lucia_proto::base::time::UnixTime::from_secs(1_000));
     let world = world.restart();
-    assert_eq!(code(machine.heartbeat(&world)), Some(Code::Busy));
+    assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::Busy));
     world.clock.set_wall(now);
     machine.heartbeat(&world).unwrap();
 }
 
 // spec: HB-23
 #[test]
-fn records_are_written_a_few_at_a_time_and_all_in_the_end() {
+fn records_are_written_in_batches_and_flushed() {
     let world = World::new();
     let machines: Vec<Machine> = (1..=20).map(|number| world.node(number)).collect();
     for machine in &machines {
@@ -397,13 +397,13 @@ fn a_foreign_or_damaged_record_stops_the_start() {
     let world = stopped(world);
     let bytes = std::fs::read(&one).unwrap();
     std::fs::write(&one, std::fs::read(&two).unwrap()).unwrap();
-    let copied = refused(&world);
+    let copied = start_error(&world);
     assert!(
-        matches!(&copied, OpenError::Record(JsonFileError::Other { found, .. }) if found == other.id().as_str()),
+        matches!(&copied, OpenError::Record(JsonFileError::WrongId { found, .. }) if found == other.id().as_str()),
         "{copied:?}"
     );
     std::fs::write(&one, &bytes[..bytes.len() / 2]).unwrap();
-    let damaged = refused(&world);
+    let damaged = start_error(&world);
     assert!(matches!(damaged, OpenError::Record(JsonFileError::Damaged { .. })), "{damaged:?}");
     std::fs::write(&one, &bytes).unwrap();
     start(&world.config, &world.clock, 9).unwrap();
@@ -411,7 +411,7 @@ fn a_foreign_or_damaged_record_stops_the_start() {
 
 // spec: VE-408
 #[test]
-fn a_file_of_a_newer_controller_stops_the_start_by_its_name_and_stays_as_it_is() {
+fn newer_format_prevents_startup_and_is_left_untouched() {
     let world = World::new();
     let node = world.node(1);
     node.heartbeat(&world).unwrap();
@@ -436,9 +436,9 @@ fn a_file_of_a_newer_controller_stops_the_start_by_its_name_and_stays_as_it_is()
         std::fs::write(at(file), &text).unwrap();
         std::fs::set_permissions(at(file), std::fs::Permissions::from_mode(0o600)).unwrap();
         let refused = start(&config, &clock, 8).err().unwrap_or_else(|| panic!("{file} is taken"));
-        let said = chain(&refused);
+        let message = error_chain(&refused);
         let name = file.rsplit('/').next().unwrap();
-        assert!(said.contains(name) && said.contains("reinstall the newer version"), "{file}: {said}");
+        assert!(message.contains(name) && message.contains("reinstall the newer version"), "{file}: {message}");
         assert_eq!(std::fs::read_to_string(at(file)).unwrap(), text, "{file} is left alone");
         match before {
             Some(bytes) => std::fs::write(at(file), bytes).unwrap(),

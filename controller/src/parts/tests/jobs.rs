@@ -1,15 +1,15 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
-mod care;
+mod long_polls;
+mod monitoring;
 mod results;
 mod saved;
-mod waiting;
 mod waves;
 
 use lucia_people::audit::AuditEntry;
 use lucia_people::jobs::{NodeProgress, NodeStage, WaitReason};
 use lucia_people::owner_api::DraftState;
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
@@ -25,12 +25,12 @@ use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
 use lucia_proto::orders::{Draft, OrderCode, OrderId, OrderKind, Terms};
 use lucia_proto::test_support::OrderWorld;
 
-use super::bench::{Machine, OPERATOR, World, code};
-use super::owners::{fleet, publish};
-use super::relay::{holding, ordered, say};
-use crate::parts::{By, Refusal};
+use super::bench::{Machine, OPERATOR, World, refusal_code};
+use super::owners::{order_world, publish_roster};
+use super::relay::{issue_order, send_heartbeat, up_to_date_report};
+use crate::parts::{Refusal, Requester};
 
-const ROOT: &By = &By::Operator(0);
+const ROOT: &Requester = &Requester::Operator(0);
 const DAY: u64 = 86_400;
 
 fn start(number: u8) -> StartId {
@@ -38,26 +38,26 @@ fn start(number: u8) -> StartId {
 }
 
 /// An empty body for a call.
-fn empty() -> ResultsBody {
+fn empty_results() -> ResultsBody {
     let (running, results, answers) = Default::default();
     ResultsBody { start_id: start(1), running, results, answers }
 }
 
-struct Story {
+struct JobFixture {
     world: World,
     fleet: OrderWorld,
     node: Machine,
 }
 
-impl Story {
+impl JobFixture {
     fn new() -> Self {
         Self::with("")
     }
 
     fn with(settings: &str) -> Self {
         let world = World::with(settings);
-        let story = Self { node: world.node(7), fleet: fleet(&world), world };
-        publish(&story.world, &story.fleet);
+        let story = Self { node: world.node(7), fleet: order_world(&world), world };
+        publish_roster(&story.world, &story.fleet);
         story.beat(&[]);
         story.world.parts.flush();
         story
@@ -67,13 +67,13 @@ impl Story {
         Self { world: self.world.restart(), ..self }
     }
 
-    fn other(&self) -> Machine {
+    fn second_node(&self) -> Machine {
         let other = self.world.node(8);
-        self.beat_as(&other, 1, &holding(&self.fleet));
+        self.beat_as(&other, 1, &up_to_date_report(&self.fleet));
         other
     }
 
-    fn later(&mut self, seconds: u64) {
+    fn advance_and_tick(&mut self, seconds: u64) {
         self.world.advance(seconds);
         self.node.certificate = self.world.ca.issue(&self.node.node, self.world.now());
         self.world.parts.tick();
@@ -81,14 +81,14 @@ impl Story {
 
     fn beat_as(&self, node: &Machine, instance: u8, report: &OrdersReport) -> HeartbeatReply {
         let more = format!(r#","startId":"{}","features":{}"#, start(instance), json::to_string(&features()).unwrap());
-        say(&self.world, node, report, &more)
+        send_heartbeat(&self.world, node, report, &more)
     }
 
     /// A heartbeat with these outcomes. Returns the order in its reply.
     fn beat(&self, outcomes: &[(OrderId, Option<OrderCode>)]) -> Option<OrderId> {
-        let outcomes = outcomes.iter().map(|&(intent, refused)| NodeOutcome { intent, refused }).collect();
-        let reply = self.beat_as(&self.node, 1, &OrdersReport { outcomes, ..holding(&self.fleet) });
-        Some(reply.orders?.intent?.id())
+        let outcomes = outcomes.iter().map(|&(order_id, refused)| NodeOutcome { order_id, refused }).collect();
+        let reply = self.beat_as(&self.node, 1, &OrdersReport { outcomes, ..up_to_date_report(&self.fleet) });
+        Some(reply.orders?.order?.id())
     }
 
     fn draft(&self, kind: OrderKind, nodes: &[&Machine]) -> Draft {
@@ -102,7 +102,7 @@ impl Story {
     }
 
     fn order(&self, kind: OrderKind) -> OrderId {
-        ordered(&self.world, &self.fleet, &self.draft(kind, &[&self.node]))
+        issue_order(&self.world, &self.fleet, &self.draft(kind, &[&self.node]))
     }
 
     fn call(&self, node: &Machine, purpose: Purpose, body: &ResultsBody) -> BodyCall {
@@ -113,21 +113,21 @@ impl Story {
 
     fn report(&self, node: &Machine, body: &ResultsBody) -> Result<(), Refusal> {
         self.world.advance(1);
-        self.world.parts.jobs.report(node.id(), self.call(node, Purpose::RequestResult, body), node.from)
+        self.world.parts.jobs.accept_results(node.id(), self.call(node, Purpose::RequestResult, body), node.from)
     }
 
-    fn ended(&self, order: OrderId, exit_code: u8, printed: &str) -> ResultsBody {
+    fn result_body(&self, order: OrderId, exit_code: u8, printed: &str) -> ResultsBody {
         let mut output = OutputBuffer::default();
         output.push(printed.as_bytes());
         let summary = JobSummary { exit_code: Some(exit_code), ..JobSummary::new(JobEnd::Done, self.world.now()) };
         ResultsBody {
             results: [JobResult { order, summary, output: output.output(), updates: None }].into_iter().collect(),
-            ..empty()
+            ..empty_results()
         }
     }
 
-    fn end(&self, order: OrderId, exit_code: u8, printed: &str) {
-        self.report(&self.node, &self.ended(order, exit_code, printed)).unwrap();
+    fn report_end(&self, order: OrderId, exit_code: u8, printed: &str) {
+        self.report(&self.node, &self.result_body(order, exit_code, printed)).unwrap();
     }
 
     fn progress(&self, order: OrderId) -> NodeProgress {
@@ -137,19 +137,19 @@ impl Story {
     }
 
     fn state(&self, order: OrderId) -> DraftState {
-        self.world.parts.orders.line(&order.code()).unwrap().state
+        self.world.parts.orders.draft_line(&order.code()).unwrap().state
     }
 
     fn output(&self, order: OrderId) -> Result<String, Code> {
         let view = self.world.parts.jobs.result(&order.code(), self.node.id());
-        view.map(|view| view.result.output.shown()).map_err(|refusal| refusal.code)
+        view.map(|view| view.result.output.escaped()).map_err(|refusal| refusal.code)
     }
 
-    fn lines(&self, act: Act) -> Vec<AuditEntry> {
+    fn audit_lines(&self, act: AuditAction) -> Vec<AuditEntry> {
         self.world.parts.audit.entries(0, 500).unwrap().entries.into_iter().filter(|line| line.action == act).collect()
     }
 
-    fn files(&self, dir: &str) -> usize {
+    fn file_count(&self, dir: &str) -> usize {
         std::fs::read_dir(self.world.file("orders").join(dir)).unwrap().count()
     }
 }

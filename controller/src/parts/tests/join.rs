@@ -1,92 +1,93 @@
 //! A machine that runs joins as it is: a kind of approval of its own, with no disk.
 
+use lucia_people::diagnosis::{Finding, findings};
 use lucia_people::host_api::ApproveForm;
-use lucia_people::why::{Finding, findings};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::inventory::{InventoryFields, RunningSystem};
-use lucia_proto::node::phase::{DevicePhase, TaskKind};
-use lucia_proto::node::report::{GrantRequest, NodeCall, Purpose, Question};
-use lucia_proto::node::state::SnapshotState;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::phase::{MachinePhase, TaskKind};
+use lucia_proto::node::report::{BareReport, GrantRequest, NodeCall, Purpose};
 
-use super::bench::{Machine, OPERATOR, World, code};
+use super::bench::{Machine, OPERATOR, World, refusal_code};
 
-fn running(number: u8) -> Machine {
+fn running_machine(number: u8) -> Machine {
     let mut machine = Machine::new(number);
     machine.running = true;
     machine
 }
 
-fn join(machine: &Machine) -> ApproveForm {
+fn join_form(machine: &Machine) -> ApproveForm {
     ApproveForm { disk_id: None, confirmation: None, ..machine.form() }
 }
 
 // spec: JO-300
 #[test]
-fn a_running_machine_is_approved_without_a_disk_and_an_installer_only_with_one() {
+fn only_an_installer_is_approved_with_a_disk() {
     let world = World::new();
-    world.window();
-    let (mut runs, installs) = (running(1), Machine::new(2));
+    world.open_window();
+    let (mut runs, installs) = (running_machine(1), Machine::new(2));
     runs.discover(&world).unwrap();
     installs.discover(&world).unwrap();
-    let before = world.journal();
-    let refused =
-        |machine: &Machine, form: &ApproveForm| code(world.parts.enrollment.approve(machine.id(), form, OPERATOR));
+    let before = world.journal_bytes();
+    let refused = |machine: &Machine, form: &ApproveForm| {
+        refusal_code(world.parts.enrollment.approve(machine.id(), form, OPERATOR))
+    };
     assert_eq!(refused(&runs, &runs.form()), Some(Code::IneligibleDisk));
-    assert_eq!(refused(&installs, &join(&installs)), Some(Code::IneligibleDisk));
-    let erases = ApproveForm { confirmation: runs.form().confirmation, ..join(&runs) };
+    assert_eq!(refused(&installs, &join_form(&installs)), Some(Code::IneligibleDisk));
+    let erases = ApproveForm { confirmation: runs.form().confirmation, ..join_form(&runs) };
     assert_eq!(refused(&runs, &erases), Some(Code::InvalidOnboardingRequest));
     let unconfirmed = ApproveForm { confirmation: None, ..installs.form() };
     assert_eq!(refused(&installs, &unconfirmed), Some(Code::InvalidOnboardingRequest));
-    assert!(world.journal() == before, "nothing was approved");
+    assert!(world.journal_bytes() == before, "nothing was approved");
 
-    assert_eq!(refused(&runs, &join(&runs)), None);
+    assert_eq!(refused(&runs, &join_form(&runs)), None);
     assert_eq!(runs.installation(&world).unwrap().disk_id, None);
     // A grant with a disk does not match this approval.
-    assert_eq!(code(runs.grant_with(&world, &runs.grant_request())), Some(Code::ApprovalMismatch));
+    assert_eq!(refusal_code(runs.grant_with(&world, &runs.grant_request())), Some(Code::ApprovalMismatch));
     let request = GrantRequest { disk_id: None, ..runs.grant_request() };
     let grant = runs.grant_with(&world, &request).unwrap();
     assert_eq!(grant.disk_id, None);
     runs.node.task_id = grant.task_id;
-    runs.progress(&world, DevicePhase::Installing).unwrap();
-    runs.progress(&world, DevicePhase::AwaitingEnrollment).unwrap();
+    runs.progress(&world, MachinePhase::Installing).unwrap();
+    runs.progress(&world, MachinePhase::AwaitingEnrollment).unwrap();
     let journal = world.parts.journal.read();
     assert_eq!(journal.task(&runs.node.task_id).unwrap().kind(), TaskKind::Join);
     let view = world.parts.enrollment.onboarding();
-    let device = view.devices.iter().find(|device| device.device_id == *runs.id()).unwrap();
-    assert!(device.running && device.task.as_ref().unwrap().disk_id.is_none());
+    let row = view.machines.iter().find(|row| row.machine_id == *runs.id()).unwrap();
+    assert!(row.running && row.task.as_ref().unwrap().disk_id.is_none());
 }
 
 // spec: JO-301
 #[test]
-fn an_approval_is_void_when_the_machine_turns_out_to_run_but_no_grant_is() {
+fn switch_to_running_voids_approval_but_not_grant() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let mut machine = Machine::new(1);
     machine.discover(&world).unwrap();
     machine.approve(&world).unwrap();
     machine.running = true;
     machine.discover(&world).unwrap();
-    let phase = || world.parts.enrollment.onboarding().devices[0].phase;
-    assert_eq!(phase(), DevicePhase::Discovered, "an installation was approved, and no installer runs");
-    world.parts.enrollment.approve(machine.id(), &join(&machine), OPERATOR).unwrap();
+    let phase = || world.parts.enrollment.onboarding().machines[0].phase;
+    assert_eq!(phase(), MachinePhase::Discovered, "an installation was approved, and no installer runs");
+    world.parts.enrollment.approve(machine.id(), &join_form(&machine), OPERATOR).unwrap();
     machine.revision = 2;
     let request = GrantRequest { disk_id: None, ..machine.grant_request() };
     machine.grant_with(&world, &request).unwrap();
     machine.running = false;
     world.advance(120);
     machine.discover(&world).unwrap();
-    assert_eq!(phase(), DevicePhase::Approved, "what was granted stays of its kind");
-    assert!(world.parts.enrollment.onboarding().devices[0].running);
+    assert_eq!(phase(), MachinePhase::Approved, "what was granted stays of its kind");
+    assert!(world.parts.enrollment.onboarding().machines[0].running);
 }
 
 // spec: ST-630
 #[test]
 fn equal_machine_ids_are_pointed_out() {
     let world = World::new();
-    world.window();
+    world.open_window();
     for (number, id) in (1..).zip([Some(b"a"), Some(b"b"), Some(b"a"), None, None]) {
-        let mut machine = running(number);
+        let mut machine = running_machine(number);
         let system = Some(RunningSystem {
             os: "Debian 13".parse().unwrap(),
             kernel: "6.12.0".parse().unwrap(),
@@ -97,58 +98,65 @@ fn equal_machine_ids_are_pointed_out() {
         machine.inventory = InventoryFields { system, ..(*machine.inventory).clone() }.try_into().unwrap();
         machine.discover(&world).unwrap();
     }
-    let devices = world.restart().parts.enrollment.onboarding().devices;
-    let twins: Vec<_> = devices.into_iter().map(|device| Some(device.same_machine_id?.hostname)).collect();
-    assert_eq!(twins, [Some(running(3).node.hostname), None, Some(running(1).node.hostname), None, None]);
+    let machines = world.restart().parts.enrollment.onboarding().machines;
+    let twins: Vec<_> = machines.into_iter().map(|row| Some(row.same_machine_id?.hostname)).collect();
+    assert_eq!(
+        twins,
+        [Some(running_machine(3).node.hostname), None, Some(running_machine(1).node.hostname), None, None]
+    );
 }
 
 fn leave(world: &World, node: &Machine, purpose: Purpose) -> Option<Code> {
-    let proof = node.sign(world, &Question { node_id: node.id().clone(), purpose });
-    code(world.parts.fleet.leave(node.id(), &NodeCall { certificate_pem: node.certificate.clone(), proof }, node.from))
+    let proof = node.sign(world, &BareReport { node_id: node.id().clone(), purpose });
+    refusal_code(world.parts.fleet.leave(
+        node.id(),
+        &NodeCall { certificate_pem: node.certificate.clone(), proof },
+        node.from,
+    ))
 }
 
-fn state(world: &World) -> SnapshotState {
+fn state(world: &World) -> Liveness {
     world.parts.nodes().nodes[0].state
 }
 
 // spec: ST-631
 #[test]
-fn a_node_that_left_is_shown_so_and_keeps_its_name() {
+fn departed_node_is_shown_as_left_with_its_name() {
     let world = World::new();
     let node = world.node(1);
-    assert_eq!(leave(&world, &node, Purpose::DeviceState), Some(Code::NodeIdentityInvalid));
-    assert_eq!(state(&world), SnapshotState::Online);
+    assert_eq!(leave(&world, &node, Purpose::MachineState), Some(Code::NodeIdentityInvalid));
+    assert_eq!(state(&world), Liveness::Online);
     assert_eq!(leave(&world, &node, Purpose::Leave), None);
-    let written = world.journal();
+    let written = world.journal_bytes();
     assert_eq!(leave(&world, &node, Purpose::Leave), None);
-    assert!(world.journal() == written, "a repeated call writes nothing");
+    assert!(world.journal_bytes() == written, "a repeated call writes nothing");
     let world = world.restart();
     world.advance(30 * 86_400);
     let found = findings(&world.parts.nodes().nodes[0], None, None, world.now());
     assert_eq!(found, [Finding::Left(node.node.hostname.clone())]);
     let counts = world.parts.fleet.counts();
-    assert_eq!((counts.left, counts.stale, counts.lapsed), (1, 0, 0));
+    assert_eq!((counts.left, counts.stale, counts.expired), (1, 0, 0));
 
-    let again = running(2);
-    world.window();
+    let again = running_machine(2);
+    world.open_window();
     again.discover(&world).unwrap();
     for (replaces, refusal) in [(None, Some(Code::HostnameInUse)), (Some(node.id().clone()), None)] {
-        let form = ApproveForm { replaces, ..join(&node) };
-        assert_eq!(code(world.parts.enrollment.approve(again.id(), &form, OPERATOR)), refusal);
+        let form = ApproveForm { replaces, ..join_form(&node) };
+        assert_eq!(refusal_code(world.parts.enrollment.approve(again.id(), &form, OPERATOR)), refusal);
     }
 }
 
 // spec: ST-632
 #[test]
-fn a_key_that_is_still_in_use_does_not_hide_behind_leaving() {
+fn heartbeat_after_leaving_shows_the_node_online() {
     let world = World::new();
     let node = world.node(1);
     assert_eq!(leave(&world, &node, Purpose::Leave), None);
-    for (later, expected) in [(60, SnapshotState::Left), (1, SnapshotState::Online)] {
+    for (later, expected) in [(60, Liveness::Left), (1, Liveness::Online)] {
         world.advance(later);
         node.heartbeat(&world).unwrap();
         assert_eq!(state(&world), expected);
     }
     assert_eq!(leave(&world, &node, Purpose::Leave), None);
-    assert_eq!(state(&world), SnapshotState::Left);
+    assert_eq!(state(&world), Liveness::Left);
 }

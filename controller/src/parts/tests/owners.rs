@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use lucia_durable::crash_point::{crash_at, record};
-use lucia_people::owner_api::Applied;
+use lucia_people::owner_api::ApplicationReceipt;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -14,20 +14,20 @@ use lucia_proto::base::limits::{
 use lucia_proto::files::owner_queue::{ApplicationFile, RejectionFile};
 use lucia_proto::orders::application::Application;
 use lucia_proto::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerKey};
-use lucia_proto::pki::key::NodeKey;
+use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
 
-use super::bench::{World, code, start, write};
+use super::bench::{World, refusal_code, start, write};
 use crate::parts::{OpenError, Refusal};
 use crate::store::JsonFileError;
 
 /// A fleet with owners around the controller of `world`.
-pub(crate) fn fleet(world: &World) -> OrderWorld {
+pub(crate) fn order_world(world: &World) -> OrderWorld {
     OrderWorld::new(world.now())
 }
 
 /// The worker publishes bundle and roster, and the controller reads them.
-pub(crate) fn publish(world: &World, fleet: &OrderWorld) {
+pub(crate) fn publish_roster(world: &World, fleet: &OrderWorld) {
     let text = |value: Result<String, json::JsonError>| value.unwrap().into_bytes();
     write(&world.file("nodes/owner-responses/bundle.json"), &text(json::to_string(fleet.bundle.signed())));
     write(&world.file("nodes/owner-responses/roster.json"), &text(json::to_string(fleet.roster.signed())));
@@ -38,141 +38,141 @@ fn ip(last: u8) -> IpAddr {
     IpAddr::from([198, 51, 100, last])
 }
 
-fn ask(world: &World, name: &str, key: &NodeKey, from: IpAddr) -> Result<Applied, Refusal> {
+fn apply_as(world: &World, name: &str, key: &PrivateKey, from: IpAddr) -> Result<ApplicationReceipt, Refusal> {
     let fleet = world.ca.root().sha256();
     world.parts.people.apply(Application::sign(name.parse().unwrap(), fleet, world.now(), key), from)
 }
 
-fn files(world: &World) -> usize {
+fn application_count(world: &World) -> usize {
     let names = std::fs::read_dir(world.file("nodes/owner-requests")).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_string_lossy().starts_with("application-")).count()
 }
 
 // spec: CO-7
 #[test]
-fn those_who_wait_are_few_in_all_and_from_one_source_and_for_an_hour() {
+fn applications_are_bounded_and_expire_after_an_hour() {
     let world = World::new();
-    let first = ask(&world, "p0", &key(60), ip(1)).unwrap();
+    let first = apply_as(&world, "p0", &key(60), ip(1)).unwrap();
     for n in 1..APPLICATIONS_OPEN_PER_SOURCE {
         let n = u8::try_from(n).unwrap();
-        ask(&world, &format!("p{n}"), &key(60 + n), ip(1)).unwrap();
+        apply_as(&world, &format!("p{n}"), &key(60 + n), ip(1)).unwrap();
     }
-    assert_eq!(code(ask(&world, "more", &key(80), ip(1))), Some(Code::RegistryFull));
-    assert_eq!(code(ask(&world, "more", &key(80), ip(1))), Some(Code::TooManyRequests));
+    assert_eq!(refusal_code(apply_as(&world, "more", &key(80), ip(1))), Some(Code::RegistryFull));
+    assert_eq!(refusal_code(apply_as(&world, "more", &key(80), ip(1))), Some(Code::TooManyRequests));
     for n in APPLICATIONS_OPEN_PER_SOURCE..APPLICATIONS_MAX {
         let n = u8::try_from(n).unwrap();
-        ask(&world, &format!("p{n}"), &key(60 + n), ip(100 + n)).unwrap();
+        apply_as(&world, &format!("p{n}"), &key(60 + n), ip(100 + n)).unwrap();
     }
-    assert_eq!(files(&world), APPLICATIONS_MAX);
+    assert_eq!(application_count(&world), APPLICATIONS_MAX);
     // The same key applies again, from any address and under any name, without extending its expiry.
     world.advance(60);
-    assert_eq!(ask(&world, "p0", &key(60), ip(3)).unwrap(), first);
-    assert_eq!(ask(&world, "renamed", &key(60), ip(3)).unwrap(), first);
-    assert_eq!(files(&world), APPLICATIONS_MAX);
+    assert_eq!(apply_as(&world, "p0", &key(60), ip(3)).unwrap(), first);
+    assert_eq!(apply_as(&world, "renamed", &key(60), ip(3)).unwrap(), first);
+    assert_eq!(application_count(&world), APPLICATIONS_MAX);
     // Signed at another time, it is the same application. For another fleet, or a week old, it is invalid.
     let (fleet, now) = (world.ca.root().sha256(), world.now());
     let signed = |fleet, at| Application::sign("renamed".parse().unwrap(), fleet, at, &key(60));
     let file = |world: &World| {
-        let id = OwnerId::of(&key(60).public().fingerprint());
+        let id = OwnerId::from_first_key(&key(60).public().fingerprint());
         std::fs::read(world.file(&format!("nodes/owner-requests/application-{id}.json"))).unwrap()
     };
     let before = file(&world);
     assert_eq!(world.parts.people.apply(signed(fleet, now.plus(APPLICATION_LIFETIME)), ip(4)).unwrap(), first);
     assert_eq!(file(&world), before);
-    for asked in
+    for request in
         [signed(Digest::of(b"another root"), now), signed(fleet, now.minus(APPLICATION_CLOCK + APPLICATION_LIFETIME))]
     {
-        assert_eq!(code(world.parts.people.apply(asked, ip(4))), Some(Code::InvalidOnboardingRequest));
+        assert_eq!(refusal_code(world.parts.people.apply(request, ip(4))), Some(Code::InvalidOnboardingRequest));
     }
     // They survive a restart, and a source that filled the list before it no longer blocks others at its address.
     let world = world.restart();
-    assert_eq!(ask(&world, "renamed", &key(60), ip(1)).unwrap(), first);
+    assert_eq!(apply_as(&world, "renamed", &key(60), ip(1)).unwrap(), first);
     world.advance(APPLICATION_LIFETIME.as_secs() - 61);
     world.parts.tick();
-    assert_eq!(files(&world), APPLICATIONS_MAX);
+    assert_eq!(application_count(&world), APPLICATIONS_MAX);
     world.advance(1);
     world.parts.tick();
-    assert_eq!(files(&world), 0);
-    ask(&world, "p0", &key(60), ip(1)).unwrap();
+    assert_eq!(application_count(&world), 0);
+    apply_as(&world, "p0", &key(60), ip(1)).unwrap();
 }
 
 // spec: CO-223
 #[test]
-fn an_application_that_was_rejected_on_the_workers_host_is_dropped() {
+fn rejected_application_is_dropped() {
     let world = World::new();
-    let id = |n: u8| OwnerId::of(&key(n).public().fingerprint());
+    let id = |n: u8| OwnerId::from_first_key(&key(n).public().fingerprint());
     let name = |n: u8| format!("application-{}.json", id(n));
-    let asked = |n: u8| std::fs::read(world.file(&format!("nodes/owner-requests/{}", name(n))));
+    let request = |n: u8| std::fs::read(world.file(&format!("nodes/owner-requests/{}", name(n))));
     let reject = |n: u8, application| {
         let file = RejectionFile { schema_version: Version, application };
         write(&world.file(&format!("nodes/owner-responses/{}", name(n))), &file.to_bytes().unwrap());
         world.parts.tick();
     };
     for n in [60, 61] {
-        ask(&world, &format!("p{n}"), &key(n), ip(n)).unwrap();
+        apply_as(&world, &format!("p{n}"), &key(n), ip(n)).unwrap();
     }
     // A rejection of other bytes, such as those of an hour ago, is ignored.
     reject(60, Digest::of(b"others"));
-    assert!(asked(60).is_ok());
-    let bytes = asked(60).unwrap();
+    assert!(request(60).is_ok());
+    let bytes = request(60).unwrap();
     reject(60, Digest::of(&bytes));
-    assert!(asked(60).is_err() && asked(61).is_ok());
+    assert!(request(60).is_err() && request(61).is_ok());
     assert_eq!(world.parts.people.applicants().len(), 1);
     // Its place is free, and the key is not barred.
     world.advance(1);
-    ask(&world, "p60", &key(60), ip(60)).unwrap();
+    apply_as(&world, "p60", &key(60), ip(60)).unwrap();
     world.parts.tick();
-    assert!(asked(60).is_ok());
+    assert!(request(60).is_ok());
 }
 
 // spec: CO-222
 #[test]
-fn in_a_full_list_of_applications_the_source_with_most_gives_way() {
+fn full_application_list_evicts_from_the_largest_source() {
     let world = World::new();
-    let id = |n: u8| OwnerId::of(&key(n).public().fingerprint());
+    let id = |n: u8| OwnerId::from_first_key(&key(n).public().fingerprint());
     let waits = |world: &World, n: u8| world.file(&format!("nodes/owner-requests/application-{}.json", id(n))).exists();
-    ask(&world, "honest", &key(50), ip(1)).unwrap();
+    apply_as(&world, "honest", &key(50), ip(1)).unwrap();
     // Four sources fill the rest.
     let rest = u8::try_from(APPLICATIONS_MAX).unwrap() - 1;
     for n in 0..rest {
         world.advance(1);
-        ask(&world, &format!("p{n}"), &key(60 + n), ip(10 + n / 4)).unwrap();
+        apply_as(&world, &format!("p{n}"), &key(60 + n), ip(10 + n / 4)).unwrap();
     }
-    assert_eq!(files(&world), APPLICATIONS_MAX);
+    assert_eq!(application_count(&world), APPLICATIONS_MAX);
     // Each newcomer evicts the oldest entry of the source with the most, until no source has two more than another.
     for (n, gone) in [(0, 60_u8), (1, 64), (2, 68)] {
         world.advance(1);
-        ask(&world, &format!("n{n}"), &key(90 + n), ip(100 + n)).unwrap();
+        apply_as(&world, &format!("n{n}"), &key(90 + n), ip(100 + n)).unwrap();
         assert!(!waits(&world, gone) && waits(&world, 90 + n) && waits(&world, 50), "{n}");
-        assert_eq!(files(&world), APPLICATIONS_MAX);
+        assert_eq!(application_count(&world), APPLICATIONS_MAX);
     }
     // With one entry per source the list is full.
     for n in 3..60 {
         world.advance(1);
-        let _ = ask(&world, &format!("n{n}"), &key(90 + n), ip(100 + n));
+        let _ = apply_as(&world, &format!("n{n}"), &key(90 + n), ip(100 + n));
     }
-    assert_eq!(code(ask(&world, "last", &key(200), ip(200))), Some(Code::RegistryFull));
+    assert_eq!(refusal_code(apply_as(&world, "last", &key(200), ip(200))), Some(Code::RegistryFull));
     assert!(waits(&world, 50), "a single one never gives way");
-    assert_eq!(files(&world), APPLICATIONS_MAX);
+    assert_eq!(application_count(&world), APPLICATIONS_MAX);
 }
 
 // spec: CO-7
 #[test]
-fn who_is_in_the_roster_waits_no_more_and_what_is_no_application_goes() {
+fn granted_and_invalid_applications_are_removed() {
     let world = World::new();
-    let mut fleet = fleet(&world);
-    ask(&world, "mallory", &fleet.mallory.key, ip(1)).unwrap();
-    publish(&world, &fleet);
-    assert_eq!(files(&world), 1);
+    let mut fleet = order_world(&world);
+    apply_as(&world, "mallory", &fleet.mallory.key, ip(1)).unwrap();
+    publish_roster(&world, &fleet);
+    assert_eq!(application_count(&world), 1);
     let entry = fleet.mallory.entry(lucia_proto::orders::owner::Role::Viewer);
     fleet.change_roster(|roster| roster.owners.push(entry));
-    publish(&world, &fleet);
-    assert_eq!(files(&world), 0);
+    publish_roster(&world, &fleet);
+    assert_eq!(application_count(&world), 0);
     // A file that does not match its name is deleted at the start. Unrelated files are left alone.
-    let id = OwnerId::of(&key(60).public().fingerprint());
-    ask(&world, "carol", &key(60), ip(1)).unwrap();
+    let id = OwnerId::from_first_key(&key(60).public().fingerprint());
+    apply_as(&world, "carol", &key(60), ip(1)).unwrap();
     let good = std::fs::read(world.file(&format!("nodes/owner-requests/application-{id}.json"))).unwrap();
-    let other = OwnerId::of(&key(61).public().fingerprint());
+    let other = OwnerId::from_first_key(&key(61).public().fingerprint());
     let forged = String::from_utf8(good.clone()).unwrap().replace("carol", "mallory");
     let dir = world.file("nodes/owner-requests");
     for (name, bytes) in [
@@ -195,30 +195,34 @@ fn who_is_in_the_roster_waits_no_more_and_what_is_no_application_goes() {
 /// It is relayed like any application, and decided on the worker's host.
 // spec: CO-53
 #[test]
-fn a_passkey_for_orders_is_passed_on_when_an_owner_of_the_roster_confirmed_it() {
+fn owner_confirmed_order_passkey_is_relayed() {
     let world = World::new();
-    let mut fleet = fleet(&world);
+    let mut fleet = order_world(&world);
     let (passkey, id) = (key(77), CredentialId::from_bytes(vec![7; 20]).unwrap());
-    let asks = |fleet: &OrderWorld, by: &NodeKey| {
+    let asks = |fleet: &OrderWorld, by: &PrivateKey| {
         let alice = (fleet.alice.id.clone(), "alice".parse().unwrap());
         Application::confirm(alice, (fleet.fleet, world.now()), (passkey.public(), id.clone()), by)
     };
     let (good, forged) = (asks(&fleet, &fleet.alice.key), asks(&fleet, &fleet.bob.key));
-    assert_eq!(code(world.parts.people.apply(good.clone(), ip(1))), Some(Code::InvalidOnboardingRequest), "no roster");
-    publish(&world, &fleet);
-    assert_eq!(code(world.parts.people.apply(forged, ip(1))), Some(Code::InvalidOnboardingRequest));
-    assert_eq!(files(&world), 0);
+    assert_eq!(
+        refusal_code(world.parts.people.apply(good.clone(), ip(1))),
+        Some(Code::InvalidOnboardingRequest),
+        "no roster"
+    );
+    publish_roster(&world, &fleet);
+    assert_eq!(refusal_code(world.parts.people.apply(forged, ip(1))), Some(Code::InvalidOnboardingRequest));
+    assert_eq!(application_count(&world), 0);
     let applied = world.parts.people.apply(good.clone(), ip(1)).unwrap();
-    assert_eq!(applied.verification_code, lucia_proto::orders::owner::code(passkey.public()));
-    let owner = OwnerId::of(&passkey.public().fingerprint());
+    assert_eq!(applied.verification_code, lucia_proto::orders::owner::verification_code(passkey.public()));
+    let owner = OwnerId::from_first_key(&passkey.public().fingerprint());
     let path = world.file(&format!("nodes/owner-requests/application-{owner}.json"));
-    let told = || ApplicationFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().application;
-    assert_eq!(told(), good);
+    let queued = || ApplicationFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().application;
+    assert_eq!(queued(), good);
     // Repeating it is idempotent, and it survives a restart.
     assert_eq!(world.parts.people.apply(good.clone(), ip(1)).unwrap(), applied);
     let world = world.restart();
     world.parts.tick();
-    assert_eq!((files(&world), told()), (1, good.clone()));
+    assert_eq!((application_count(&world), queued()), (1, good.clone()));
     // Once it is in the roster it is no longer pending.
     let entry = OwnerKey {
         key_use: KeyUse::OrderPasskey,
@@ -226,10 +230,10 @@ fn a_passkey_for_orders_is_passed_on_when_an_owner_of_the_roster_confirmed_it() 
         credential_id: Some(id.clone()),
     };
     fleet.change_roster(|roster| roster.owners[0].keys.push(entry));
-    publish(&world, &fleet);
-    assert_eq!(files(&world), 0);
+    publish_roster(&world, &fleet);
+    assert_eq!(application_count(&world), 0);
     world.parts.people.apply(good, ip(1)).unwrap();
-    assert_eq!(files(&world), 0);
+    assert_eq!(application_count(&world), 0);
 }
 
 // spec: CO-8
@@ -238,42 +242,46 @@ fn an_application_survives_every_crash_whole_or_not_at_all() {
     let steps = {
         let world = World::new();
         let armed = record(&world.file("nodes/owner-requests"));
-        ask(&world, "carol", &key(60), ip(1)).unwrap();
+        apply_as(&world, "carol", &key(60), ip(1)).unwrap();
         armed.steps().len()
     };
     assert!(steps > 5, "{steps} steps only");
     for nth in 0..steps {
         let world = World::new();
-        let asked = {
+        let request = {
             let armed = crash_at(&world.file("nodes/owner-requests"), nth);
-            let asked = ask(&world, "carol", &key(60), ip(1));
+            let request = apply_as(&world, "carol", &key(60), ip(1));
             assert!(armed.crashed().is_some(), "{nth}");
-            asked
+            request
         };
-        assert_eq!(code(asked), Some(Code::PersistenceFailed), "{nth}");
+        assert_eq!(refusal_code(request), Some(Code::PersistenceFailed), "{nth}");
         let world = world.restart();
-        let applied = ask(&world, "carol", &key(60), ip(1)).unwrap();
-        assert_eq!((files(&world), applied.expires_at), (1, world.now().plus(APPLICATION_LIFETIME)), "{nth}");
+        let applied = apply_as(&world, "carol", &key(60), ip(1)).unwrap();
+        assert_eq!(
+            (application_count(&world), applied.expires_at),
+            (1, world.now().plus(APPLICATION_LIFETIME)),
+            "{nth}"
+        );
     }
 }
 
 // spec: CO-2
 #[test]
-fn an_older_roster_is_not_taken_after_a_restart_either() {
+fn older_roster_is_rejected_even_after_restart() {
     let world = World::new();
-    let mut fleet = fleet(&world);
+    let mut fleet = order_world(&world);
     let fifth = json::to_string(fleet.roster.signed()).unwrap();
     fleet.change_roster(|roster| roster.owners.truncate(1));
-    publish(&world, &fleet);
-    assert_eq!(world.parts.people.roster().roster.as_ref(), Some(fleet.roster.signed()));
+    publish_roster(&world, &fleet);
+    assert_eq!(world.parts.people.roster_view().roster.as_ref(), Some(fleet.roster.signed()));
     write(&world.file("nodes/owner-responses/roster.json"), fifth.as_bytes());
     world.parts.tick();
-    assert_eq!(world.parts.people.roster().roster.as_ref(), Some(fleet.roster.signed()));
+    assert_eq!(world.parts.people.roster_view().roster.as_ref(), Some(fleet.roster.signed()));
     let world = world.restart();
-    assert_eq!(world.parts.people.roster().roster, None, "rather none than an older one");
-    publish(&world, &fleet);
+    assert_eq!(world.parts.people.roster_view().roster, None, "rather none than an older one");
+    publish_roster(&world, &fleet);
     let world = world.restart();
-    assert_eq!(world.parts.people.roster().roster.as_ref(), Some(fleet.roster.signed()), "before the first tick");
+    assert_eq!(world.parts.people.roster_view().roster.as_ref(), Some(fleet.roster.signed()), "before the first tick");
     // An unreadable mark prevents the start, with a remedy in the message.
     let mark = world.file("orders/roster-mark.json");
     let World { scratch, clock, ca: _, config, parts } = world;
@@ -288,9 +296,9 @@ fn an_older_roster_is_not_taken_after_a_restart_either() {
 #[test]
 fn trust_is_the_same_only_with_the_same_roster() {
     let world = World::new();
-    publish(&world, &fleet(&world));
-    let [held, mut other] = [(); 2].map(|()| world.parts.people.trust().unwrap());
-    assert!(held.is_same(&other));
+    publish_roster(&world, &order_world(&world));
+    let [current, mut other] = [(); 2].map(|()| world.parts.people.trust().unwrap());
+    assert!(current.is_same(&other));
     other.roster = None;
-    assert!(!held.is_same(&other));
+    assert!(!current.is_same(&other));
 }

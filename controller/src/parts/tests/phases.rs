@@ -3,19 +3,19 @@
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::RequestId;
-use lucia_proto::node::phase::DevicePhase as P;
+use lucia_proto::node::phase::MachinePhase as P;
 
-use super::bench::{Machine, OPERATOR, World, code, inventory};
+use super::bench::{Machine, OPERATOR, World, inventory, refusal_code};
 
 /// A machine brought to a phase.
-fn in_phase(world: &World, number: u8, phase: P) -> Machine {
+fn machine_in_phase(world: &World, number: u8, phase: P) -> Machine {
     match phase {
         P::Managed => return world.node(number),
-        P::AwaitingEnrollment => return world.certified(number),
+        P::AwaitingEnrollment => return world.certified_machine(number),
         _ => {}
     }
     let mut machine = Machine::new(number);
-    world.window();
+    world.open_window();
     machine.discover(world).unwrap();
     match phase {
         P::Approved => machine.approve(world).unwrap(),
@@ -42,46 +42,46 @@ fn every_call_in_every_phase() {
     use Code as C;
     type Call = (&'static str, fn(&World, &mut Machine) -> Option<Code>);
     let calls: [Call; 13] = [
-        ("discover", |w, m| code(m.discover(w))),
-        ("approve", |w, m| code(m.approve(w))),
-        ("reject", |w, m| code(w.parts.enrollment.reject(m.id(), OPERATOR))),
-        ("restore", |w, m| code(w.parts.enrollment.restore(m.id(), OPERATOR))),
-        ("dismiss", |w, m| code(w.parts.enrollment.dismiss(m.id(), OPERATOR))),
-        ("installation", |w, m| code(m.installation(w))),
-        ("grant", |w, m| code(m.grant(w))),
-        ("installing", |w, m| code(m.progress(w, P::Installing))),
-        ("awaiting", |w, m| code(m.progress(w, P::AwaitingEnrollment))),
-        ("failed", |w, m| code(m.progress(w, P::Failed))),
-        ("managed", |w, m| code(m.progress(w, P::Managed))),
-        ("enroll", |w, m| code(m.enroll(w))),
-        ("heartbeat", |w, m| code(m.heartbeat(w))),
+        ("discover", |w, m| refusal_code(m.discover(w))),
+        ("approve", |w, m| refusal_code(m.approve(w))),
+        ("reject", |w, m| refusal_code(w.parts.enrollment.reject(m.id(), OPERATOR))),
+        ("restore", |w, m| refusal_code(w.parts.enrollment.restore(m.id(), OPERATOR))),
+        ("dismiss", |w, m| refusal_code(w.parts.enrollment.dismiss(m.id(), OPERATOR))),
+        ("installation", |w, m| refusal_code(m.installation(w))),
+        ("grant", |w, m| refusal_code(m.grant(w))),
+        ("installing", |w, m| refusal_code(m.progress(w, P::Installing))),
+        ("awaiting", |w, m| refusal_code(m.progress(w, P::AwaitingEnrollment))),
+        ("failed", |w, m| refusal_code(m.progress(w, P::Failed))),
+        ("managed", |w, m| refusal_code(m.progress(w, P::Managed))),
+        ("enroll", |w, m| refusal_code(m.enroll(w))),
+        ("heartbeat", |w, m| refusal_code(m.heartbeat(w))),
     ];
     // Discovered, Approved, Installing, AwaitingEnrollment, Managed, Failed, Rejected; `None` is an answer.
     let want: [[Option<Code>; 7]; 13] = [
-        [None, None, None, None, Some(C::ManagedDevice), None, None],
-        [None, np(), np(), np(), np(), np(), np()],
-        [None, np(), np(), np(), np(), np(), np()],
-        [nr(), nr(), nr(), nr(), nr(), nr(), None],
-        [None, nr(), nr(), nr(), nr(), None, None],
-        [na(), None, None, None, None, na(), na()],
-        [na(), None, None, gc(), gc(), na(), na()],
-        [it(), Some(C::NotGranted), None, it(), it(), it(), it()],
-        [it(), Some(C::NotGranted), None, None, it(), it(), it()],
-        [None, None, None, None, it(), None, it()],
-        [it(), it(), it(), it(), it(), it(), it()],
-        [na(), er(), er(), None, None, na(), na()],
-        [id(), id(), id(), None, None, id(), id()],
+        [None, None, None, None, Some(C::AlreadyManaged), None, None],
+        [None, not_pending(), not_pending(), not_pending(), not_pending(), not_pending(), not_pending()],
+        [None, not_pending(), not_pending(), not_pending(), not_pending(), not_pending(), not_pending()],
+        [not_rejected(), not_rejected(), not_rejected(), not_rejected(), not_rejected(), not_rejected(), None],
+        [None, not_rejected(), not_rejected(), not_rejected(), not_rejected(), None, None],
+        [not_approved(), None, None, None, None, not_approved(), not_approved()],
+        [not_approved(), None, None, consumed(), consumed(), not_approved(), not_approved()],
+        [bad_step(), Some(C::NotGranted), None, bad_step(), bad_step(), bad_step(), bad_step()],
+        [bad_step(), Some(C::NotGranted), None, None, bad_step(), bad_step(), bad_step()],
+        [None, None, None, None, bad_step(), None, bad_step()],
+        [bad_step(), bad_step(), bad_step(), bad_step(), bad_step(), bad_step(), bad_step()],
+        [not_approved(), not_ready(), not_ready(), None, None, not_approved(), not_approved()],
+        [bad_identity(), bad_identity(), bad_identity(), None, None, bad_identity(), bad_identity()],
     ];
     for (at, (name, call)) in calls.iter().enumerate() {
         for (phase, want) in P::ALL.into_iter().zip(want[at]) {
             let world = World::new();
-            let mut machine = in_phase(&world, 1, phase);
-            let (before, journal) = (world.phase(&machine), world.journal());
+            let mut machine = machine_in_phase(&world, 1, phase);
+            let (before, journal) = (world.phase(&machine), world.journal_bytes());
             let got = call(&world, &mut machine);
             assert_eq!(got, want, "{name} in {phase:?}");
             if want.is_some() {
                 assert_eq!(world.phase(&machine), before, "{name} in {phase:?}");
-                assert!(world.journal() == journal, "{name} in {phase:?} left a trace");
+                assert!(world.journal_bytes() == journal, "{name} in {phase:?} left a trace");
             }
             // Only a heartbeat makes a node.
             if world.phase(&machine) == Some(P::Managed) {
@@ -91,25 +91,25 @@ fn every_call_in_every_phase() {
     }
 }
 
-fn np() -> Option<Code> {
+fn not_pending() -> Option<Code> {
     Some(Code::NotPending)
 }
-fn nr() -> Option<Code> {
+fn not_rejected() -> Option<Code> {
     Some(Code::NotRejected)
 }
-fn na() -> Option<Code> {
+fn not_approved() -> Option<Code> {
     Some(Code::NotApproved)
 }
-fn gc() -> Option<Code> {
+fn consumed() -> Option<Code> {
     Some(Code::GrantConsumed)
 }
-fn it() -> Option<Code> {
+fn bad_step() -> Option<Code> {
     Some(Code::InvalidTransition)
 }
-fn er() -> Option<Code> {
+fn not_ready() -> Option<Code> {
     Some(Code::EnrollmentNotReady)
 }
-fn id() -> Option<Code> {
+fn bad_identity() -> Option<Code> {
     Some(Code::NodeIdentityInvalid)
 }
 
@@ -118,32 +118,32 @@ fn id() -> Option<Code> {
 fn nobody_is_discovered_while_the_window_is_closed() {
     let world = World::new();
     let machine = Machine::new(1);
-    assert_eq!(code(world.parts.enrollment.boot_challenge(machine.from)), Some(Code::AdmissionClosed));
-    assert_eq!(code(machine.discover(&world)), Some(Code::AdmissionClosed));
+    assert_eq!(refusal_code(world.parts.enrollment.boot_challenge(machine.from)), Some(Code::AdmissionClosed));
+    assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
     world.parts.enrollment.open_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
     world.parts.enrollment.boot_challenge(machine.from).unwrap();
     world.advance(59);
     machine.discover(&world).unwrap();
     world.advance(1);
-    assert_eq!(code(machine.discover(&world)), Some(Code::AdmissionClosed));
-    world.window();
+    assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
+    world.open_window();
     world.parts.enrollment.close_window(OPERATOR).unwrap();
-    assert_eq!(code(machine.discover(&world)), Some(Code::AdmissionClosed));
+    assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
     // Setting the wall clock back does not extend it.
     world.parts.enrollment.open_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
     world.advance(61);
     world.clock.set_wall(world.now().minus(std::time::Duration::from_secs(3600)));
-    assert_eq!(code(machine.discover(&world)), Some(Code::AdmissionClosed));
+    assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
 }
 
 // spec: JO-32
 #[test]
 fn the_window_is_closed_at_every_start() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let world = world.restart();
     assert_eq!(world.parts.enrollment.onboarding().window_expires_at, None);
-    assert_eq!(code(Machine::new(1).discover(&world)), Some(Code::AdmissionClosed));
+    assert_eq!(refusal_code(Machine::new(1).discover(&world)), Some(Code::AdmissionClosed));
     let kinds: Vec<String> = world.parts.journal.events(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
     assert_eq!(kinds, ["AdmissionOpened", "AdmissionClosedOnStartup"]);
     let world = world.restart();
@@ -154,13 +154,13 @@ fn the_window_is_closed_at_every_start() {
 #[test]
 fn discovery_is_repeatable_and_other_hardware_voids_an_approval() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let mut machine = Machine::new(1);
     let first = machine.discover(&world).unwrap();
     world.advance(600);
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     assert_eq!(machine.discover(&world).unwrap(), first);
-    assert_eq!(world.journal(), journal);
+    assert_eq!(world.journal_bytes(), journal);
     machine.approve(&world).unwrap();
     assert_eq!(machine.discover(&world).unwrap(), first);
     assert_eq!(world.phase(&machine), Some(P::Approved));
@@ -170,7 +170,7 @@ fn discovery_is_repeatable_and_other_hardware_voids_an_approval() {
     let state = machine.state(&world).unwrap();
     assert_eq!((state.phase, state.inventory_revision, state.hostname), (P::Discovered, 2, None));
     machine.approve(&world).unwrap();
-    assert_eq!(code(machine.grant(&world)), Some(Code::ApprovalMismatch));
+    assert_eq!(refusal_code(machine.grant(&world)), Some(Code::ApprovalMismatch));
     machine.revision = 2;
     machine.grant(&world).unwrap();
     // After the grant: failed.
@@ -186,12 +186,12 @@ fn discovery_is_repeatable_and_other_hardware_voids_an_approval() {
 
 // spec: JO-34
 #[test]
-fn an_approval_is_for_a_disk_and_a_name_that_are_free() {
+fn approval_requires_an_eligible_disk_and_free_name() {
     let world = World::new();
     world.node(1);
     let machine = Machine::new(2);
     machine.discover(&world).unwrap();
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     for (hostname, disk, confirmation, want) in [
         ("n2", "disk0", "erase", Code::InvalidOnboardingRequest),
         ("n2", "disk9", "ERASE", Code::IneligibleDisk),
@@ -206,35 +206,38 @@ fn an_approval_is_for_a_disk_and_a_name_that_are_free() {
         form.disk_id = Some(disk.parse().unwrap());
         form.confirmation = Some(confirmation.to_owned());
         assert_eq!(
-            code(world.parts.enrollment.approve(machine.id(), &form, OPERATOR)),
+            refusal_code(world.parts.enrollment.approve(machine.id(), &form, OPERATOR)),
             Some(want),
             "{hostname} {disk}"
         );
     }
     let stranger = Machine::new(9);
-    assert_eq!(code(stranger.approve(&world)), Some(Code::DeviceNotFound));
-    assert_eq!(world.journal(), journal);
+    assert_eq!(refusal_code(stranger.approve(&world)), Some(Code::MachineNotFound));
+    assert_eq!(world.journal_bytes(), journal);
     // An approved name is taken even before the machine is a node.
     machine.approve(&world).unwrap();
     let other = Machine::new(3);
     other.discover(&world).unwrap();
-    assert_eq!(code(world.parts.enrollment.approve(other.id(), &machine.form(), OPERATOR)), Some(Code::HostnameInUse));
+    assert_eq!(
+        refusal_code(world.parts.enrollment.approve(other.id(), &machine.form(), OPERATOR)),
+        Some(Code::HostnameInUse)
+    );
 }
 
 // spec: JO-35
 #[test]
-fn one_grant_a_task_and_the_same_request_gets_the_same_answer() {
+fn grant_is_issued_once_and_is_idempotent() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let mut machine = Machine::new(1);
     machine.discover(&world).unwrap();
-    assert_eq!(code(machine.grant(&world)), Some(Code::NotApproved));
+    assert_eq!(refusal_code(machine.grant(&world)), Some(Code::NotApproved));
     machine.approve(&world).unwrap();
     let before = machine.installation(&world).unwrap();
     assert!(before.can_request_installation_grant);
     let mut other = machine.grant_request();
     other.disk_id = Some("usb0".parse().unwrap());
-    assert_eq!(code(machine.grant_with(&world, &other)), Some(Code::ApprovalMismatch));
+    assert_eq!(refusal_code(machine.grant_with(&world, &other)), Some(Code::ApprovalMismatch));
     let grant = machine.grant(&world).unwrap();
     assert_eq!((&grant.task_id, &grant.hostname), (&before.task_id, &before.hostname));
     assert!(!machine.installation(&world).unwrap().can_request_installation_grant);
@@ -242,44 +245,44 @@ fn one_grant_a_task_and_the_same_request_gets_the_same_answer() {
     assert_eq!(machine.grant(&world).unwrap(), grant);
     let mut other = machine.grant_request();
     other.request_id = RequestId::from_random([77; 16]);
-    assert_eq!(code(machine.grant_with(&world, &other)), Some(Code::GrantConsumed));
+    assert_eq!(refusal_code(machine.grant_with(&world, &other)), Some(Code::GrantConsumed));
     let mut other = machine.grant_request();
     other.disk_id = Some("usb0".parse().unwrap());
-    assert_eq!(code(machine.grant_with(&world, &other)), Some(Code::RequestReused));
+    assert_eq!(refusal_code(machine.grant_with(&world, &other)), Some(Code::RequestReused));
     // The id of this grant, used by another machine.
     let mut second = Machine::new(2);
     second.request_id = machine.request_id.clone();
     second.discover(&world).unwrap();
     second.approve(&world).unwrap();
-    assert_eq!(code(second.grant(&world)), Some(Code::RequestReused));
+    assert_eq!(refusal_code(second.grant(&world)), Some(Code::RequestReused));
 }
 
 // spec: JO-6
 #[test]
-fn session_approval_and_grant_end_in_their_time() {
+fn session_approval_and_grant_expire() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let mut machine = Machine::new(1);
     let first = machine.discover(&world).unwrap();
     world.advance(1800);
-    assert_eq!(code(machine.approve(&world)), Some(Code::DiscoveryExpired));
+    assert_eq!(refusal_code(machine.approve(&world)), Some(Code::DiscoveryExpired));
     // Discovering again starts a new session, but does not renew a live one.
     assert!(machine.discover(&world).unwrap().expires_at > first.expires_at);
     machine.approve(&world).unwrap();
     world.advance(900);
-    assert_eq!(code(machine.grant(&world)), Some(Code::NotApproved));
+    assert_eq!(refusal_code(machine.grant(&world)), Some(Code::NotApproved));
     world.parts.tick();
     assert_eq!(world.phase(&machine), Some(P::Discovered));
     // An approval late in the session ends with it.
-    world.window();
+    world.open_window();
     machine.approve(&world).unwrap();
     world.advance(899);
     machine.grant(&world).unwrap();
     world.advance(7199);
     machine.progress(&world, P::Installing).unwrap();
     world.advance(1);
-    assert_eq!(code(machine.progress(&world, P::AwaitingEnrollment)), Some(Code::EnrollmentExpired));
-    assert_eq!(code(machine.grant(&world)), Some(Code::EnrollmentExpired));
+    assert_eq!(refusal_code(machine.progress(&world, P::AwaitingEnrollment)), Some(Code::EnrollmentExpired));
+    assert_eq!(refusal_code(machine.grant(&world)), Some(Code::EnrollmentExpired));
     world.parts.tick();
     assert_eq!(world.phase(&machine), Some(P::Failed));
     let kinds: Vec<String> = world.parts.journal.events(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
@@ -290,38 +293,38 @@ fn session_approval_and_grant_end_in_their_time() {
 
 // spec: JO-7
 #[test]
-fn the_registry_is_full_at_its_settings() {
+fn registry_enforces_configured_limits() {
     let world = World::with("[limits]\ndevices = 2\ntasks = 2");
-    world.window();
+    world.open_window();
     let (a, b, c) = (Machine::new(1), Machine::new(2), Machine::new(3));
     a.discover(&world).unwrap();
     b.discover(&world).unwrap();
-    let journal = world.journal();
-    assert_eq!(code(c.discover(&world)), Some(Code::RegistryFull));
-    assert_eq!(world.journal(), journal);
-    assert_eq!(code(c.state(&world)), Some(Code::NodeIdentityInvalid));
+    let journal = world.journal_bytes();
+    assert_eq!(refusal_code(c.discover(&world)), Some(Code::RegistryFull));
+    assert_eq!(world.journal_bytes(), journal);
+    assert_eq!(refusal_code(c.state(&world)), Some(Code::NodeIdentityInvalid));
     // A decision alone frees no room. Expiry does.
     b.approve(&world).unwrap();
     world.advance(1801);
     c.discover(&world).unwrap();
     assert_eq!(world.phase(&a), None);
-    assert_eq!(code(a.state(&world)), Some(Code::NodeIdentityInvalid));
+    assert_eq!(refusal_code(a.state(&world)), Some(Code::NodeIdentityInvalid));
 }
 
 // spec: JO-43
 #[test]
-fn r_3_one_address_cannot_fill_the_registry_for_all_others() {
+fn r_3_one_address_cannot_fill_the_registry() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");
-    world.window();
+    world.open_window();
     for number in 1..=16 {
         Machine::new(number).discover(&world).unwrap();
         // Discoveries per second are limited too.
         world.advance(1);
     }
-    let journal = world.journal();
+    let journal = world.journal_bytes();
     let mut late = Machine::new(17);
-    assert_eq!(code(late.discover(&world)), Some(Code::RegistryFull));
-    assert_eq!(world.journal(), journal);
+    assert_eq!(refusal_code(late.discover(&world)), Some(Code::RegistryFull));
+    assert_eq!(world.journal_bytes(), journal);
     Machine::new(1).discover(&world).unwrap();
     let here = late.from;
     late.from = "10.9.9.9".parse().unwrap();
@@ -335,9 +338,9 @@ fn r_3_one_address_cannot_fill_the_registry_for_all_others() {
 
 // spec: JO-18
 #[test]
-fn ended_tasks_make_room_for_new_ones_and_others_do_not() {
+fn only_ended_tasks_are_evicted() {
     let world = World::with("[limits]\ndevices = 2\ntasks = 2");
-    world.window();
+    world.open_window();
     let (a, b) = (Machine::new(1), Machine::new(2));
     a.discover(&world).unwrap();
     for _ in 0..4 {
@@ -345,7 +348,7 @@ fn ended_tasks_make_room_for_new_ones_and_others_do_not() {
         world.advance(900);
         world.parts.tick();
         assert_eq!(world.phase(&a), Some(P::Discovered));
-        world.window();
+        world.open_window();
         a.discover(&world).unwrap();
     }
     assert_eq!(world.parts.journal.read().tasks.len(), 2);
@@ -359,7 +362,7 @@ fn ended_tasks_make_room_for_new_ones_and_others_do_not() {
     a.approve(&world).unwrap();
     assert_eq!(world.parts.journal.read().tasks.len(), 2);
     let full = World::with("[limits]\ndevices = 2\ntasks = 2");
-    full.window();
+    full.open_window();
     a.discover(&full).unwrap();
     b.discover(&full).unwrap();
     a.approve(&full).unwrap();
@@ -372,25 +375,25 @@ fn ended_tasks_make_room_for_new_ones_and_others_do_not() {
     b.approve(&full).unwrap();
     assert_eq!(full.phase(&b), Some(P::Approved));
     // The oldest ended task belongs to a failed machine and must stay visible, so the next is evicted.
-    let held = World::with("[limits]\ndevices = 2\ntasks = 2");
-    held.window();
-    a.discover(&held).unwrap();
-    b.discover(&held).unwrap();
-    a.approve(&held).unwrap();
-    b.approve(&held).unwrap();
-    a.progress(&held, P::Failed).unwrap();
-    held.advance(900);
-    held.parts.tick();
-    b.approve(&held).unwrap();
-    assert_eq!(held.parts.journal.read().tasks.len(), 2);
-    assert!(held.phase(&a) == Some(P::Failed) && a.state(&held).unwrap().task_id.is_some());
+    let pinned = World::with("[limits]\ndevices = 2\ntasks = 2");
+    pinned.open_window();
+    a.discover(&pinned).unwrap();
+    b.discover(&pinned).unwrap();
+    a.approve(&pinned).unwrap();
+    b.approve(&pinned).unwrap();
+    a.progress(&pinned, P::Failed).unwrap();
+    pinned.advance(900);
+    pinned.parts.tick();
+    b.approve(&pinned).unwrap();
+    assert_eq!(pinned.parts.journal.read().tasks.len(), 2);
+    assert!(pinned.phase(&a) == Some(P::Failed) && a.state(&pinned).unwrap().task_id.is_some());
 }
 
 // spec: JO-8
 #[test]
-fn a_rejected_device_stays_rejected_until_a_person_says_otherwise() {
+fn rejected_machine_stays_rejected_until_restored() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let machine = Machine::new(1);
     machine.discover(&world).unwrap();
     world.parts.enrollment.reject(machine.id(), OPERATOR).unwrap();
@@ -404,44 +407,44 @@ fn a_rejected_device_stays_rejected_until_a_person_says_otherwise() {
     world.parts.enrollment.reject(other.id(), OPERATOR).unwrap();
     world.parts.enrollment.dismiss(other.id(), OPERATOR).unwrap();
     assert_eq!(world.phase(&other), None);
-    assert_eq!(code(other.state(&world)), Some(Code::NodeIdentityInvalid));
+    assert_eq!(refusal_code(other.state(&world)), Some(Code::NodeIdentityInvalid));
     for answer in [
         world.parts.enrollment.reject(other.id(), OPERATOR),
         world.parts.enrollment.restore(other.id(), OPERATOR),
         world.parts.enrollment.dismiss(other.id(), OPERATOR),
     ] {
-        assert_eq!(code(answer), Some(Code::DeviceNotFound));
+        assert_eq!(refusal_code(answer), Some(Code::MachineNotFound));
     }
-    assert_eq!(code(world.parts.enrollment.remove(other.id(), OPERATOR)), Some(Code::UnknownNode));
+    assert_eq!(refusal_code(world.parts.enrollment.remove(other.id(), OPERATOR)), Some(Code::UnknownNode));
 }
 
 // spec: JO-221
 #[test]
 fn a_discovered_machine_is_dismissed_whatever_the_time() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let machine = Machine::new(1);
     machine.discover(&world).unwrap();
     world.parts.enrollment.dismiss(machine.id(), OPERATOR).unwrap();
     assert_eq!(world.phase(&machine), None);
-    assert_eq!(code(machine.state(&world)), Some(Code::NodeIdentityInvalid));
+    assert_eq!(refusal_code(machine.state(&world)), Some(Code::NodeIdentityInvalid));
     machine.discover(&world).unwrap();
     machine.approve(&world).unwrap();
-    let journal = world.journal();
-    assert_eq!(code(world.parts.enrollment.dismiss(machine.id(), OPERATOR)), Some(Code::NotRejected));
-    assert_eq!(world.journal(), journal);
+    let journal = world.journal_bytes();
+    assert_eq!(refusal_code(world.parts.enrollment.dismiss(machine.id(), OPERATOR)), Some(Code::NotRejected));
+    assert_eq!(world.journal_bytes(), journal);
 }
 
 // spec: JO-42
 #[test]
 fn an_approval_late_in_the_session_ends_with_it() {
     let world = World::new();
-    world.window();
+    world.open_window();
     let mut machine = Machine::new(1);
     let session = machine.discover(&world).unwrap().expires_at;
     world.advance(1790);
     machine.approve(&world).unwrap();
     assert_eq!(machine.installation(&world).unwrap().authority_expires_at, session);
     world.advance(10);
-    assert_eq!(code(machine.grant(&world)), Some(Code::NotApproved));
+    assert_eq!(refusal_code(machine.grant(&world)), Some(Code::NotApproved));
 }

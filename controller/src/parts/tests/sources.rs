@@ -6,31 +6,31 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::node::challenge::Scope;
 
-use super::super::challenges::Whose;
-use super::bench::{Machine, OPERATOR, World, code};
+use super::super::challenges::ChallengeUser;
+use super::bench::{Machine, OPERATOR, World, refusal_code};
 use crate::source::Source;
 
 // spec: JO-220
 #[test]
-fn rows_of_one_64_count_as_those_of_one_source() {
+fn ipv6_64_prefix_counts_as_one_source() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");
-    world.window();
+    world.open_window();
     let machine = |number: u8, from: &str| Machine { from: from.parse().unwrap(), ..Machine::new(number) };
     let most = u8::try_from(DISCOVERED_PER_SOURCE_MAX).unwrap();
     for number in 1..=most {
         machine(number, &format!("2001:db8::{number:x}")).discover(&world).unwrap();
         world.advance(1);
     }
-    let journal = world.journal();
-    assert_eq!(code(machine(60, "2001:db8::ffff:1").discover(&world)), Some(Code::RegistryFull));
-    assert_eq!(world.journal(), journal);
+    let journal = world.journal_bytes();
+    assert_eq!(refusal_code(machine(60, "2001:db8::ffff:1").discover(&world)), Some(Code::RegistryFull));
+    assert_eq!(world.journal_bytes(), journal);
     machine(61, "2001:db8:0:1::1").discover(&world).unwrap();
     machine(62, "::ffff:192.0.2.1").discover(&world).unwrap();
 }
 
 // spec: CH-220
 #[test]
-fn ch_9_no_edge_of_a_second_doubles_the_proofs_of_a_node() {
+fn ch_9_proof_rate_holds_across_second_boundaries() {
     let world = World::new();
     let node = world.node(1);
     // Wherever in a second the node's proofs began, a boundary falls within the next one.
@@ -47,9 +47,9 @@ fn ch_9_no_edge_of_a_second_doubles_the_proofs_of_a_node() {
 
 // spec: CH-221
 #[test]
-fn a_flood_of_discoveries_from_one_source_starves_no_other_machine() {
+fn discovery_flood_does_not_starve_other_machines() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");
-    world.window();
+    world.open_window();
     let known = Machine { from: "2001:db8::9".parse().unwrap(), ..Machine::new(9) };
     known.discover(&world).unwrap();
     world.advance(2);
@@ -60,10 +60,12 @@ fn a_flood_of_discoveries_from_one_source_starves_no_other_machine() {
         let from: std::net::IpAddr = format!("2001:db8::1:{n:x}").parse().unwrap();
         let challenge = world.parts.challenges.issue(&Scope::Boot, from).challenge();
         let id = challenge.challenge_id.clone();
-        taken += usize::from(world.parts.challenges.accept(&id, Whose::Stranger(Source::of(from))).is_ok());
+        taken += usize::from(
+            world.parts.challenges.consume(&id, ChallengeUser::Stranger(Source::from_address(from))).is_ok(),
+        );
     }
     assert!(taken <= 20, "{taken}");
-    assert_eq!(code(flood.discover(&world)), Some(Code::TooManyRequests));
+    assert_eq!(refusal_code(flood.discover(&world)), Some(Code::TooManyRequests));
     let honest = Machine { from: "2001:db8:0:1::1".parse().unwrap(), ..Machine::new(2) };
     honest.discover(&world).unwrap();
     // A known key is not counted with the strangers at its source.

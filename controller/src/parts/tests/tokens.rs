@@ -4,16 +4,16 @@ use std::net::IpAddr;
 
 use lucia_durable::crash_point::{crash_at, record};
 use lucia_people::audit::AuditVia;
-use lucia_people::token::{Days, TokenForm, TokenMade, TokenScope, TokenScopes, TokenSecret};
-use lucia_proto::base::acts::Act;
+use lucia_people::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes, TokenSecret};
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKEN_CALLS_PER_SOURCE, TOKENS_PER_OWNER_MAX};
 use lucia_proto::orders::owner::Role;
 use lucia_proto::test_support::{OrderWorld, TestOwner};
 
-use super::bench::{World, code};
-use super::owners::{fleet, publish};
-use crate::parts::{By, Refusal};
+use super::bench::{World, refusal_code};
+use super::owners::{order_world, publish_roster};
+use crate::parts::{Refusal, Requester};
 
 const DAY: u64 = 24 * 3600;
 
@@ -21,8 +21,8 @@ fn ip(last: u8) -> IpAddr {
     IpAddr::from([198, 51, 100, last])
 }
 
-fn by(owner: &TestOwner) -> By {
-    By::Owner { id: owner.id.clone(), name: owner.name.parse().unwrap(), from: ip(1), via: AuditVia::Key }
+fn requester(owner: &TestOwner) -> Requester {
+    Requester::Owner { id: owner.id.clone(), name: owner.name.parse().unwrap(), from: ip(1), via: AuditVia::Key }
 }
 
 fn form(name: &str, days: u32) -> TokenForm {
@@ -30,65 +30,66 @@ fn form(name: &str, days: u32) -> TokenForm {
     TokenForm { name: name.parse().unwrap(), scopes, days: Days::new(days).unwrap() }
 }
 
-fn make(world: &World, name: &str, owner: &TestOwner) -> Result<TokenMade, Refusal> {
-    world.parts.people.make_token(form(name, 30), &by(owner))
+fn create_token(world: &World, name: &str, owner: &TestOwner) -> Result<CreatedToken, Refusal> {
+    world.parts.people.create_token(form(name, 30), &requester(owner))
 }
 
-fn present(world: &World, made: &TokenMade) -> Option<Code> {
-    code(world.parts.people.token(Some(made.secret.reveal()), ip(9)))
+fn present_token(world: &World, made: &CreatedToken) -> Option<Code> {
+    refusal_code(world.parts.people.authenticate_token(Some(made.secret.reveal()), ip(9)))
 }
 
-fn site() -> (World, OrderWorld) {
+fn world_with_owners() -> (World, OrderWorld) {
     let world = World::new();
-    let fleet = fleet(&world);
-    publish(&world, &fleet);
+    let fleet = order_world(&world);
+    publish_roster(&world, &fleet);
     (world, fleet)
 }
 
 // spec: AP-24
 #[test]
-fn a_token_opens_what_its_owner_said_until_its_day_and_no_other_text_does() {
-    let (world, fleet) = site();
-    let made = make(&world, "prometheus", &fleet.alice).unwrap();
+fn token_grants_its_scopes_until_it_expires() {
+    let (world, fleet) = world_with_owners();
+    let made = create_token(&world, "prometheus", &fleet.alice).unwrap();
     assert_eq!(made.token.expires_at, world.now().plus(Days::new(30).unwrap().duration()));
     assert_eq!((made.token.owner.as_ref().unwrap().as_str(), made.token.used_at), ("alice", None));
-    let looking = world.parts.people.token(Some(made.secret.reveal()), ip(9)).unwrap();
+    let looking = world.parts.people.authenticate_token(Some(made.secret.reveal()), ip(9)).unwrap();
     assert_eq!((looking.name, looking.scopes), (made.token.name.clone(), made.token.scopes.clone()));
-    assert_eq!(world.parts.people.tokens(&by(&fleet.alice)).tokens[0].used_at, Some(world.now()));
+    assert_eq!(world.parts.people.tokens(&requester(&fleet.alice)).tokens[0].used_at, Some(world.now()));
     // Only the hash is stored.
-    let kept = std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap();
-    assert!(kept.contains(&made.secret.kept().to_string()) && !kept.contains(&made.secret.reveal()[3..]));
+    let stored = std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap();
+    assert!(stored.contains(&made.secret.digest().to_string()) && !stored.contains(&made.secret.reveal()[3..]));
     // The refusal is the same, whatever is wrong.
-    let mut said = std::collections::BTreeSet::new();
+    let mut messages = std::collections::BTreeSet::new();
     let mut refused = |presented: Option<&str>| {
-        let refusal = world.parts.people.token(presented, ip(8)).unwrap_err();
+        let refusal = world.parts.people.authenticate_token(presented, ip(8)).unwrap_err();
         assert_eq!(refusal.code, Code::ActorRequired);
-        said.insert(refusal.message);
+        messages.insert(refusal.message);
     };
     let unknown = TokenSecret::from_random(&[9; 32]);
     let other = made.secret.reveal().replace("t1.", "t1.A");
     for presented in [None, Some(""), Some("t1."), Some(unknown.reveal()), Some(&other[..46])] {
         refused(presented);
     }
-    let gone = make(&world, "gone", &fleet.alice).unwrap();
-    world.parts.people.remove_token(&gone.token.code, &by(&fleet.alice)).unwrap();
+    let gone = create_token(&world, "gone", &fleet.alice).unwrap();
+    world.parts.people.remove_token(&gone.token.code, &requester(&fleet.alice)).unwrap();
     refused(Some(gone.secret.reveal()));
     world.advance(30 * DAY - 1);
-    assert_eq!(present(&world, &made), None);
+    assert_eq!(present_token(&world, &made), None);
     world.advance(1);
     refused(Some(made.secret.reveal()));
-    assert_eq!(said.len(), 1, "{said:?}");
-    assert!(world.parts.people.tokens(&by(&fleet.alice)).tokens.is_empty());
+    assert_eq!(messages.len(), 1, "{messages:?}");
+    assert!(world.parts.people.tokens(&requester(&fleet.alice)).tokens.is_empty());
     world.parts.tick();
     assert!(!std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap().contains("prometheus"));
 }
 
 // spec: AP-25
 #[test]
-fn a_token_goes_with_its_owners_place_and_does_not_come_back() {
+fn token_is_permanently_revoked_with_its_owner() {
     for left in [true, false] {
-        let (world, mut fleet) = site();
-        let (hers, his) = (make(&world, "one", &fleet.alice).unwrap(), make(&world, "one", &fleet.bob).unwrap());
+        let (world, mut fleet) = world_with_owners();
+        let (hers, his) =
+            (create_token(&world, "one", &fleet.alice).unwrap(), create_token(&world, "one", &fleet.bob).unwrap());
         let alice = fleet.alice.id.clone();
         let before = fleet.roster.roster().owners.clone();
         fleet.change_roster(|roster| {
@@ -98,39 +99,50 @@ fn a_token_goes_with_its_owners_place_and_does_not_come_back() {
                 roster.owners.iter_mut().filter(|owner| owner.id == alice).for_each(|owner| owner.role = Role::Viewer);
             }
         });
-        publish(&world, &fleet);
-        assert_eq!((present(&world, &hers), present(&world, &his)), (Some(Code::ActorRequired), None), "{left}");
+        publish_roster(&world, &fleet);
+        assert_eq!(
+            (present_token(&world, &hers), present_token(&world, &his)),
+            (Some(Code::ActorRequired), None),
+            "{left}"
+        );
         world.parts.tick();
         fleet.change_roster(|roster| roster.owners = before);
-        publish(&world, &fleet);
-        assert_eq!((present(&world, &hers), present(&world, &his)), (Some(Code::ActorRequired), None), "{left}");
+        publish_roster(&world, &fleet);
+        assert_eq!(
+            (present_token(&world, &hers), present_token(&world, &his)),
+            (Some(Code::ActorRequired), None),
+            "{left}"
+        );
     }
 }
 
 // spec: AP-26
 #[test]
-fn an_owner_makes_few_under_names_of_their_own_and_removes_their_own() {
-    let (world, fleet) = site();
-    assert_eq!(code(world.parts.people.make_token(form("one", 1), &By::Operator(0))), Some(Code::ActorRequired));
-    let made = make(&world, "one", &fleet.alice).unwrap();
-    assert_eq!(code(make(&world, "one", &fleet.alice)), Some(Code::InvalidOnboardingRequest));
+fn tokens_are_bounded_named_and_removed_per_owner() {
+    let (world, fleet) = world_with_owners();
+    assert_eq!(
+        refusal_code(world.parts.people.create_token(form("one", 1), &Requester::Operator(0))),
+        Some(Code::ActorRequired)
+    );
+    let made = create_token(&world, "one", &fleet.alice).unwrap();
+    assert_eq!(refusal_code(create_token(&world, "one", &fleet.alice)), Some(Code::InvalidOnboardingRequest));
     for n in 1..TOKENS_PER_OWNER_MAX {
-        make(&world, &format!("t{n}"), &fleet.alice).unwrap();
+        create_token(&world, &format!("t{n}"), &fleet.alice).unwrap();
     }
-    assert_eq!(code(make(&world, "more", &fleet.alice)), Some(Code::InvalidOnboardingRequest));
-    make(&world, "one", &fleet.bob).unwrap();
-    assert_eq!(world.parts.people.tokens(&by(&fleet.bob)).tokens.len(), 1);
-    assert_eq!(world.parts.people.tokens(&By::Operator(0)).tokens.len(), TOKENS_PER_OWNER_MAX + 1);
-    let remove = |who: &By| code(world.parts.people.remove_token(&made.token.code, who));
-    assert_eq!(remove(&by(&fleet.bob)), Some(Code::TokenNotFound));
-    assert_eq!(present(&world, &made), None);
-    assert_eq!((remove(&By::Operator(0)), remove(&By::Operator(0))), (None, Some(Code::TokenNotFound)));
-    assert_eq!(present(&world, &made), Some(Code::ActorRequired));
+    assert_eq!(refusal_code(create_token(&world, "more", &fleet.alice)), Some(Code::InvalidOnboardingRequest));
+    create_token(&world, "one", &fleet.bob).unwrap();
+    assert_eq!(world.parts.people.tokens(&requester(&fleet.bob)).tokens.len(), 1);
+    assert_eq!(world.parts.people.tokens(&Requester::Operator(0)).tokens.len(), TOKENS_PER_OWNER_MAX + 1);
+    let remove = |who: &Requester| refusal_code(world.parts.people.remove_token(&made.token.code, who));
+    assert_eq!(remove(&requester(&fleet.bob)), Some(Code::TokenNotFound));
+    assert_eq!(present_token(&world, &made), None);
+    assert_eq!((remove(&Requester::Operator(0)), remove(&Requester::Operator(0))), (None, Some(Code::TokenNotFound)));
+    assert_eq!(present_token(&world, &made), Some(Code::ActorRequired));
     // Expired tokens make room.
-    make(&world, "one", &fleet.alice).unwrap();
+    create_token(&world, "one", &fleet.alice).unwrap();
     world.advance(31 * DAY);
-    make(&world, "one", &fleet.alice).unwrap();
-    assert_eq!(world.parts.people.tokens(&By::Operator(0)).tokens.len(), 1);
+    create_token(&world, "one", &fleet.alice).unwrap();
+    assert_eq!(world.parts.people.tokens(&Requester::Operator(0)).tokens.len(), 1);
     // The audit log records who created and removed which token, by name.
     let entries = world.parts.audit.entries(0, 500).unwrap().entries;
     let of = |action, name: &str| {
@@ -140,22 +152,22 @@ fn an_owner_makes_few_under_names_of_their_own_and_removes_their_own() {
             .filter(|entry| entry.action == action && is(entry.token.as_ref().map(|name| name.as_str())))
             .count()
     };
-    assert_eq!((of(Act::TokenMade, "t1"), of(Act::TokenRemoved, "one")), (1, 1));
+    assert_eq!((of(AuditAction::TokenMade, "t1"), of(AuditAction::TokenRemoved, "one")), (1, 1));
 }
 
 // spec: AP-27
 #[test]
 fn calls_with_tokens_are_counted_by_source_and_by_token() {
-    let (world, fleet) = site();
-    let made = make(&world, "one", &fleet.alice).unwrap();
+    let (world, fleet) = world_with_owners();
+    let made = create_token(&world, "one", &fleet.alice).unwrap();
     let unknown = TokenSecret::from_random(&[9; 32]);
-    let guess = |from| code(world.parts.people.token(Some(unknown.reveal()), from));
+    let guess = |from| refusal_code(world.parts.people.authenticate_token(Some(unknown.reveal()), from));
     for _ in 0..TOKEN_CALLS_PER_SOURCE {
         assert_eq!(guess(ip(1)), Some(Code::ActorRequired));
     }
     assert_eq!((guess(ip(1)), guess(ip(2))), (Some(Code::TooManyRequests), Some(Code::ActorRequired)));
     // An address that guessed too often must wait, even with a valid token.
-    let good = |from| code(world.parts.people.token(Some(made.secret.reveal()), from));
+    let good = |from| refusal_code(world.parts.people.authenticate_token(Some(made.secret.reveal()), from));
     assert_eq!(good(ip(1)), Some(Code::TooManyRequests));
     for n in 0..TOKEN_CALLS_PER_SECOND {
         assert_eq!(good(ip(u8::try_from(10 + n).unwrap())), None, "{n}");
@@ -169,32 +181,32 @@ fn calls_with_tokens_are_counted_by_source_and_by_token() {
 #[test]
 fn a_token_survives_every_crash_whole_or_not_at_all() {
     let steps = {
-        let (world, fleet) = site();
+        let (world, fleet) = world_with_owners();
         let armed = record(&world.file("tokens"));
-        make(&world, "two", &fleet.alice).unwrap();
+        create_token(&world, "two", &fleet.alice).unwrap();
         armed.steps().len()
     };
     assert!(steps > 5, "{steps} steps only");
     for nth in 0..steps {
-        let (world, fleet) = site();
-        let first = make(&world, "one", &fleet.alice).unwrap();
+        let (world, fleet) = world_with_owners();
+        let first = create_token(&world, "one", &fleet.alice).unwrap();
         let second = {
             let armed = crash_at(&world.file("tokens"), nth);
-            let second = make(&world, "two", &fleet.alice);
+            let second = create_token(&world, "two", &fleet.alice);
             assert!(armed.crashed().is_some(), "{nth}");
             second
         };
-        assert_eq!(code(second), Some(Code::PersistenceFailed), "{nth}");
+        assert_eq!(refusal_code(second), Some(Code::PersistenceFailed), "{nth}");
         let world = world.restart();
-        assert_eq!(present(&world, &first), None, "{nth}");
-        assert!(matches!(world.parts.people.tokens(&by(&fleet.alice)).tokens.len(), 1 | 2), "{nth}");
+        assert_eq!(present_token(&world, &first), None, "{nth}");
+        assert!(matches!(world.parts.people.tokens(&requester(&fleet.alice)).tokens.len(), 1 | 2), "{nth}");
     }
     // A malformed list prevents the start, with a remedy in the message.
-    let (world, _) = site();
+    let (world, _) = world_with_owners();
     std::fs::write(world.file("tokens/tokens.json"), "{").unwrap();
     let World { scratch, clock, config, parts, .. } = world;
     drop(parts);
-    let text = crate::refusal::chain(&super::bench::start(&config, &clock, 9).err().unwrap());
+    let text = crate::refusal::error_chain(&super::bench::start(&config, &clock, 9).err().unwrap());
     assert!(text.contains("tokens.json"), "{text}");
     drop(scratch);
 }

@@ -10,7 +10,7 @@ use lucia_proto::node::report::{NodeCall, Proof};
 use super::bench::{Machine, World};
 
 fn address(world: &World, machine: &Machine) -> IpAddr {
-    world.parts.journal.read().device(machine.id()).unwrap().address
+    world.parts.journal.read().machine(machine.id()).unwrap().address
 }
 
 fn generation(world: &World) -> u64 {
@@ -19,7 +19,7 @@ fn generation(world: &World) -> u64 {
 
 // spec: RN-31
 #[test]
-fn a_renewal_keeps_the_journal_s_address_current_and_a_heartbeat_does_not() {
+fn renewal_updates_the_journal_address_but_heartbeat_does_not() {
     let world = World::new();
     let mut node = world.node(1);
     let before = generation(&world);
@@ -29,7 +29,7 @@ fn a_renewal_keeps_the_journal_s_address_current_and_a_heartbeat_does_not() {
     assert_eq!((address(&world, &node), generation(&world)), ("192.0.2.10".parse().unwrap(), before));
     // Lapsed, which is when a person needs the address.
     world.advance(9 * 86_400);
-    world.worker_is_there();
+    world.write_worker_status();
     node.renew(&world).unwrap();
     assert_eq!((address(&world, &node), generation(&world)), (node.from, before + 1));
     node.renew(&world).unwrap();
@@ -41,12 +41,12 @@ fn a_renewal_keeps_the_journal_s_address_current_and_a_heartbeat_does_not() {
     }
     assert_eq!(generation(&world), before + 1);
     world.advance(60);
-    world.worker_is_there();
+    world.write_worker_status();
     node.renew(&world).unwrap();
     assert_eq!((address(&world, &node), generation(&world)), (node.from, before + 2));
     // Stored as IPv4, however it arrived.
     world.advance(60);
-    world.worker_is_there();
+    world.write_worker_status();
     node.from = "::ffff:192.0.2.10".parse().unwrap();
     node.renew(&world).unwrap();
     assert_eq!(address(&world, &node), "192.0.2.10".parse::<IpAddr>().unwrap());
@@ -59,9 +59,9 @@ fn start(number: u8) -> StartId {
 }
 
 /// A heartbeat of this start, which names the eight before it.
-fn beat(world: &World, machine: &Machine, number: u8) {
+fn heartbeat_from_start(world: &World, machine: &Machine, number: u8) {
     let former: Vec<StartId> = (number.saturating_sub(8).max(1)..number).rev().map(start).collect();
-    let text = json::to_string(&machine.beat()).unwrap();
+    let text = json::to_string(&machine.heartbeat_report()).unwrap();
     let more = format!(r#","startId":"{}","formerStarts":{}}}"#, start(number), json::to_string(&former).unwrap());
     let text = format!("{}{more}", text.strip_suffix('}').unwrap());
     let heartbeat: Heartbeat = json::from_str(&text, 8192, 8).unwrap();
@@ -75,7 +75,7 @@ fn beat(world: &World, machine: &Machine, number: u8) {
 /// not taken for a clone.
 // spec: CL-20
 #[test]
-fn a_record_with_a_new_start_is_written_before_others() {
+fn record_with_a_new_start_is_written_first() {
     let mut world = World::new();
     let mut nodes: Vec<Machine> = (1..=20).map(|number| world.node(number)).collect();
     world.parts.flush();
@@ -91,7 +91,7 @@ fn a_record_with_a_new_start_is_written_before_others() {
         // Eleven starts in eleven seconds, more than a heartbeat names, while all other records are pending.
         for _ in 0..11 {
             nodes.iter().for_each(|node| node.heartbeat(&world).unwrap());
-            beat(&world, &restless, number);
+            heartbeat_from_start(&world, &restless, number);
             world.advance(1);
             world.parts.tick();
             assert!(record(&world).contains(start(number).as_str()), "round {round}: start {number} waits");
@@ -99,6 +99,6 @@ fn a_record_with_a_new_start_is_written_before_others() {
         }
         // Killed, so pending writes are lost.
         world = world.restart();
-        world.worker_is_there();
+        world.write_worker_status();
     }
 }

@@ -9,7 +9,7 @@ fn open(scratch: &Scratch) -> Result<(JournalFile, Journal), JournalFileError> {
     JournalFile::open(PrivateDir::open(scratch.path(), DirRules::private()).unwrap())
 }
 
-fn bytes(generation: u64) -> Vec<u8> {
+fn journal_bytes(generation: u64) -> Vec<u8> {
     let mut journal = Journal::empty();
     journal.generation = generation;
     journal.to_bytes().unwrap()
@@ -17,7 +17,7 @@ fn bytes(generation: u64) -> Vec<u8> {
 
 // spec: JO-40
 #[test]
-fn f_2_a_first_start_cut_short_anywhere_is_made_good_by_the_next() {
+fn f_2_interrupted_first_start_recovers() {
     let steps = {
         let scratch = Scratch::new();
         let plan = record(scratch.path());
@@ -39,12 +39,12 @@ fn f_2_a_first_start_cut_short_anywhere_is_made_good_by_the_next() {
 
 // spec: JO-41
 #[test]
-fn f_2_a_change_cut_short_anywhere_is_there_or_not() {
+fn f_2_interrupted_change_is_atomic() {
     let steps = {
         let scratch = Scratch::new();
         let (file, _) = open(&scratch).unwrap();
         let plan = record(scratch.path());
-        file.write(&bytes(1), 1).unwrap();
+        file.write(&journal_bytes(1), 1).unwrap();
         plan.steps().len()
     };
     // The last number causes no crash.
@@ -52,7 +52,7 @@ fn f_2_a_change_cut_short_anywhere_is_there_or_not() {
         let scratch = Scratch::new();
         let (file, _) = open(&scratch).unwrap();
         let plan = crash_at(scratch.path(), at);
-        let answer = file.write(&bytes(1), 1);
+        let answer = file.write(&journal_bytes(1), 1);
         assert!(at < steps || answer.is_ok());
         drop((plan, file));
         let (_, journal) = open(&scratch).unwrap();
@@ -62,10 +62,10 @@ fn f_2_a_change_cut_short_anywhere_is_there_or_not() {
 
 // spec: JO-12
 #[test]
-fn what_came_from_elsewhere_is_refused_at_every_start() {
+fn foreign_files_are_refused_at_every_start() {
     for foreign in ["state.json", "state.json.1"] {
         let scratch = Scratch::new();
-        std::fs::write(scratch.path().join(foreign), bytes(7)).unwrap();
+        std::fs::write(scratch.path().join(foreign), journal_bytes(7)).unwrap();
         // systemd restarts it after two seconds, repeatedly.
         for start in 0..3 {
             let refused = open(&scratch).map(drop);

@@ -24,7 +24,7 @@ pub enum FetchRootError {
     /// The peer presented no root with the expected SHA-256.
     #[error("the controller's root certificate does not match the given SHA-256")]
     Mismatch,
-    /// The handshake failed for another reason, which `tls::failure` classifies.
+    /// The handshake failed for another reason, which `tls::classify_error` classifies.
     #[error("the TLS handshake failed")]
     Handshake(#[source] io::Error),
 }
@@ -40,12 +40,12 @@ pub async fn fetch_root(
     expected: Digest,
 ) -> Result<Root, FetchRootError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(RootByHash { expected, provider: Arc::clone(&provider), found: OnceLock::new() });
+    let verifier = Arc::new(PinnedRootVerifier { expected, provider: Arc::clone(&provider), found: OnceLock::new() });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| FetchRootError::Handshake(io::Error::other(error)))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::<RootByHash>::clone(&verifier))
+        .with_custom_certificate_verifier(Arc::<PinnedRootVerifier>::clone(&verifier))
         .with_no_client_auth();
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     match (connected, verifier.found.get()) {
@@ -59,19 +59,19 @@ pub async fn fetch_root(
 }
 
 #[derive(Debug)]
-struct RootByHash {
+struct PinnedRootVerifier {
     expected: Digest,
     provider: Arc<CryptoProvider>,
     /// Set once the peer has sent its chain.
     found: OnceLock<Option<Root>>,
 }
 
-fn root_among(chain: &[CertificateDer<'_>], expected: Digest) -> Option<Root> {
+fn find_root(chain: &[CertificateDer<'_>], expected: Digest) -> Option<Root> {
     let der = chain.iter().find(|der| Digest::of(der) == expected)?;
     Root::from_pem(&pem::encode(der, "CERTIFICATE")).ok()
 }
 
-impl ServerCertVerifier for RootByHash {
+impl ServerCertVerifier for PinnedRootVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -80,7 +80,7 @@ impl ServerCertVerifier for RootByHash {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let root = self.found.get_or_init(|| root_among(chain, self.expected));
+        let root = self.found.get_or_init(|| find_root(chain, self.expected));
         let mut roots = RootCertStore::empty();
         roots.add(root.as_ref().ok_or(CertificateError::UnknownIssuer)?.der().into())?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))

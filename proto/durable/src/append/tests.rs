@@ -47,7 +47,7 @@ fn lines_are_added_and_read_back() {
 }
 
 #[test]
-fn only_whole_lines_are_taken() {
+fn only_complete_lines_are_accepted() {
     let scratch = Scratch::new();
     let mut file = open(&scratch.open());
     for bad in ["", "x", "x\ny"] {
@@ -58,7 +58,7 @@ fn only_whole_lines_are_taken() {
 
 // spec: DU-14
 #[test]
-fn a_torn_last_line_is_seen_and_cut_only_when_told() {
+fn torn_line_is_detected_and_truncated_on_request() {
     let long = "x".repeat(3 * BLOCK);
     for (text, whole, torn) in [
         ("".to_owned(), 0, 0),
@@ -88,7 +88,7 @@ fn a_torn_last_line_is_seen_and_cut_only_when_told() {
 
 // spec: DU-15
 #[test]
-fn what_was_synced_is_there_at_every_crash() {
+fn synced_lines_survive_every_crash() {
     let entry = b"a line of some length\n";
     let write = |dir: &PrivateDir| -> Result<(), AppendError> {
         let mut file = AppendFile::open(dir, &name("ledger"), 0o600)?;
@@ -116,7 +116,7 @@ fn what_was_synced_is_there_at_every_crash() {
 
 // spec: DU-16 (F-5, F-6)
 #[test]
-fn a_failed_write_leaves_no_part_and_a_failed_sync_ends_it() {
+fn failed_write_rolls_back_and_failed_sync_stops_appends() {
     for (step, errno) in [("append/write", ENOSPC), ("append/half-written", ENOSPC), ("append/half-written", EIO)] {
         let scratch = Scratch::new();
         let mut file = open(&scratch.open());
@@ -146,7 +146,7 @@ fn a_failed_write_leaves_no_part_and_a_failed_sync_ends_it() {
 }
 
 #[test]
-fn what_is_not_our_plain_file_is_refused() {
+fn links_fifos_and_permissive_files_are_refused() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let at = |entry: &str| scratch.path().join(entry);
@@ -162,7 +162,7 @@ fn what_is_not_our_plain_file_is_refused() {
 }
 
 #[test]
-fn one_holder_of_the_lock() {
+fn lock_is_exclusive() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let (first, second) = (open(&dir), open(&dir));
@@ -176,7 +176,7 @@ fn one_holder_of_the_lock() {
 }
 
 #[test]
-fn bytes_go_to_the_end_whoever_else_wrote() {
+fn appends_follow_other_writers() {
     let scratch = Scratch::new();
     let mut file = open(&scratch.open());
     file.append(b"one\n").unwrap();

@@ -7,12 +7,12 @@ use crate::scratch::{Scratch, name};
 
 const MARKER: &[u8] = b"lucia controller journal v4";
 
-fn take(dir: &PrivateDir, holder: &str) -> Result<Lease, LeaseError> {
-    Lease::take(dir, &name("lease"), MARKER, holder)
+fn take(dir: &PrivateDir, process: &str) -> Result<Lease, LeaseError> {
+    Lease::take(dir, &name("lease"), MARKER, process)
 }
 
-fn look(dir: &PrivateDir) -> Marker {
-    Lease::look(dir, &name("lease"), MARKER).unwrap()
+fn marker_of(dir: &PrivateDir) -> Marker {
+    Lease::read_marker(dir, &name("lease"), MARKER).unwrap()
 }
 
 fn on_disk(scratch: &Scratch) -> String {
@@ -21,23 +21,26 @@ fn on_disk(scratch: &Scratch) -> String {
 
 // spec: DU-17 (F-12)
 #[test]
-fn the_second_is_refused_and_told_who_has_it() {
+fn second_taker_is_refused_with_the_process_name() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let first = take(&dir, "pid 7 lucia-controller on host a").unwrap();
-    let held = take(&scratch.open(), "pid 8").unwrap_err();
-    assert!(matches!(&held, LeaseError::Held { holder, .. } if holder == "pid 7 lucia-controller on host a"), "{held}");
-    assert!(held.to_string().contains("pid 7"), "{held}");
+    let error = take(&scratch.open(), "pid 8").unwrap_err();
+    assert!(
+        matches!(&error, LeaseError::InUse { process, .. } if process == "pid 7 lucia-controller on host a"),
+        "{error}"
+    );
+    assert!(error.to_string().contains("pid 7"), "{error}");
     drop(first);
     let second = take(&dir, "pid 8").unwrap();
     assert_eq!(on_disk(&scratch), "starting\npid 8\n", "a shorter name leaves nothing of the longer one");
-    assert!(matches!(take(&dir, "pid 9"), Err(LeaseError::Held { holder, .. }) if holder == "pid 8"));
+    assert!(matches!(take(&dir, "pid 9"), Err(LeaseError::InUse { process, .. }) if process == "pid 8"));
     drop(second);
 }
 
 // spec: DU-17
 #[test]
-fn a_dropped_lease_is_free_while_a_child_still_has_its_descriptor() {
+fn dropped_lease_is_free_despite_inherited_descriptor() {
     let scratch = Scratch::new();
     let first = take(&scratch.open(), "pid 7").unwrap();
     let _inherited = first.file.try_clone().unwrap();
@@ -47,37 +50,37 @@ fn a_dropped_lease_is_free_while_a_child_still_has_its_descriptor() {
 
 // spec: DU-280
 #[test]
-fn who_holds_it_is_seen_from_outside_and_a_look_takes_nothing() {
+fn inspecting_the_lease_does_not_take_it() {
     let scratch = Scratch::new();
     let dir = scratch.open();
-    let holder = |lives: bool| Lease::holder(&scratch.open(), &name("lease"), |_| lives).unwrap();
-    assert_eq!(holder(true), None, "there is no lease");
+    let process = |lives: bool| Lease::current_process(&scratch.open(), &name("lease"), |_| lives).unwrap();
+    assert_eq!(process(true), None, "there is no lease");
     let lease = take(&dir, "pid 7 lucia-node-agent managed-run").unwrap();
     for _ in 0..3 {
-        assert_eq!(holder(true).as_deref(), Some("pid 7 lucia-node-agent managed-run"));
+        assert_eq!(process(true).as_deref(), Some("pid 7 lucia-node-agent managed-run"));
     }
-    assert_eq!(holder(false), None, "the one it names is known to be gone");
+    assert_eq!(process(false), None, "the one it names is known to be gone");
     drop(lease);
-    assert_eq!(holder(true), None);
+    assert_eq!(process(true), None);
     take(&dir, "pid 8").unwrap();
 }
 
 // spec: DU-18
 #[test]
-fn the_marker_tells_a_first_start_from_lost_state() {
+fn marker_distinguishes_first_start_from_lost_state() {
     let scratch = Scratch::new();
     let dir = scratch.open();
-    assert_eq!(look(&dir), Marker::Absent);
+    assert_eq!(marker_of(&dir), Marker::Absent);
     assert!(!dir.exists(&name("lease")).unwrap(), "looking makes nothing");
     let lease = take(&dir, "pid 1").unwrap();
-    assert_eq!((lease.found(), look(&dir)), (Marker::Absent, Marker::Starting));
+    assert_eq!((lease.found(), marker_of(&dir)), (Marker::Absent, Marker::Starting));
     drop(lease);
     let mut lease = take(&dir, "pid 2").unwrap();
     assert_eq!((lease.found(), lease.marker_present()), (Marker::Starting, false));
     lease.confirm(&dir).unwrap();
-    assert_eq!((lease.found(), look(&dir)), (Marker::Present, Marker::Present));
+    assert_eq!((lease.found(), marker_of(&dir)), (Marker::Present, Marker::Present));
     assert_eq!(on_disk(&scratch), "lucia controller journal v4\npid 2\n");
-    assert!(matches!(take(&dir, "pid 3"), Err(LeaseError::Held { .. })), "still held after the file was replaced");
+    assert!(matches!(take(&dir, "pid 3"), Err(LeaseError::InUse { .. })), "still held after the file was replaced");
     lease.confirm(&dir).unwrap();
     drop(lease);
     let lease = take(&dir, "pid 4").unwrap();
@@ -87,7 +90,7 @@ fn the_marker_tells_a_first_start_from_lost_state() {
 
 // spec: DU-19
 #[test]
-fn every_crash_of_a_first_start_is_taken_up_again() {
+fn first_start_recovers_from_every_crash() {
     let start = |dir: &PrivateDir| -> Result<Marker, LeaseError> {
         let mut lease = take(dir, "pid 1")?;
         let found = lease.found();
@@ -116,13 +119,13 @@ fn every_crash_of_a_first_start_is_taken_up_again() {
         drop(plan);
         assert!(result.is_err());
         start(&scratch.open()).unwrap();
-        assert_eq!(look(&scratch.open()), Marker::Present);
+        assert_eq!(marker_of(&scratch.open()), Marker::Present);
     }
 }
 
 // spec: DU-20
 #[test]
-fn a_lease_file_that_is_not_ours_stops_the_start() {
+fn foreign_lease_file_prevents_startup() {
     for (content, found) in [
         ("lucia controller journal v4", "lucia controller journal v4"),
         ("lucia controller journal v5\n", "lucia controller journal v5"),
@@ -146,7 +149,7 @@ fn a_lease_file_that_is_not_ours_stops_the_start() {
 }
 
 #[test]
-fn a_lease_file_cut_short_while_it_was_made_is_a_first_start() {
+fn truncated_lease_file_counts_as_a_first_start() {
     for content in ["", "\n", "start", "starting", "starting\npi", "\0\0\0\0\0\0\0\0\0\0"] {
         let scratch = Scratch::new();
         let dir = scratch.open();
@@ -157,12 +160,12 @@ fn a_lease_file_cut_short_while_it_was_made_is_a_first_start() {
 }
 
 #[test]
-fn markers_and_holders_are_one_plain_line() {
+fn marker_and_process_are_single_printable_lines() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     for bad in [&b""[..], b"starting", b"start", b"two\nlines", b"\x1b", &[b'x'; 201]] {
         assert!(matches!(Lease::take(&dir, &name("lease"), bad, "x"), Err(LeaseError::BadMarker { .. })));
-        assert!(matches!(Lease::look(&dir, &name("lease"), bad), Err(LeaseError::BadMarker { .. })));
+        assert!(matches!(Lease::read_marker(&dir, &name("lease"), bad), Err(LeaseError::BadMarker { .. })));
     }
     let lease = take(&dir, &format!("pid 1\n\u{1b}{}", "y".repeat(300))).unwrap();
     assert_eq!(on_disk(&scratch), format!("starting\npid 1??{}\n", "y".repeat(193)));
@@ -183,13 +186,13 @@ fn a_failed_confirm_keeps_the_lease() {
         let plan = fail_at(scratch.path(), step, 0, Errno::EIO as i32);
         assert!(matches!(lease.confirm(&dir), Err(LeaseError::NotWritten { .. })), "{step}");
         drop(plan);
-        assert!(matches!(take(&scratch.open(), "pid 2"), Err(LeaseError::Held { .. })), "{step}");
+        assert!(matches!(take(&scratch.open(), "pid 2"), Err(LeaseError::InUse { .. })), "{step}");
     }
 }
 
 // spec: DU-17
 #[test]
-fn a_lease_file_replaced_meanwhile_is_not_the_lease() {
+fn replaced_lease_file_cannot_be_taken() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let mut first = take(&dir, "pid 1").unwrap();
@@ -198,14 +201,14 @@ fn a_lease_file_replaced_meanwhile_is_not_the_lease() {
     let (before, and_again) = (stale(), stale());
     first.confirm(&dir).unwrap();
     assert!(Lease::take_file(&dir, &name("lease"), before, MARKER, "pid 2").unwrap().is_none());
-    assert!(matches!(take(&dir, "pid 2"), Err(LeaseError::Held { .. })));
+    assert!(matches!(take(&dir, "pid 2"), Err(LeaseError::InUse { .. })));
     drop(first);
     dir.remove(&name("lease")).unwrap();
     assert!(Lease::take_file(&dir, &name("lease"), and_again, MARKER, "pid 2").unwrap().is_none());
 }
 
 #[test]
-fn many_take_it_one_has_it() {
+fn concurrent_takers_have_one_winner() {
     let scratch = Scratch::new();
     let taken = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..8)
@@ -219,12 +222,12 @@ fn many_take_it_one_has_it() {
         leases.len()
     });
     assert_eq!(taken, 1);
-    assert_eq!(look(&scratch.open()), Marker::Starting);
+    assert_eq!(marker_of(&scratch.open()), Marker::Starting);
 }
 
 // spec: DU-22 (F-12)
 #[test]
-fn a_holder_whose_lease_was_taken_away_is_told_so() {
+fn check_detects_a_takeover() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let mut first = take(&dir, "pid 1").unwrap();
@@ -240,7 +243,7 @@ fn a_holder_whose_lease_was_taken_away_is_told_so() {
 
 // spec: DU-23 (F-12)
 #[test]
-fn what_is_written_under_a_lease_is_not_once_it_was_taken_away() {
+fn guarded_writes_fail_after_a_takeover() {
     let (home, beside) = (Scratch::new(), Scratch::new());
     let dir = Arc::new(home.open());
     let mut first = take(&dir, "pid 1").unwrap();
@@ -257,7 +260,7 @@ fn what_is_written_under_a_lease_is_not_once_it_was_taken_away() {
         other.remove(&name("a")).unwrap_err(),
     ];
     for error in refused {
-        assert!(matches!(error, WriteError::NotHeld { .. }), "{error}");
+        assert!(matches!(error, WriteError::LeaseLost { .. }), "{error}");
     }
     assert_eq!(std::fs::read(beside.path().join("a")).unwrap(), b"ours");
     assert_eq!(std::fs::read_dir(beside.path()).unwrap().count(), 1);

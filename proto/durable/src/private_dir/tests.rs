@@ -38,7 +38,7 @@ fn dir_with(mode: u32) -> impl FnOnce(&Path) {
 
 // spec: DU-2
 #[test]
-fn only_a_directory_that_keeps_the_rules_is_opened() {
+fn open_enforces_directory_rules() {
     let private = DirRules::private();
     let us = nix::unistd::geteuid().as_raw();
     check_open(dir_with(0o700), private, "opened");
@@ -74,7 +74,7 @@ fn a_sub_directory_keeps_the_rules_too() {
 
 // spec: DU-3
 #[test]
-fn a_made_directory_is_exact_whatever_crash_came_before() {
+fn created_directory_has_exact_mode_after_any_crash() {
     let rules = DirRules { mode: 0o2750, owner: Owner::Us, group: Some(nix::unistd::getegid().as_raw()) };
     let steps = {
         let scratch = Scratch::new();
@@ -98,7 +98,7 @@ fn a_made_directory_is_exact_whatever_crash_came_before() {
 }
 
 #[test]
-fn create_takes_what_is_there_but_not_what_is_more_open() {
+fn create_accepts_existing_directory_unless_too_permissive() {
     let scratch = Scratch::new();
     let path = scratch.path().join("d");
     PrivateDir::create(&path, DirRules::private()).unwrap().replace(&name("f"), b"kept", 0o600).unwrap();
@@ -140,16 +140,16 @@ fn a_private_directory_is_made_inside_a_shared_one() {
 }
 
 #[test]
-fn exists_and_remove_tell_what_was_there() {
+fn exists_and_remove_report_presence() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     std::fs::write(scratch.path().join("file"), "").unwrap();
     symlink("/nowhere", scratch.path().join("dangling")).unwrap();
     symlink("/etc/passwd", scratch.path().join("link")).unwrap();
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
-    for (entry, there) in [("file", true), ("dangling", true), ("link", true), ("nothing", false)] {
-        assert_eq!(dir.exists(&name(entry)).unwrap(), there, "{entry}");
-        assert_eq!(dir.remove(&name(entry)).unwrap(), there, "{entry}");
+    for (entry, exists) in [("file", true), ("dangling", true), ("link", true), ("nothing", false)] {
+        assert_eq!(dir.exists(&name(entry)).unwrap(), exists, "{entry}");
+        assert_eq!(dir.remove(&name(entry)).unwrap(), exists, "{entry}");
         assert!(!dir.exists(&name(entry)).unwrap(), "{entry}");
     }
     assert!(Path::new("/etc/passwd").exists());

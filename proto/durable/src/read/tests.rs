@@ -39,7 +39,7 @@ fn check(prepare: impl FnOnce(&Path), rules: FileRules, want: &str) {
 
 // spec: DU-5 (Q-1, Q-2)
 #[test]
-fn only_a_plain_file_that_keeps_the_rules_is_read() {
+fn read_enforces_file_rules() {
     let private = FileRules::private();
     let us = nix::unistd::geteuid().as_raw();
     let secret = |path: &Path| path.with_file_name("secret");
@@ -74,18 +74,18 @@ fn only_a_plain_file_that_keeps_the_rules_is_read() {
 }
 
 #[test]
-fn devices_are_refused_before_they_are_opened() {
+fn special_files_are_refused_before_opening() {
     let rules = DirRules { mode: 0o7777, owner: Owner::Uid(0), group: None };
     let dir = PrivateDir::open(Path::new("/dev"), rules).unwrap();
-    for device in ["null", "zero", "full", "tty"] {
-        let got = outcome(&dir, device, MAX, FileRules { mode: 0o7777, owner: Owner::Uid(0) });
-        assert_eq!(got, "character device", "{device}");
+    for special_file in ["null", "zero", "full", "tty"] {
+        let got = outcome(&dir, special_file, MAX, FileRules { mode: 0o7777, owner: Owner::Uid(0) });
+        assert_eq!(got, "character device", "{special_file}");
     }
 }
 
 // spec: DU-6 (Q-2)
 #[test]
-fn a_file_with_more_bytes_than_its_size_said_is_an_error_not_a_cut() {
+fn file_larger_than_its_reported_size_is_an_error() {
     // Files in /proc report size 0 but have contents, just like a file that grows while it is read.
     let facts = std::fs::metadata("/proc/self/status").unwrap();
     assert_eq!(facts.size(), 0);
@@ -99,9 +99,9 @@ fn a_file_with_more_bytes_than_its_size_said_is_an_error_not_a_cut() {
     assert!(all.len() > 10);
 }
 
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -109,7 +109,7 @@ impl Drop for Stop<'_> {
 
 // spec: DU-7 (F-22)
 #[test]
-fn a_name_that_changes_under_us_never_leads_elsewhere() {
+fn concurrent_swaps_never_redirect_a_read() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let at = |entry: &str| scratch.path().join(entry);
@@ -128,7 +128,7 @@ fn a_name_that_changes_under_us_never_leads_elsewhere() {
             }
         });
         // Stop even if an assertion below fails, or the scope would wait for the other thread forever.
-        let _stop = Stop(&done);
+        let _stop = StopOnDrop(&done);
         for _ in 0..20_000 {
             match dir.read(&name("f"), MAX, FileRules { mode: 0o777, owner: Owner::Us }) {
                 Ok(Loaded::Missing) | Err(ReadError::Refused { .. }) => {}
@@ -141,7 +141,7 @@ fn a_name_that_changes_under_us_never_leads_elsewhere() {
 
 // spec: DU-21
 #[test]
-fn a_file_that_is_replaced_all_the_time_is_never_refused() {
+fn constantly_replaced_file_is_never_refused() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     dir.replace(&name("f"), b"plain", 0o600).unwrap();
@@ -156,7 +156,7 @@ fn a_file_that_is_replaced_all_the_time_is_never_refused() {
                 std::fs::rename(scratch.path().join("next"), scratch.path().join("f")).unwrap();
             }
         });
-        let _stop = Stop(&done);
+        let _stop = StopOnDrop(&done);
         for _ in 0..20_000 {
             assert_eq!(dir.read(&name("f"), MAX, FileRules::private()).unwrap(), Loaded::Found(b"plain".to_vec()));
         }
@@ -164,7 +164,7 @@ fn a_file_that_is_replaced_all_the_time_is_never_refused() {
 }
 
 #[test]
-fn every_refusal_names_the_file_and_a_cure() {
+fn refusal_names_the_file_and_a_hint() {
     let scratch = Scratch::new();
     file_with(0o644, 5)(&scratch.path().join("f"));
     let err = scratch.open().read(&name("f"), MAX, FileRules::private()).unwrap_err();
@@ -176,7 +176,7 @@ fn every_refusal_names_the_file_and_a_cure() {
 
 // spec: VE-407
 #[test]
-fn a_newer_format_is_told_by_the_first_member_and_refused_before_the_rest_is_read() {
+fn newer_format_is_refused_before_parsing() {
     let schema = Format::schema(2);
     for (text, newer) in [
         (r#"{"schemaVersion":3,"x":[}"#, Some(3)),

@@ -21,7 +21,10 @@ fn leftovers(dir: &PrivateDir) -> usize {
 }
 
 /// Runs `write` on a directory with `f` = "old", stopping at each step in turn, and finally to completion.
-fn walk(write: impl Fn(&PrivateDir) -> Result<(), WriteError>, whole: impl Fn(&PrivateDir)) -> Vec<&'static str> {
+fn crash_at_each_step(
+    write: impl Fn(&PrivateDir) -> Result<(), WriteError>,
+    whole: impl Fn(&PrivateDir),
+) -> Vec<&'static str> {
     let mut all = Vec::new();
     for nth in 0.. {
         let scratch = Scratch::new();
@@ -40,7 +43,7 @@ fn walk(write: impl Fn(&PrivateDir) -> Result<(), WriteError>, whole: impl Fn(&P
         let dir = scratch.open();
         whole(&dir);
         match write(&dir) {
-            Ok(()) | Err(WriteError::AlreadyThere { .. }) => {}
+            Ok(()) | Err(WriteError::AlreadyExists { .. }) => {}
             Err(other) => panic!("after {crashed}: {other:?}"),
         }
         dir.remove_leftovers(100).unwrap();
@@ -53,7 +56,7 @@ fn walk(write: impl Fn(&PrivateDir) -> Result<(), WriteError>, whole: impl Fn(&P
 #[test]
 fn replace_leaves_old_or_new_at_every_crash() {
     let new = vec![b'n'; 10_000];
-    let steps = walk(
+    let steps = crash_at_each_step(
         |dir| dir.replace(&name("f"), &new, 0o600),
         |dir| {
             let got = bytes(dir, "f").unwrap();
@@ -68,7 +71,7 @@ fn replace_leaves_old_or_new_at_every_crash() {
 #[test]
 fn replace_all_leaves_each_file_whole_at_every_crash() {
     let batch = [(name("f"), "new f"), (name("g"), "new g"), (name("h"), "new h")];
-    walk(
+    crash_at_each_step(
         |dir| dir.replace_all(&batch, 0o600),
         |dir| {
             let got = ["f", "g", "h"].map(|file| bytes(dir, file));
@@ -82,7 +85,7 @@ fn replace_all_leaves_each_file_whole_at_every_crash() {
 // spec: DU-10
 #[test]
 fn create_new_is_whole_or_absent_and_never_overwrites() {
-    let steps = walk(
+    let steps = crash_at_each_step(
         |dir| dir.create_new(&name("key"), b"secret", 0o600),
         // The read requires a single link, so no step may use a hard link.
         |dir| assert!(matches!(bytes(dir, "key").as_deref(), None | Some(b"secret"))),
@@ -93,9 +96,9 @@ fn create_new_is_whole_or_absent_and_never_overwrites() {
     std::fs::create_dir(scratch.path().join("dir")).unwrap();
     symlink("/nowhere", scratch.path().join("dangling")).unwrap();
     dir.create_new(&name("key"), b"first", 0o400).unwrap();
-    for there in ["key", "dir", "dangling"] {
-        let again = dir.create_new(&name(there), b"second", 0o600);
-        assert!(matches!(again, Err(WriteError::AlreadyThere { .. })), "{there}: {again:?}");
+    for existing in ["key", "dir", "dangling"] {
+        let again = dir.create_new(&name(existing), b"second", 0o600);
+        assert!(matches!(again, Err(WriteError::AlreadyExists { .. })), "{existing}: {again:?}");
     }
     assert_eq!(bytes(&dir, "key").unwrap(), b"first");
     assert_eq!(leftovers(&dir), 0);
@@ -132,7 +135,7 @@ fn the_kernel_decides_who_was_first() {
 
 // spec: DU-11 (F-5, F-6)
 #[test]
-fn a_failing_disk_leaves_the_old_file_and_is_not_asked_twice() {
+fn disk_failure_leaves_the_old_file_without_retry() {
     for errno in [EIO, ENOSPC] {
         for step in ["clear", "create", "write", "half-written", "mode", "sync", "rename"] {
             let step: &'static str = format!("replace/{step}").leak();
@@ -157,7 +160,7 @@ fn a_failing_disk_leaves_the_old_file_and_is_not_asked_twice() {
 
 // spec: DU-12 (F-6)
 #[test]
-fn a_directory_that_does_not_sync_is_never_called_written() {
+fn failed_directory_sync_is_never_reported_as_success() {
     type Write = fn(&PrivateDir) -> Result<(), WriteError>;
     let writes: [(&'static str, Write); 4] = [
         ("replace/dir-sync", |dir| dir.replace(&name("f"), b"new", 0o600)),
@@ -171,13 +174,13 @@ fn a_directory_that_does_not_sync_is_never_called_written() {
         dir.replace(&name("f"), b"old", 0o600).unwrap();
         let plan = fail_at(scratch.path(), step, 0, EIO);
         let result = write(&dir);
-        assert!(matches!(result, Err(WriteError::Unsure { .. })), "{step}: {result:?}");
+        assert!(matches!(result, Err(WriteError::NotDurable { .. })), "{step}: {result:?}");
         assert_eq!(plan.steps().last(), Some(&step));
     }
 }
 
 #[test]
-fn one_sync_of_the_directory_for_a_whole_batch() {
+fn batch_syncs_the_directory_once() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let batch: Vec<_> = (0..170).map(|n| (name(&format!("{n:03}.json")), vec![b'x'; 100])).collect();
@@ -204,14 +207,14 @@ fn a_batch_with_an_error_changes_nothing() {
     assert_eq!(bytes(&dir, "f").unwrap(), b"old");
     assert_eq!(leftovers(&dir), 0);
     let twice = [(name("f"), "a"), (name("g"), "b"), (name("f"), "c")];
-    assert!(matches!(dir.replace_all(&twice, 0o600), Err(WriteError::Twice { path }) if path.ends_with("f")));
+    assert!(matches!(dir.replace_all(&twice, 0o600), Err(WriteError::DuplicateName { path }) if path.ends_with("f")));
     assert_eq!(bytes(&dir, "f").unwrap(), b"old");
     dir.replace_all::<&[u8]>(&[], 0o600).unwrap();
 }
 
 // spec: DU-13
 #[test]
-fn links_and_leftovers_in_the_way_are_replaced_not_followed() {
+fn links_and_leftovers_are_replaced_not_followed() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let at = |entry: &str| scratch.path().join(entry);

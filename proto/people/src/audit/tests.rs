@@ -2,7 +2,7 @@ use super::*;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-fn notes() -> Vec<AuditEntry> {
+fn sample_entries() -> Vec<AuditEntry> {
     let owner: OwnerId = "ab".repeat(16).parse().unwrap();
     let name: OwnerName = "alice".parse().unwrap();
     let node: NodeId = "0123456789abcdef0123456789abcdef".parse().unwrap();
@@ -14,27 +14,27 @@ fn notes() -> Vec<AuditEntry> {
         AuditActor::Worker,
         AuditActor::Controller,
     ];
-    let note = |(n, actor): (usize, AuditActor)| AuditEntry {
+    let entry = |(n, actor): (usize, AuditActor)| AuditEntry {
         from: (n == 1).then(|| [192, 0, 2, 7].into()),
         node: (n > 2).then(|| node.clone()),
-        intent: (n > 1).then(|| OrderId::of("{}")),
+        order_id: (n > 1).then(|| OrderId::from_head_json("{}")),
         refused: (n == 1).then_some(Code::NotFound),
-        intent_refused: (n == 3).then_some(OrderCode::Expired),
-        ..AuditEntry::new(NOW, actor, Act::IntentSettled)
+        order_refused: (n == 3).then_some(OrderCode::Expired),
+        ..AuditEntry::new(NOW, actor, AuditAction::OrderSettled)
     };
-    actors.into_iter().enumerate().map(note).collect()
+    actors.into_iter().enumerate().map(entry).collect()
 }
 
-fn written() -> (String, AuditChain) {
+fn sample_log() -> (String, AuditChain) {
     let mut chain = AuditChain::default();
-    let text = notes().into_iter().map(|note| add(&mut chain, note).unwrap()).collect();
+    let text = sample_entries().into_iter().map(|entry| append_entry(&mut chain, entry).unwrap()).collect();
     (text, chain)
 }
 
 // spec: AU-1
 #[test]
-fn any_cut_edit_or_reorder_is_seen_up_to_the_last_anchor() {
-    let (text, chain) = written();
+fn truncation_edits_and_reordering_are_detected() {
+    let (text, chain) = sample_log();
     assert_eq!(verify(text.as_bytes(), Some(&chain)).unwrap(), chain);
     assert_eq!(verify(b"", None).unwrap(), AuditChain::default());
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
@@ -81,31 +81,31 @@ fn an_actor_has_the_members_of_its_kind() {
     ] {
         assert!(json::from_str::<AuditActor>(bad, 256, 4).is_err(), "{bad}");
     }
-    for note in notes() {
-        let text = json::to_string(&note.actor).unwrap();
-        assert_eq!(json::from_str::<AuditActor>(&text, 256, 4).unwrap(), note.actor);
+    for entry in sample_entries() {
+        let text = json::to_string(&entry.actor).unwrap();
+        assert_eq!(json::from_str::<AuditActor>(&text, 256, 4).unwrap(), entry.actor);
     }
 }
 
 // spec: AU-42
 #[test]
-fn a_session_is_told_from_a_key() {
+fn entry_distinguishes_session_from_key() {
     let mut chain = AuditChain::default();
     for (via, word) in
         [(None, ""), (Some(AuditVia::Key), r#","via":"key""#), (Some(AuditVia::Session), r#","via":"session""#)]
     {
-        let note = AuditEntry { via, ..notes()[1].clone() };
+        let entry = AuditEntry { via, ..sample_entries()[1].clone() };
         let mut before = chain;
-        let line = add(&mut chain, note).unwrap();
+        let line = append_entry(&mut chain, entry).unwrap();
         assert!(line.contains(&format!("{word},\"action\"")), "{line}");
-        assert_eq!(follow(&mut before, line.as_bytes()).unwrap().via, via);
+        assert_eq!(verify_next_line(&mut before, line.as_bytes()).unwrap().via, via);
     }
 }
 
 // spec: AU-3
 #[test]
 fn the_golden_lines_never_change() {
-    let (text, chain) = written();
+    let (text, chain) = sample_log();
     let golden = r#"{"sequence":1,"at":"2026-11-29T20:00:00Z","actor":{"kind":"operator","uid":0},"action":"intent-settled","prev":"0000000000000000000000000000000000000000000000000000000000000000"}"#;
     assert_eq!(text.lines().next(), Some(golden));
     assert_eq!(chain.head.to_string(), "b7ffa828d8aa5bcc0dbdba8ae78b4cfcb1659d2ad037addf52d8eb69dbfe6a8e");

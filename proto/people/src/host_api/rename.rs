@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::NewName;
+use lucia_proto::files::journal::NameChange;
 
 /// Body of `POST /api/host/nodes/{id}/rename`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,5 +41,5 @@ pub struct Rename {
     /// Who renamed it.
     pub actor: Label,
     /// The old and new names.
-    pub names: NewName,
+    pub names: NameChange,
 }

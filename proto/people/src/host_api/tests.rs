@@ -26,25 +26,25 @@ fn a_window_is_1_to_60_minutes() {
 
 // spec: ST-5
 #[test]
-fn a_node_is_online_for_two_minutes_after_a_heartbeat() {
+fn node_is_online_for_two_minutes_after_heartbeat() {
     let now = UnixTime::from_secs(10_000);
-    let at = |ago| SnapshotState::of(Some(now.minus(Duration::from_secs(ago))), now);
-    assert_eq!(SnapshotState::of(None, now), SnapshotState::AwaitingHeartbeat);
-    assert_eq!(at(119), SnapshotState::Online);
-    assert_eq!(at(120), SnapshotState::Stale);
+    let at = |ago| Liveness::from_last_seen(Some(now.minus(Duration::from_secs(ago))), now);
+    assert_eq!(Liveness::from_last_seen(None, now), Liveness::AwaitingHeartbeat);
+    assert_eq!(at(119), Liveness::Online);
+    assert_eq!(at(120), Liveness::Stale);
 }
 
 #[test]
-fn an_answer_is_the_shape_it_says() {
+fn events_view_round_trips_through_json() {
     let view = EventsView {
         events: vec![EventLine {
             sequence: 7,
             at: UnixTime::from_secs(0),
             kind: "AdmissionOpened".parse().unwrap(),
             actor: "operator".parse().unwrap(),
-            device_id: None,
+            machine_id: None,
             task_id: None,
-            holders: Vec::new(),
+            instances: Vec::new(),
             names: None,
             hostname: None,
         }],

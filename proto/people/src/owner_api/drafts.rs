@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{DRAFTS_PER_ANSWER_MAX, DRAFTS_TOLD_PER_ANSWER_MAX, ORDER_NODES_MAX};
+use lucia_proto::base::limits::{DRAFT_OUTCOMES_PER_ANSWER_MAX, DRAFTS_PER_ANSWER_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature, Subject};
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::name_order::name_key;
+use crate::name_order::natural_sort_key;
 use crate::wave_view::WaveView;
 
 /// The maximum number of nodes named in one sentence; the rest are counted.
-const GONE_NAMED: usize = 4;
+const NAMED_NODES_MAX: usize = 4;
 
 /// Describes an order to draft for the caller. The controller adds fleet, owner, time and nonce. The draft is unsigned.
 #[serde_with::skip_serializing_none]
@@ -66,7 +66,7 @@ pub enum DraftState {
 impl DraftState {
     /// Returns whether enough owners signed it, so that it is or will be in force wherever it was not refused.
     #[must_use]
-    pub const fn was_given(self) -> bool {
+    pub const fn is_authorized(self) -> bool {
         match self {
             Self::Signed
             | Self::Running
@@ -81,7 +81,7 @@ impl DraftState {
 
     /// Returns the state's name for the page and `luciactl`.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Drafted => "draft",
             Self::Signed => "signed",
@@ -98,7 +98,7 @@ impl DraftState {
 
     /// Returns whether this state is final.
     #[must_use]
-    pub const fn is_over(self) -> bool {
+    pub const fn is_finished(self) -> bool {
         match self {
             Self::Drafted | Self::Signed | Self::Running => false,
             Self::Done
@@ -121,11 +121,12 @@ pub struct DraftLine {
     /// The code to type to sign it.
     pub code: VerificationCode,
     /// The order's id.
-    pub intent: OrderId,
+    #[serde(rename = "intent")]
+    pub order_id: OrderId,
     /// The kind of order.
     pub kind: OrderKind,
     /// A short summary made from its body and, for SSH keys, from the previous order; see
-    /// [`about`](lucia_proto::orders::about). Use it to tell orders apart, never to decide whether to sign.
+    /// [`summary`](lucia_proto::orders::Body::summary). Use it to tell orders apart, never to decide whether to sign.
     pub about: Option<Label>,
     /// The owner who issues it.
     pub owner: OwnerId,
@@ -145,7 +146,7 @@ pub struct DraftLine {
     pub outcomes: Vec<Outcome>,
     /// The nodes it names that were removed before they carried it out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gone: Vec<GoneNode>,
+    pub gone: Vec<RemovedNode>,
     /// Its place in a rollout, if it is a wave.
     pub wave: Option<WaveView>,
 }
@@ -153,9 +154,9 @@ pub struct DraftLine {
 /// A node that an order names and that has been removed.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "GoneNode"))]
 #[serde(rename_all = "camelCase")]
-pub struct GoneNode {
+pub struct RemovedNode {
     /// The node.
     pub node_id: NodeId,
     /// Its former name; absent once the event is no longer in the journal.
@@ -168,16 +169,16 @@ impl DraftLine {
     /// Describes the removed nodes as a clause: `web-1 was removed on 2026-11-30T20:00:00Z`. `None` if no node was
     /// removed.
     #[must_use]
-    pub fn gone_words(&self) -> Option<String> {
-        let one = |node: &GoneNode| {
+    pub fn describe_removed_nodes(&self) -> Option<String> {
+        let one = |node: &RemovedNode| {
             let name = node.hostname.as_ref().map_or_else(|| format!("node {}", node.node_id), ToString::to_string);
             match node.removed_at {
                 Some(at) => format!("{name} was removed on {at}"),
                 None => format!("{name} was removed"),
             }
         };
-        let named: Vec<String> = self.gone.iter().take(GONE_NAMED).map(one).collect();
-        let more = self.gone.len().saturating_sub(GONE_NAMED);
+        let named: Vec<String> = self.gone.iter().take(NAMED_NODES_MAX).map(one).collect();
+        let more = self.gone.len().saturating_sub(NAMED_NODES_MAX);
         match (named.is_empty(), more) {
             (true, _) => None,
             (false, 0) => Some(named.join(", ")),
@@ -187,12 +188,12 @@ impl DraftLine {
 
     /// Describes the order's state in full sentences.
     #[must_use]
-    pub fn words(&self) -> String {
-        match (self.state, self.gone_words()) {
+    pub fn describe(&self) -> String {
+        match (self.state, self.describe_removed_nodes()) {
             (DraftState::NobodyLeft, Some(gone)) => format!("No nodes are left to carry it out: {gone}."),
             (DraftState::Done, Some(gone)) => format!("Done on all remaining nodes; {gone}."),
             (state, gone) => {
-                let mut words = state.words().to_owned();
+                let mut words = state.label().to_owned();
                 if state == DraftState::Drafted {
                     words.push_str(", waiting for a signature");
                 } else if state == DraftState::Signed {
@@ -213,7 +214,7 @@ impl DraftLine {
 impl DraftLine {
     /// Returns each outcome with its reporter. For an order that the worker carries out, the worker reports first, then
     /// the node, and last the controller if it could not do its part.
-    pub fn told(&self) -> impl Iterator<Item = (Actor, &Outcome)> {
+    pub fn outcomes_by_actor(&self) -> impl Iterator<Item = (Actor, &Outcome)> {
         let has_worker = self.kind.actors().contains(&Actor::Worker);
         self.outcomes.iter().enumerate().map(move |(at, outcome)| match (has_worker, at) {
             (true, 0) => (Actor::Worker, outcome),
@@ -225,17 +226,17 @@ impl DraftLine {
     /// Describes who carried it out and who refused: `worker, web-1; refused by web-2`. `None` until there is a report.
     /// `name` maps a node to its display name.
     #[must_use]
-    pub fn told_words(&self, name: impl Fn(&NodeId) -> String) -> Option<String> {
+    pub fn describe_outcomes(&self, name: impl Fn(&NodeId) -> String) -> Option<String> {
         let named = |wanted: &dyn Fn(&Outcome) -> bool| {
             let of = |(actor, outcome): (Actor, &Outcome)| match actor {
                 Actor::Worker => "worker".to_owned(),
                 Actor::Node => name(&outcome.node_id),
                 Actor::Controller => "controller".to_owned(),
             };
-            let mut told: Vec<_> = self.told().filter(|(_, outcome)| wanted(outcome)).collect();
-            told.sort_by_cached_key(|told| (told.0 == Actor::Node).then(|| name_key(&of(*told))));
-            let (count, first) = (told.len(), told.into_iter().take(GONE_NAMED).map(of).collect::<Vec<_>>());
-            match (count, count.saturating_sub(GONE_NAMED)) {
+            let mut reports: Vec<_> = self.outcomes_by_actor().filter(|(_, outcome)| wanted(outcome)).collect();
+            reports.sort_by_cached_key(|reports| (reports.0 == Actor::Node).then(|| natural_sort_key(&of(*reports))));
+            let (count, first) = (reports.len(), reports.into_iter().take(NAMED_NODES_MAX).map(of).collect::<Vec<_>>());
+            match (count, count.saturating_sub(NAMED_NODES_MAX)) {
                 (0, _) => None,
                 (_, 0) => Some(first.join(", ")),
                 (_, more) => Some(format!("{} and {more} more", first.join(", "))),
@@ -243,8 +244,8 @@ impl DraftLine {
         };
         let done = named(&|outcome| outcome.refused.is_none_or(OrderCode::is_repeat));
         let done = done.map(|who| if self.kind.is_job() { format!("accepted by {who}") } else { who });
-        let replaced = named(&|outcome| outcome.refused.is_some_and(OrderCode::is_overtaken));
-        let refused = named(&|outcome| outcome.refused.is_some_and(|code| !code.is_repeat() && !code.is_overtaken()));
+        let replaced = named(&|outcome| outcome.refused.is_some_and(OrderCode::is_superseded));
+        let refused = named(&|outcome| outcome.refused.is_some_and(|code| !code.is_repeat() && !code.is_superseded()));
         let parts: Vec<String> = done
             .into_iter()
             .chain(replaced.map(|who| format!("replaced on {who}")))
@@ -255,7 +256,7 @@ impl DraftLine {
 
     /// Describes who acts next and how long that takes; `None` unless the order is signed and in progress.
     #[must_use]
-    pub fn awaited(&self) -> Option<&'static str> {
+    pub fn describe_next_step(&self) -> Option<&'static str> {
         if self.state != DraftState::Signed || self.wave.as_ref().is_some_and(|wave| wave.why.is_some()) {
             return None;
         }
@@ -283,11 +284,11 @@ impl DraftsView {
     /// Returns whether older orders may follow: the page is full, or another entry could have exceeded the limit on
     /// nodes per response.
     #[must_use]
-    pub fn goes_on(&self) -> bool {
-        let told: usize = self.drafts.iter().map(|line| 1 + line.outcomes.len() + line.gone.len()).sum();
+    pub fn may_have_more(&self) -> bool {
+        let entries: usize = self.drafts.iter().map(|line| 1 + line.outcomes.len() + line.gone.len()).sum();
         // The next entry lists at most one outcome and one removal per node.
         let next = 1 + 2 * ORDER_NODES_MAX;
-        self.drafts.len() >= DRAFTS_PER_ANSWER_MAX || told + next > DRAFTS_TOLD_PER_ANSWER_MAX
+        self.drafts.len() >= DRAFTS_PER_ANSWER_MAX || entries + next > DRAFT_OUTCOMES_PER_ANSWER_MAX
     }
 }
 
@@ -329,7 +330,7 @@ mod tests {
 
     // spec: PG-90
     #[test]
-    fn an_order_says_who_of_its_nodes_is_gone() {
+    fn description_names_removed_nodes() {
         let id = "1a2b3c4d5e6f00000000000000000000";
         let line = |state: &str, gone: &str| -> DraftLine {
             let text = format!(
@@ -340,7 +341,7 @@ mod tests {
         };
         let web = format!(r#"{{"nodeId":"{id}","hostname":"web-1","removedAt":"2026-11-30T20:00:00Z"}}"#);
         let old = format!(r#"{{"nodeId":"{id}"}}"#);
-        let many = vec![old.clone(); GONE_NAMED + 2].join(",");
+        let many = vec![old.clone(); NAMED_NODES_MAX + 2].join(",");
         let mut shown = String::new();
         for (state, gone, names) in [
             ("done", "", ""),
@@ -350,21 +351,21 @@ mod tests {
             ("signed", &old, id),
             ("nobody-left", &many, id),
         ] {
-            let words = line(state, gone).words();
+            let words = line(state, gone).describe();
             assert!(words.contains(names) && (!names.is_empty() || !words.contains("removed")), "{words}");
             shown.push_str(&format!("{state}\n    {words}\n"));
         }
         // With many nodes, the first are named and the rest counted.
-        assert_eq!(line("nobody-left", &many).words().matches(id).count(), GONE_NAMED);
+        assert_eq!(line("nobody-left", &many).describe().matches(id).count(), NAMED_NODES_MAX);
         expect_test::expect_file!["snapshots/order-words.txt"].assert_eq(&shown);
     }
 
     // spec: PG-101
     #[test]
-    fn an_order_says_who_carried_it_out_and_who_comes_next() {
+    fn description_names_executors_and_next_step() {
         let id = "1a2b3c4d5e6f00000000000000000000";
         let line = |kind: &str, state: &str, outcomes: &[(&str, &str)]| -> DraftLine {
-            let told: Vec<String> = outcomes
+            let reports: Vec<String> = outcomes
                 .iter()
                 .map(|(node, code)| {
                     let refused = if code.is_empty() { String::new() } else { format!(r#","refused":"{code}""#) };
@@ -374,11 +375,11 @@ mod tests {
             let text = format!(
                 r#"{{"code":"1a2b-3c4d-5e6f","intent":"{id}{id}","kind":"{kind}","owner":"{id}","signers":[],
                 "state":"{state}","at":"2026-11-29T19:00:00Z","draftedBy":"owner:alice","outcomes":[{}]}}"#,
-                told.join(",")
+                reports.join(",")
             );
             lucia_proto::base::json::from_str(&text, 1 << 14, 8).unwrap()
         };
-        let said = |line: &DraftLine| line.told_words(|node| node.as_str().chars().take(1).collect());
+        let describe = |line: &DraftLine| line.describe_outcomes(|node| node.as_str().chars().take(1).collect());
         for (kind, outcomes, words) in [
             ("admit", [("a", "")].as_slice(), "worker"),
             ("remove-identity", &[("a", ""), ("a", "")], "worker, a"),
@@ -390,17 +391,17 @@ mod tests {
                 "a, b; replaced on c; refused by d",
             ),
         ] {
-            assert_eq!(said(&line(kind, "done", outcomes)).as_deref(), Some(words));
+            assert_eq!(describe(&line(kind, "done", outcomes)).as_deref(), Some(words));
         }
         // With many nodes, the first are named and the rest counted.
-        let many = said(&line("ssh-key", "done", &["a", "b", "c", "d", "e", "f"].map(|node| (node, "")))).unwrap();
+        let many = describe(&line("ssh-key", "done", &["a", "b", "c", "d", "e", "f"].map(|node| (node, "")))).unwrap();
         assert!(many.starts_with("a, b, c, d ") && many.contains('2'), "{many}");
-        assert_eq!(said(&line("ssh-key", "signed", &[])), None);
-        let next = |kind: &str, outcomes: &[(&str, &str)]| line(kind, "signed", outcomes).awaited().unwrap();
+        assert_eq!(describe(&line("ssh-key", "signed", &[])), None);
+        let next = |kind: &str, outcomes: &[(&str, &str)]| line(kind, "signed", outcomes).describe_next_step().unwrap();
         // Who acts next: the worker, the worker and then a node, or a node.
         let [worker, both, node] = [next("admit", &[]), next("remove-identity", &[]), next("ssh-key", &[])];
         assert!(worker != both && both != node && worker != node, "{worker} {both} {node}");
         assert_eq!(next("remove-identity", &[("a", "")]), node);
-        assert_eq!(line("ssh-key", "done", &[]).awaited(), None);
+        assert_eq!(line("ssh-key", "done", &[]).describe_next_step(), None);
     }
 }

@@ -8,11 +8,11 @@ use serde::de::{Expected, Unexpected};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JsonError(
     /// Boxed, so that the success path moves one word instead of ten.
-    Box<Inner>,
+    Box<ErrorDetail>,
 );
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Inner {
+struct ErrorDetail {
     path: String,
     kind: JsonErrorKind,
 }
@@ -63,7 +63,7 @@ const MAX_ERROR_TEXT: usize = 200;
 impl JsonError {
     #[cold]
     pub(super) fn new(kind: JsonErrorKind) -> Self {
-        Self(Box::new(Inner { path: String::new(), kind }))
+        Self(Box::new(ErrorDetail { path: String::new(), kind }))
     }
 
     /// What was wrong.
@@ -144,24 +144,24 @@ impl std::error::Error for JsonError {}
 
 /// serde passes the rejected value to these constructors; they all omit it.
 impl serde::de::Error for JsonError {
-    fn custom<T: fmt::Display>(words: T) -> Self {
-        Self::new(JsonErrorKind::Refused(short(&words)))
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self::new(JsonErrorKind::Refused(bounded_message(&message)))
     }
 
     fn invalid_type(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(JsonErrorKind::Unexpected(short(&expected)))
+        Self::new(JsonErrorKind::Unexpected(bounded_message(&expected)))
     }
 
     fn invalid_value(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(JsonErrorKind::Unexpected(short(&expected)))
+        Self::new(JsonErrorKind::Unexpected(bounded_message(&expected)))
     }
 
     fn invalid_length(_: usize, expected: &dyn Expected) -> Self {
-        Self::new(JsonErrorKind::Unexpected(short(&expected)))
+        Self::new(JsonErrorKind::Unexpected(bounded_message(&expected)))
     }
 
     fn unknown_variant(_: &str, expected: &'static [&'static str]) -> Self {
-        Self::new(JsonErrorKind::Unexpected(short(&format_args!("one of {}", expected.join(", ")))))
+        Self::new(JsonErrorKind::Unexpected(bounded_message(&format_args!("one of {}", expected.join(", ")))))
     }
 
     fn unknown_field(_: &str, _: &'static [&'static str]) -> Self {
@@ -177,10 +177,10 @@ impl serde::de::Error for JsonError {
     }
 }
 
-fn short(words: &dyn fmt::Display) -> String {
-    escaped(&words.to_string(), MAX_ERROR_TEXT)
+fn bounded_message(message: &dyn fmt::Display) -> String {
+    escaped(&message.to_string(), MAX_ERROR_TEXT)
 }
 
-pub(super) fn syntax() -> JsonError {
+pub(super) fn syntax_error() -> JsonError {
     JsonError::new(JsonErrorKind::Syntax)
 }

@@ -72,7 +72,7 @@ pub fn from_str<T: DeserializeOwned>(text: &str, max_bytes: usize, max_depth: us
 
 /// Like [`from_slice`], for new input: any [`Text`](crate::base::bounded::Text) must be printable under the current
 /// rule. Files and signed or hashed data keep what earlier versions accepted.
-pub fn from_person<T: DeserializeOwned>(bytes: &[u8], max_bytes: usize, max_depth: usize) -> Result<T, JsonError> {
+pub fn from_user_input<T: DeserializeOwned>(bytes: &[u8], max_bytes: usize, max_depth: usize) -> Result<T, JsonError> {
     if bytes.len() > max_bytes {
         return Err(JsonError::new(JsonErrorKind::TooLarge { max_bytes }));
     }

@@ -8,7 +8,7 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
-use super::error::{JsonError, syntax};
+use super::error::{JsonError, syntax_error};
 use super::escape::unescape;
 use super::scan::plain_length;
 use crate::base::bounded::TEXT;
@@ -33,14 +33,14 @@ impl<'de> Reader<'de> {
             match self.text.as_bytes().get(self.at) {
                 Some(b' ' | b'\n' | b'\r' | b'\t') => self.at += 1,
                 Some(byte) => return Ok(*byte),
-                None => return Err(syntax()),
+                None => return Err(syntax_error()),
             }
         }
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), JsonError> {
         if self.peek()? != byte {
-            return Err(syntax());
+            return Err(syntax_error());
         }
         self.at += 1;
         Ok(())
@@ -62,9 +62,9 @@ impl<'de> Reader<'de> {
                 Some(_) => length += 1,
             }
         }
-        let raw = self.text.get(self.at..self.at + length).ok_or_else(syntax)?;
+        let raw = self.text.get(self.at..self.at + length).ok_or_else(syntax_error)?;
         self.at += length + 1;
-        if escaped { unescape(raw).map(Cow::Owned).ok_or_else(syntax) } else { Ok(Cow::Borrowed(raw)) }
+        if escaped { unescape(raw).map(Cow::Owned).ok_or_else(syntax_error) } else { Ok(Cow::Borrowed(raw)) }
     }
 
     fn number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
@@ -78,7 +78,7 @@ impl<'de> Reader<'de> {
         } else if let Ok(value) = number.parse::<i64>() {
             visitor.visit_i64(value)
         } else {
-            visitor.visit_f64(number.parse().map_err(|_| syntax())?)
+            visitor.visit_f64(number.parse().map_err(|_| syntax_error())?)
         }
     }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::error::{JsonError, JsonErrorKind, syntax};
+use super::error::{JsonError, JsonErrorKind, syntax_error};
 use super::escape::unescape;
 
 /// Caps the recursion depth regardless of the caller's limit, to protect the stack.
@@ -51,30 +51,30 @@ impl<'a> Scanner<'a> {
     }
 
     fn eat(&mut self, byte: u8) -> bool {
-        let there = self.peek() == Some(byte);
-        self.at += usize::from(there);
-        there
+        let matched = self.peek() == Some(byte);
+        self.at += usize::from(matched);
+        matched
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), JsonError> {
-        if self.eat(byte) { Ok(()) } else { Err(syntax()) }
+        if self.eat(byte) { Ok(()) } else { Err(syntax_error()) }
     }
 
     /// Scans one value; `depth` is its level if it is an object or an array.
     fn value(&mut self, depth: usize) -> Result<(), JsonError> {
         match self.peek() {
-            Some(b'{') => self.object(self.level(depth)?),
-            Some(b'[') => self.array(self.level(depth)?),
+            Some(b'{') => self.object(self.check_depth(depth)?),
+            Some(b'[') => self.array(self.check_depth(depth)?),
             Some(b'"') => self.raw_string().map(|_| ()),
-            Some(b't') => self.word("true"),
-            Some(b'f') => self.word("false"),
-            Some(b'n') => self.word("null"),
+            Some(b't') => self.literal("true"),
+            Some(b'f') => self.literal("false"),
+            Some(b'n') => self.literal("null"),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            _ => Err(syntax()),
+            _ => Err(syntax_error()),
         }
     }
 
-    fn level(&self, depth: usize) -> Result<usize, JsonError> {
+    fn check_depth(&self, depth: usize) -> Result<usize, JsonError> {
         let max_depth = self.max_depth.min(HARD_MAX_DEPTH);
         if depth > max_depth { Err(JsonError::new(JsonErrorKind::TooDeep { max_depth })) } else { Ok(depth) }
     }
@@ -137,16 +137,16 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn word(&mut self, word: &str) -> Result<(), JsonError> {
-        let there = self.bytes.get(self.at..).is_some_and(|rest| rest.starts_with(word.as_bytes()));
+    fn literal(&mut self, word: &str) -> Result<(), JsonError> {
+        let matched = self.bytes.get(self.at..).is_some_and(|rest| rest.starts_with(word.as_bytes()));
         self.at += word.len();
-        if there { Ok(()) } else { Err(syntax()) }
+        if matched { Ok(()) } else { Err(syntax_error()) }
     }
 
     /// Scans one key and returns it unescaped.
     fn key(&mut self) -> Result<Cow<'a, str>, JsonError> {
         match self.raw_string()? {
-            (raw, true) => unescape(raw).map(Cow::Owned).ok_or_else(syntax),
+            (raw, true) => unescape(raw).map(Cow::Owned).ok_or_else(syntax_error),
             (raw, false) => Ok(Cow::Borrowed(raw)),
         }
     }
@@ -164,15 +164,16 @@ impl<'a> Scanner<'a> {
                     escaped = true;
                     self.escape()?;
                 }
-                None | Some(0..=0x1f) => return Err(syntax()),
+                None | Some(0..=0x1f) => return Err(syntax_error()),
                 Some(_) => {
-                    let character = self.text.get(self.at..).and_then(|rest| rest.chars().next()).ok_or_else(syntax)?;
-                    allowed(character)?;
+                    let character =
+                        self.text.get(self.at..).and_then(|rest| rest.chars().next()).ok_or_else(syntax_error)?;
+                    check_character(character)?;
                     self.at += character.len_utf8();
                 }
             }
         }
-        let raw = self.text.get(start..self.at).ok_or_else(syntax)?;
+        let raw = self.text.get(start..self.at).ok_or_else(syntax_error)?;
         self.at += 1;
         Ok((raw, escaped))
     }
@@ -180,7 +181,7 @@ impl<'a> Scanner<'a> {
     /// Scans one `\` sequence, including both halves of a surrogate pair.
     fn escape(&mut self) -> Result<(), JsonError> {
         self.at += 1;
-        let kind = self.peek().ok_or_else(syntax)?;
+        let kind = self.peek().ok_or_else(syntax_error)?;
         self.at += 1;
         match kind {
             b'"' | b'\\' | b'/' | b'n' | b't' => Ok(()),
@@ -199,17 +200,17 @@ impl<'a> Scanner<'a> {
                 } else {
                     unit
                 };
-                allowed(char::from_u32(scalar).ok_or_else(|| JsonError::new(JsonErrorKind::Character))?)
+                check_character(char::from_u32(scalar).ok_or_else(|| JsonError::new(JsonErrorKind::Character))?)
             }
-            _ => Err(syntax()),
+            _ => Err(syntax_error()),
         }
     }
 
     fn hex4(&mut self) -> Result<u32, JsonError> {
-        let digits = self.bytes.get(self.at..self.at + 4).ok_or_else(syntax)?;
+        let digits = self.bytes.get(self.at..self.at + 4).ok_or_else(syntax_error)?;
         let mut unit = 0;
         for digit in digits {
-            unit = unit * 16 + char::from(*digit).to_digit(16).ok_or_else(syntax)?;
+            unit = unit * 16 + char::from(*digit).to_digit(16).ok_or_else(syntax_error)?;
         }
         self.at += 4;
         Ok(unit)
@@ -221,7 +222,7 @@ impl<'a> Scanner<'a> {
         let leading_zero = self.peek() == Some(b'0');
         let whole = self.digits()?;
         if leading_zero && whole > 1 {
-            return Err(syntax());
+            return Err(syntax_error());
         }
         let mut digits = whole;
         let mut integer = true;
@@ -237,8 +238,9 @@ impl<'a> Scanner<'a> {
             }
             digits += self.digits()?;
         }
-        let text = self.text.get(start..self.at).ok_or_else(syntax)?;
-        let exact = digits <= MAX_DIGITS && if integer { exact_integer(text, negative) } else { exact_fraction(text) };
+        let text = self.text.get(start..self.at).ok_or_else(syntax_error)?;
+        let exact =
+            digits <= MAX_DIGITS && if integer { is_exact_integer(text, negative) } else { is_exact_fraction(text) };
         if exact { Ok(()) } else { Err(JsonError::new(JsonErrorKind::Number)) }
     }
 
@@ -248,7 +250,7 @@ impl<'a> Scanner<'a> {
         while let Some(b'0'..=b'9') = self.peek() {
             self.at += 1;
         }
-        if self.at == start { Err(syntax()) } else { Ok(self.at - start) }
+        if self.at == start { Err(syntax_error()) } else { Ok(self.at - start) }
     }
 }
 
@@ -257,7 +259,7 @@ pub(super) fn plain_length(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut length = 0;
     for word in words {
-        match special(u64::from_le_bytes(*word)) {
+        match special_byte_mask(u64::from_le_bytes(*word)) {
             0 => length += 8,
             // The lowest set bit marks the first special byte; the offset is at most 8, so it fits a usize.
             marks => return length + usize::try_from(marks.trailing_zeros() / 8).unwrap_or(0),
@@ -269,20 +271,20 @@ pub(super) fn plain_length(bytes: &[u8]) -> usize {
 
 /// Sets the high bit of each special byte in a word. Marks above the lowest may be false positives, because subtraction
 /// borrows upwards. Taking eight bytes at a time keeps the scan fast in a size-optimized build.
-const fn special(word: u64) -> u64 {
+const fn special_byte_mask(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x80 * ONES;
-    const fn zero(word: u64) -> u64 {
+    const fn zero_byte_mask(word: u64) -> u64 {
         word.wrapping_sub(ONES) & !word
     }
     let below_space = word.wrapping_sub(b' ' as u64 * ONES) & !word;
-    let quote = zero(word ^ (b'"' as u64 * ONES));
-    let backslash = zero(word ^ (b'\\' as u64 * ONES));
-    let delete = zero(word ^ (0x7f * ONES));
+    let quote = zero_byte_mask(word ^ (b'"' as u64 * ONES));
+    let backslash = zero_byte_mask(word ^ (b'\\' as u64 * ONES));
+    let delete = zero_byte_mask(word ^ (0x7f * ONES));
     (below_space | quote | backslash | delete | word) & HIGH
 }
 
-fn exact_integer(text: &str, negative: bool) -> bool {
+fn is_exact_integer(text: &str, negative: bool) -> bool {
     match text.trim_start_matches('-').parse::<u64>() {
         Ok(0) => !negative,
         Ok(magnitude) => magnitude <= MAX_EXACT,
@@ -291,7 +293,7 @@ fn exact_integer(text: &str, negative: bool) -> bool {
 }
 
 /// Returns whether the number is finite, is not negative zero, and did not underflow to zero.
-fn exact_fraction(text: &str) -> bool {
+fn is_exact_fraction(text: &str) -> bool {
     match text.parse::<f64>() {
         Ok(0.0) => {
             let mantissa = text.split(['e', 'E']).next().unwrap_or(text);
@@ -302,7 +304,7 @@ fn exact_fraction(text: &str) -> bool {
     }
 }
 
-fn allowed(character: char) -> Result<(), JsonError> {
+fn check_character(character: char) -> Result<(), JsonError> {
     let control = character.is_control() && !matches!(character, '\n' | '\t');
     // U+FFFE, U+FFFF and their counterparts in every plane are noncharacters.
     let not_a_character = u32::from(character) & 0xfffe == 0xfffe;

@@ -7,32 +7,32 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::*;
-use crate::test_support::fault;
+use crate::test_support::json_error_summary;
 
 const MAX: usize = 1 << 20;
 const DEPTH: usize = 24;
 
-fn value(text: &str) -> Result<Value, JsonError> {
+fn parse_value(text: &str) -> Result<Value, JsonError> {
     from_str(text, MAX, DEPTH)
 }
 
 #[track_caller]
-fn accepted(cases: &[&str]) {
+fn assert_accepted(cases: &[&str]) {
     for text in cases {
-        let ours = value(text);
+        let ours = parse_value(text);
         assert_eq!(ours.as_ref().ok(), serde_json::from_str::<Value>(text).ok().as_ref(), "{text:?}: {ours:?}");
         assert!(ours.is_ok(), "{text:?}: {ours:?}");
     }
 }
 
 #[track_caller]
-fn refused(cases: &[(&str, JsonErrorKind)]) {
+fn assert_refused(cases: &[(&str, JsonErrorKind)]) {
     for (text, kind) in cases {
-        assert_eq!(value(text).as_ref().map_err(JsonError::kind), Err(kind), "{text:?}");
+        assert_eq!(parse_value(text).as_ref().map_err(JsonError::kind), Err(kind), "{text:?}");
     }
 }
 
-fn bytes(bytes: &[u8]) -> Result<Value, JsonError> {
+fn parse_bytes(bytes: &[u8]) -> Result<Value, JsonError> {
     from_slice(bytes, MAX, DEPTH)
 }
 
@@ -76,18 +76,18 @@ enum Word {
 #[derive(Debug, PartialEq, Deserialize)]
 struct Wrapped(u8);
 
-fn outer(text: &str) -> Result<Outer, JsonError> {
+fn parse_outer(text: &str) -> Result<Outer, JsonError> {
     from_str(text, MAX, DEPTH)
 }
 
-fn says(text: &str) -> String {
-    fault(&outer(text).expect_err(text))
+fn error_summary(text: &str) -> String {
+    json_error_summary(&parse_outer(text).expect_err(text))
 }
 
 // spec: JS-1 (J-1)
 #[test]
-fn a_key_is_there_once_in_whatever_spelling() {
-    refused(&[
+fn duplicate_keys_are_refused_however_escaped() {
+    assert_refused(&[
         (r#"{"a":1,"a":1}"#, JsonErrorKind::DuplicateKey),
         (r#"{"a":1,"\u0061":1}"#, JsonErrorKind::DuplicateKey),
         (r#"{"\u0061":1,"a":1}"#, JsonErrorKind::DuplicateKey),
@@ -98,38 +98,38 @@ fn a_key_is_there_once_in_whatever_spelling() {
         (r#"{"":1,"":1}"#, JsonErrorKind::DuplicateKey),
         (r#"{"\uD83D\uDE00":1,"😀":2}"#, JsonErrorKind::DuplicateKey),
     ]);
-    accepted(&[
+    assert_accepted(&[
         r#"{"a":1,"A":1}"#,
         r#"{"a":{"a":{"a":1}},"b":{"a":1}}"#,
         r#"{"a":[{"a":1},{"a":1}]}"#,
         r#"{"\\u0061":1,"a":1}"#,
         r#"{"a":1,"a ":1,"":1}"#,
     ]);
-    assert_eq!(says(r#"{"list":[{"n":1},{"n":1,"n":2}]}"#), "list[1].n: DuplicateKey");
+    assert_eq!(error_summary(r#"{"list":[{"n":1},{"n":1,"n":2}]}"#), "list[1].n: DuplicateKey");
 }
 
 // spec: JS-1
 #[test]
-fn many_keys_are_compared_as_well() {
+fn duplicates_are_found_among_many_keys() {
     for count in [31, 32, 33, 34, 100, 5000] {
         let mut text = String::from("{\"inner\":{\"first\":0}");
         for n in 0..count {
             write!(text, ",\"k{n}\":{{\"k0\":0}}").unwrap();
         }
-        assert!(value(&format!("{text}}}")).is_ok(), "{count}");
+        assert!(parse_value(&format!("{text}}}")).is_ok(), "{count}");
         for twice in [0, 1, count / 2, count - 1] {
             let text = format!("{text},\"k{twice}\":0}}");
-            assert_eq!(value(&text).unwrap_err().kind(), &JsonErrorKind::DuplicateKey, "{count} {twice}");
+            assert_eq!(parse_value(&text).unwrap_err().kind(), &JsonErrorKind::DuplicateKey, "{count} {twice}");
         }
         // Each object has its own set of keys.
-        assert!(value(&format!("{text},\"again\":{text}}}}}")).is_ok(), "{count}");
+        assert!(parse_value(&format!("{text},\"again\":{text}}}}}")).is_ok(), "{count}");
     }
 }
 
 // spec: JS-2 (J-2)
 #[test]
-fn a_struct_is_an_object_and_an_enum_is_a_word() {
-    refused(&[
+fn structs_must_be_objects_and_enums_strings() {
+    assert_refused(&[
         ("[]", JsonErrorKind::NotAnObject),
         ("[1,2]", JsonErrorKind::NotAnObject),
         ("null", JsonErrorKind::NotAnObject),
@@ -165,7 +165,7 @@ fn a_struct_is_an_object_and_an_enum_is_a_word() {
         (r#"{"wrapped":[1]}"#, "wrapped: Unexpected"),
         (r#"{"nothing":0}"#, "nothing: Unexpected"),
     ] {
-        assert_eq!(says(text), error);
+        assert_eq!(error_summary(text), error);
     }
     for text in [
         r#"{"inner":null}"#,
@@ -174,7 +174,7 @@ fn a_struct_is_an_object_and_an_enum_is_a_word() {
         r#"{"word":"\u004fne"}"#,
         "{}",
     ] {
-        assert!(outer(text).is_ok(), "{text}: {:?}", outer(text));
+        assert!(parse_outer(text).is_ok(), "{text}: {:?}", parse_outer(text));
     }
     let words: BTreeMap<Word, u8> = from_str(r#"{"One":1}"#, MAX, DEPTH).unwrap();
     assert_eq!(words.get(&Word::One), Some(&1));
@@ -183,7 +183,7 @@ fn a_struct_is_an_object_and_an_enum_is_a_word() {
 
 // spec: JS-3 (J-3)
 #[test]
-fn unknown_and_missing_fields_are_named_and_no_value_is_repeated() {
+fn errors_name_the_field_but_not_its_value() {
     for (text, error) in [
         (r#"{"more":"secret"}"#, "more: UnknownField"),
         (r#"{"inner":{"n":1,"m\n\u202e":"secret"}}"#, "inner.m\\u{a}\\u{202e}: UnknownField"),
@@ -194,21 +194,21 @@ fn unknown_and_missing_fields_are_named_and_no_value_is_repeated() {
         (r#"{"inner":{"n":1,"s":7}}"#, "inner.s: Unexpected"),
         (r#"{"list":[{"n":1},{"n":1},{"n":1},{"n":1,"f":"secret"}]}"#, "list[3].f: Unexpected"),
     ] {
-        assert_eq!(says(text), error);
-        assert!(!outer(text).unwrap_err().to_string().contains("secret"), "{text}");
+        assert_eq!(error_summary(text), error);
+        assert!(!parse_outer(text).unwrap_err().to_string().contains("secret"), "{text}");
     }
-    let told = |text: &str| outer(text).unwrap_err().to_string();
-    let long = told(&format!("{{\"{}\":1}}", "é".repeat(5000)));
+    let message = |text: &str| parse_outer(text).unwrap_err().to_string();
+    let long = message(&format!("{{\"{}\":1}}", "é".repeat(5000)));
     assert!(long.len() < 600 && long.is_ascii(), "{long}");
-    let deep = told(&format!("{{\"byName\":{{\"{}\":{{\"{}\":1}}}}}}", "a".repeat(5000), "b".repeat(5000)));
+    let deep = message(&format!("{{\"byName\":{{\"{}\":{{\"{}\":1}}}}}}", "a".repeat(5000), "b".repeat(5000)));
     assert!(deep.len() < 600 && deep.starts_with("byName.aaa"), "{deep}");
-    let error = value(r#"{"a":[{"b":x}]}"#).unwrap_err();
+    let error = parse_value(r#"{"a":[{"b":x}]}"#).unwrap_err();
     assert_eq!((error.path(), error.kind()), ("a[0].b", &JsonErrorKind::Syntax));
 }
 
 // spec: JS-3
 #[test]
-fn words_of_a_checked_type_are_escaped_and_bounded() {
+fn custom_error_messages_are_escaped_and_bounded() {
     #[derive(Debug, Deserialize)]
     #[serde(try_from = "String")]
     struct Never;
@@ -228,7 +228,7 @@ fn words_of_a_checked_type_are_escaped_and_bounded() {
 // spec: JS-4 (J-4)
 #[test]
 fn numbers_are_exact_everywhere() {
-    refused(&[
+    assert_refused(&[
         (r#"{"a":1e400}"#, JsonErrorKind::Number),
         (r#"{"a":-1e400}"#, JsonErrorKind::Number),
         (r#"{"a":-0}"#, JsonErrorKind::Number),
@@ -263,7 +263,7 @@ fn numbers_are_exact_everywhere() {
         ("{\"a\":\u{ff11}}", JsonErrorKind::Syntax),
         (r#"{"a":1"#, JsonErrorKind::Syntax),
     ]);
-    accepted(&[
+    assert_accepted(&[
         r#"{"a":0}"#,
         r#"{"a":-1}"#,
         r#"{"a":9007199254740992}"#,
@@ -281,21 +281,21 @@ fn numbers_are_exact_everywhere() {
         r#"{"a":1.7976931348623157e308}"#,
     ]);
     for text in [r#"{"inner":{"n":1.0}}"#, r#"{"inner":{"n":1e2}}"#, r#"{"inner":{"n":1E0}}"#] {
-        assert_eq!(says(text), "inner.n: Unexpected");
+        assert_eq!(error_summary(text), "inner.n: Unexpected");
     }
-    assert_eq!(outer(r#"{"inner":{"n":1,"f":2}}"#).map(|o| o.inner.map(|i| i.f)), Ok(Some(2.0)));
+    assert_eq!(parse_outer(r#"{"inner":{"n":1,"f":2}}"#).map(|o| o.inner.map(|i| i.f)), Ok(Some(2.0)));
 }
 
 // spec: JS-5 (J-5)
 #[test]
 fn depth_is_bounded_in_ignored_places_too() {
     let nested = |depth: usize| format!("{{\"a\":{}{}}}", "[".repeat(depth - 1), "]".repeat(depth - 1));
-    assert!(value(&nested(24)).is_ok());
-    assert_eq!(value(&nested(25)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
-    assert_eq!(value(&nested(129)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
+    assert!(parse_value(&nested(24)).is_ok());
+    assert_eq!(parse_value(&nested(25)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
+    assert_eq!(parse_value(&nested(129)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
     let objects = |depth: usize| format!("{}{{}}{}", "{\"a\":".repeat(depth - 1), "}".repeat(depth - 1));
-    assert!(value(&objects(24)).is_ok());
-    assert_eq!(value(&objects(25)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
+    assert!(parse_value(&objects(24)).is_ok());
+    assert_eq!(parse_value(&objects(25)).unwrap_err().kind(), &JsonErrorKind::TooDeep { max_depth: 24 });
     assert!(from_str::<Value>("{}", MAX, 1).is_ok());
     assert!(from_str::<Value>("{}", MAX, 0).is_err());
     // The stack is safe whatever the caller's limit, even in a skipped field.
@@ -306,12 +306,12 @@ fn depth_is_bounded_in_ignored_places_too() {
     assert!(from_str::<Lenient>(&nested(128), MAX, usize::MAX).is_ok());
     assert!(from_str::<Lenient>(&format!("{{\"a\":{}", "[".repeat(100_000)), MAX, 24).is_err());
     let ignored = from_str::<Lenient>(r#"{"ignored":{"x":1,"x":2}}"#, MAX, 24).unwrap_err();
-    assert_eq!(fault(&ignored), "ignored.x: DuplicateKey");
+    assert_eq!(json_error_summary(&ignored), "ignored.x: DuplicateKey");
 }
 
 // spec: JS-6 (J-6)
 #[test]
-fn only_text_that_every_reader_sees_alike() {
+fn ambiguous_text_is_refused() {
     for (bad, name) in [
         (&b"{\"a\":\"\xff\"}"[..], "not UTF-8"),
         (b"{\"a\":\"\xc0\xaf\"}", "overlong"),
@@ -322,9 +322,9 @@ fn only_text_that_every_reader_sees_alike() {
         (b"{\"\x80\":1}", "in a key"),
         (b"{}\xff", "after the object"),
     ] {
-        assert_eq!(bytes(bad).unwrap_err().kind(), &JsonErrorKind::NotUtf8, "{name}");
+        assert_eq!(parse_bytes(bad).unwrap_err().kind(), &JsonErrorKind::NotUtf8, "{name}");
     }
-    refused(&[
+    assert_refused(&[
         ("\u{feff}{}", JsonErrorKind::NotAnObject),
         (r#"{"a":"\u0000"}"#, JsonErrorKind::Character),
         (r#"{"a":"\u0007"}"#, JsonErrorKind::Character),
@@ -371,7 +371,7 @@ fn only_text_that_every_reader_sees_alike() {
         (r#"{"a":"x"#, JsonErrorKind::Syntax),
         (r#"{"a":"\u00é"}"#, JsonErrorKind::Syntax),
     ]);
-    accepted(&[
+    assert_accepted(&[
         r#"{"a":"\n\t\"\\\/"}"#,
         r#"{"a":"\u0041\u00e9\u20ac\ud83d\ude00\uD83D\uDE00"}"#,
         r#"{"a":"\u000a\u0009"}"#,
@@ -386,8 +386,8 @@ fn only_text_that_every_reader_sees_alike() {
 
 // spec: JS-7 (J-7)
 #[test]
-fn nothing_but_one_object() {
-    refused(&[
+fn input_must_be_exactly_one_object() {
+    assert_refused(&[
         ("{}x", JsonErrorKind::Trailing),
         ("{} {}", JsonErrorKind::Trailing),
         ("{}\n{}", JsonErrorKind::Trailing),
@@ -442,7 +442,7 @@ fn nothing_but_one_object() {
         ("{\"a\":é}", JsonErrorKind::Syntax),
         ("{\"a\":té}", JsonErrorKind::Syntax),
     ]);
-    accepted(&[
+    assert_accepted(&[
         "{}",
         " \t\r\n{ \t\r\n} \t\r\n",
         "{\"a\" : 1 , \"b\" : [ 1 , 2 ] , \"c\" : { } }",
@@ -454,7 +454,7 @@ fn nothing_but_one_object() {
 }
 
 #[test]
-fn plain_bytes_are_counted_exactly_wherever_the_first_other_stands() {
+fn plain_length_stops_at_first_special_byte() {
     use super::scan::plain_length;
     for other in (0..=255u8).filter(|byte| !(b' '..=b'~').contains(byte) || matches!(byte, b'"' | b'\\')) {
         for length in 0..20 {
@@ -473,7 +473,7 @@ fn plain_bytes_are_counted_exactly_wherever_the_first_other_stands() {
 
 // spec: JS-8
 #[test]
-fn size_is_looked_at_first() {
+fn size_is_checked_first() {
     assert!(from_str::<Value>("{}", 2, DEPTH).is_ok());
     assert_eq!(from_str::<Value>("{} ", 2, DEPTH).unwrap_err().kind(), &JsonErrorKind::TooLarge { max_bytes: 2 });
     assert!(from_slice::<Value>(b"{}", 2, DEPTH).is_ok());
@@ -482,7 +482,7 @@ fn size_is_looked_at_first() {
 }
 
 #[test]
-fn writing_gives_what_reading_takes() {
+fn writer_emits_compact_json_or_fails() {
     let text = to_string(&BTreeMap::from([("a", 1)])).unwrap();
     assert_eq!(text, r#"{"a":1}"#);
     let unwritable = BTreeMap::from([(vec![1], 1)]);

@@ -19,7 +19,8 @@ pub enum EventActor {
     #[strum(to_string = "owner:{0}")]
     Owner(OwnerName),
     /// The machine that the event is about.
-    Device,
+    #[strum(to_string = "device")]
+    Machine,
     /// The controller on its own, as when something expires.
     Controller,
     /// Any other text that the format allows, kept byte for byte because the hash chain covers it.
@@ -31,7 +32,7 @@ pub enum EventActor {
 impl From<Text<1, ACTOR_MAX>> for EventActor {
     fn from(text: Text<1, ACTOR_MAX>) -> Self {
         let known = match (text.as_str(), text.as_str().split_once(':')) {
-            ("device", _) => Some(Self::Device),
+            ("device", _) => Some(Self::Machine),
             ("controller", _) => Some(Self::Controller),
             (_, Some(("operator", uid))) => uid.parse().ok().map(Self::Operator),
             (_, Some(("owner", name))) => name.parse().ok().map(Self::Owner),
@@ -56,11 +57,11 @@ mod tests {
 
     // spec: AU-541
     #[test]
-    fn an_actor_is_written_as_it_was_read() {
+    fn actor_round_trips_byte_for_byte() {
         let known = [
             ("operator:1000", EventActor::Operator(1000)),
             ("owner:alice", EventActor::Owner("alice".parse().unwrap())),
-            ("device", EventActor::Device),
+            ("device", EventActor::Machine),
             ("controller", EventActor::Controller),
         ];
         let others = ["operator:007", "operator:+7", "operator:4294967296", "owner:", "owner:Alice", "Device", "{0}\""];

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::JournalError;
-use super::{Act, DeviceRow, EventActor, Journal, TaskRow};
+use super::{AuditAction, EventActor, Journal, MachineRow, TaskRow};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, TaskId};
-use crate::base::limits::{DEVICES_MAX, EVENTS_MAX, FORMER_STARTS_MAX, PUBLIC_KEY_PEM_MAX, TASKS_MAX};
+use crate::base::limits::{EVENTS_MAX, FORMER_STARTS_MAX, MACHINES_MAX, PUBLIC_KEY_PEM_MAX, TASKS_MAX};
 use crate::base::pem;
-use crate::node::phase::{DevicePhase, TaskKind};
+use crate::node::phase::{MachinePhase, TaskKind};
 use crate::pki::key::PUBLIC_KEY_LABEL;
 
 impl Journal {
@@ -17,28 +17,28 @@ impl Journal {
     /// # Errors
     /// The first violation found.
     pub fn check(&self) -> Result<(), JournalError> {
-        at_most("devices", self.devices.len(), DEVICES_MAX)?;
-        at_most("tasks", self.tasks.len(), TASKS_MAX)?;
-        at_most("events", self.events.len(), EVENTS_MAX)?;
-        let devices: BTreeMap<_, _> = self.devices.iter().map(|row| (&row.device_id, row)).collect();
+        check_row_count("devices", self.machines.len(), MACHINES_MAX)?;
+        check_row_count("tasks", self.tasks.len(), TASKS_MAX)?;
+        check_row_count("events", self.events.len(), EVENTS_MAX)?;
+        let machines: BTreeMap<_, _> = self.machines.iter().map(|row| (&row.machine_id, row)).collect();
         let tasks: BTreeMap<_, _> = self.tasks.iter().map(|row| (&row.task_id, row)).collect();
-        self.check_devices(&tasks)?;
-        self.check_tasks(&devices)?;
+        self.check_machines(&tasks)?;
+        self.check_tasks(&machines)?;
         self.check_events()
     }
 
-    fn check_devices(&self, tasks: &BTreeMap<&TaskId, &TaskRow>) -> Result<(), JournalError> {
+    fn check_machines(&self, tasks: &BTreeMap<&TaskId, &TaskRow>) -> Result<(), JournalError> {
         let (mut ids, mut codes, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for row in &self.devices {
-            let refuse = |field, rule| Err(JournalError::Device { device: row.device_id.clone(), field, rule });
-            let ensure = |holds: bool, field, rule| if holds { Ok(()) } else { refuse(field, rule) };
-            ensure(row.fingerprint.node_id() == row.device_id, "fingerprint", "belongs to another machine")?;
-            let key = pem::one(row.public_key_pem.as_str(), PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX);
+        for row in &self.machines {
+            let refuse = |field, rule| Err(JournalError::Machine { machine: row.machine_id.clone(), field, rule });
+            let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
+            ensure(row.fingerprint.node_id() == row.machine_id, "fingerprint", "belongs to another machine")?;
+            let key = pem::decode_one(row.public_key_pem.as_str(), PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX);
             let is_its_key = key.is_ok_and(|der| Digest::of(&der).to_string() == row.fingerprint.to_string());
             ensure(is_its_key, "publicKeyPem", "does not match the fingerprint")?;
             let code = row.fingerprint.verification_code();
             ensure(code == row.verification_code, "verificationCode", "does not match the fingerprint")?;
-            ensure(ids.insert(&row.device_id), "deviceId", "is a duplicate")?;
+            ensure(ids.insert(&row.machine_id), "deviceId", "is a duplicate")?;
             ensure(codes.insert(&row.verification_code), "verificationCode", "is a duplicate")?;
             ensure(
                 row.inventory.inventory_hash() == row.inventory_hash,
@@ -48,7 +48,7 @@ impl Journal {
             ensure(row.inventory_revision != 0, "inventoryRevision", "must be at least 1")?;
             ensure(row.expires_at >= row.discovered_at, "expiresAt", "is before discoveredAt")?;
             ensure(row.address.to_canonical() == row.address, "address", "is an IPv4 address in IPv6 form")?;
-            if let Some((field, rule)) = clone_fault(row) {
+            if let Some((field, rule)) = clone_field_error(row) {
                 return refuse(field, rule);
             }
             let task = match &row.task_id {
@@ -56,14 +56,14 @@ impl Journal {
                 None => None,
                 Some(id) => match tasks.get(id) {
                     None => return refuse("taskId", "names a task that does not exist"),
-                    Some(task) if task.device_id != row.device_id => {
+                    Some(task) if task.machine_id != row.machine_id => {
                         return refuse("taskId", "names another machine's task");
                     }
                     Some(task) => Some(task),
                 },
             };
             ensure(
-                task.is_none_or(|task| row.phase.agrees_with(task.phase)),
+                task.is_none_or(|task| row.phase.is_consistent_with(task.phase)),
                 "phase",
                 "does not match its task's phase",
             )?;
@@ -73,7 +73,7 @@ impl Journal {
                 return refuse("hostname", "is a duplicate");
             }
             if let Some(former) = &row.former_hostname {
-                ensure(row.phase == DevicePhase::Managed, "formerHostname", "is only allowed on a managed node")?;
+                ensure(row.phase == MachinePhase::Managed, "formerHostname", "is only allowed on a managed node")?;
                 // Its certificate still has the former name, so no other node may use it. Its approved name is already
                 // in the set.
                 ensure(names.insert(former), "formerHostname", "is a duplicate")?;
@@ -82,17 +82,17 @@ impl Journal {
         Ok(())
     }
 
-    fn check_tasks(&self, devices: &BTreeMap<&NodeId, &DeviceRow>) -> Result<(), JournalError> {
+    fn check_tasks(&self, machines: &BTreeMap<&NodeId, &MachineRow>) -> Result<(), JournalError> {
         let (mut ids, mut requests) = (BTreeSet::new(), BTreeSet::new());
         for row in &self.tasks {
             let refuse = |field, rule| Err(JournalError::Task { task: row.task_id.clone(), field, rule });
-            let ensure = |holds: bool, field, rule| if holds { Ok(()) } else { refuse(field, rule) };
+            let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
             ensure(ids.insert(&row.task_id), "taskId", "is a duplicate")?;
-            ensure(row.fingerprint.node_id() == row.device_id, "fingerprint", "belongs to another machine")?;
+            ensure(row.fingerprint.node_id() == row.machine_id, "fingerprint", "belongs to another machine")?;
             ensure(row.inventory_revision != 0, "inventoryRevision", "must be at least 1")?;
-            ensure(row.replaces.as_ref() != Some(&row.device_id), "replaces", "names the machine itself")?;
+            ensure(row.replaces.as_ref() != Some(&row.machine_id), "replaces", "names the machine itself")?;
             let joins = row.kind() == TaskKind::Join;
-            if !row.phase.is_ended() && devices.get(&row.device_id).is_some_and(|device| device.running != joins) {
+            if !row.phase.is_ended() && machines.get(&row.machine_id).is_some_and(|machine| machine.running != joins) {
                 return refuse("diskId", "is required for an installation and not allowed for a running machine");
             }
             ensure(row.authority_expires_at >= row.approved_at, "authorityExpiresAt", "is before approvedAt")?;
@@ -103,11 +103,11 @@ impl Journal {
                 ensure(grant.progress_expires_at >= grant.granted_at, "progressExpiresAt", "is before grantedAt")?;
                 ensure(requests.insert(&grant.request_id), "requestId", "is a duplicate")?;
             }
-            match devices.get(&row.device_id) {
-                Some(device) if device.fingerprint != row.fingerprint => {
+            match machines.get(&row.machine_id) {
+                Some(machine) if machine.fingerprint != row.fingerprint => {
                     return refuse("fingerprint", "does not match its machine");
                 }
-                Some(device) if !row.phase.is_ended() && device.task_id.as_ref() != Some(&row.task_id) => {
+                Some(machine) if !row.phase.is_ended() && machine.task_id.as_ref() != Some(&row.task_id) => {
                     return refuse("taskId", "is not its machine's current task");
                 }
                 None if !row.phase.is_ended() => return refuse("deviceId", "names a machine that does not exist"),
@@ -125,16 +125,16 @@ impl Journal {
             }
             // The size bound of an event allows for only one of its two long texts.
             let long = matches!(&event.actor, EventActor::Other(text) if text.as_str().len() > 64);
-            if event.holders.len() > 2 || (!event.holders.is_empty() && long) {
-                return Err(JournalError::Holders { sequence });
+            if event.instances.len() > 2 || (!event.instances.is_empty() && long) {
+                return Err(JournalError::Instances { sequence });
             }
             if event.names.as_ref().is_some_and(|names| {
-                event.kind != Act::Renamed || names.from == names.to || !event.holders.is_empty() || long
+                event.kind != AuditAction::Renamed || names.from == names.to || !event.instances.is_empty() || long
             }) {
                 return Err(JournalError::Names { sequence });
             }
             let named = event.hostname.is_some();
-            if named && (event.kind != Act::Removed || !event.holders.is_empty() || long) {
+            if named && (event.kind != AuditAction::Removed || !event.instances.is_empty() || long) {
                 return Err(JournalError::Removed { sequence });
             }
             sequence -= 1;
@@ -145,29 +145,29 @@ impl Journal {
         }
         let mut head = self.chain_base;
         for event in &self.events {
-            head = event.chained(head).map_err(JournalError::Json)?;
+            head = event.next_chain_head(head).map_err(JournalError::Json)?;
         }
         if head == self.chain_head { Ok(()) } else { Err(JournalError::Chain) }
     }
 }
 
 /// Returns the first error in a row's clone fields.
-fn clone_fault(row: &DeviceRow) -> Option<(&'static str, &'static str)> {
-    if row.frozen.is_none() && row.kept.is_none() {
+fn clone_field_error(row: &MachineRow) -> Option<(&'static str, &'static str)> {
+    if row.frozen.is_none() && row.clone_decision.is_none() {
         return None;
     }
-    if row.phase != DevicePhase::Managed || row.message.is_some() {
+    if row.phase != MachinePhase::Managed || row.message.is_some() {
         // These fields share the row's space with the machine's message.
         return Some(("frozen", "and kept are only allowed on a managed node without a message"));
     }
-    if row.frozen.as_ref().is_some_and(|frozen| frozen.holders.len() != 2) {
+    if row.frozen.as_ref().is_some_and(|frozen| frozen.instances.len() != 2) {
         return Some(("frozen", "must have exactly two instances"));
     }
-    let kept = row.kept.as_ref()?;
-    (kept.refused.len() > FORMER_STARTS_MAX || kept.holder.start_id.is_none())
+    let decision = row.clone_decision.as_ref()?;
+    (decision.refused.len() > FORMER_STARTS_MAX || decision.instance.start_id.is_none())
         .then_some(("kept", "has more than 8 refused start ids, or an instance without one"))
 }
 
-fn at_most(what: &'static str, count: usize, max: usize) -> Result<(), JournalError> {
+fn check_row_count(what: &'static str, count: usize, max: usize) -> Result<(), JournalError> {
     if count > max { Err(JournalError::TooMany { what, max }) } else { Ok(()) }
 }

@@ -10,9 +10,9 @@ use crate::base::time::UnixTime;
 /// One running agent that claims a node's identity.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "Holder"))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Holder {
+pub struct Instance {
     /// The agent's start id; absent if it no longer reports one.
     pub start_id: Option<StartId>,
     /// The machine's boot id, if reported.
@@ -37,18 +37,20 @@ pub struct FrozenRow {
     /// When it was frozen.
     pub at: UnixTime,
     /// The two instances: first the original, then the newcomer.
-    pub holders: Vec<Holder>,
+    #[serde(rename = "holders")]
+    pub instances: Vec<Instance>,
 }
 
 /// The decision about a frozen identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema), schemars(rename = "KeptRow"))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct KeptRow {
+pub struct CloneDecisionRow {
     /// When it was decided.
     pub at: UnixTime,
     /// The instance that was kept.
-    pub holder: Holder,
+    #[serde(rename = "holder")]
+    pub instance: Instance,
     /// Rejected start ids, newest first: at most 8. These instances and their successors stay frozen.
     pub refused: Vec<StartId>,
 }

@@ -24,10 +24,10 @@ pub enum JournalError {
         max: usize,
     },
     /// A machine's field conflicts with another field or another machine.
-    #[error("machine {device}: {field} {rule}")]
-    Device {
+    #[error("machine {machine}: {field} {rule}")]
+    Machine {
         /// The machine.
-        device: NodeId,
+        machine: NodeId,
         /// Which field, by its name in JSON.
         field: &'static str,
         /// What is wrong with it.
@@ -51,7 +51,7 @@ pub enum JournalError {
     },
     /// An event names too many instances.
     #[error("journal event {sequence} has more than two instances, or its actor is too long")]
-    Holders {
+    Instances {
         /// Which event.
         sequence: u64,
     },

@@ -14,11 +14,11 @@ fn inventory() -> HardwareInventory {
     HardwareInventory::try_from(fields).unwrap()
 }
 
-fn device(number: u8, phase: DevicePhase) -> DeviceRow {
+fn machine_row(number: u8, phase: MachinePhase) -> MachineRow {
     let public = key(number);
     let fingerprint = public.public().fingerprint();
-    DeviceRow {
-        device_id: fingerprint.node_id(),
+    MachineRow {
+        machine_id: fingerprint.node_id(),
         fingerprint,
         public_key_pem: PemText::try_from(public.public().to_pem()).unwrap(),
         phase,
@@ -35,17 +35,17 @@ fn device(number: u8, phase: DevicePhase) -> DeviceRow {
         message: None,
         task_id: None,
         frozen: None,
-        kept: None,
+        clone_decision: None,
         left_at: None,
     }
 }
 
 /// Returns a machine in a phase that needs a task, and that task.
-pub(super) fn pair(number: u8, phase: DevicePhase, task_phase: TaskPhase) -> (DeviceRow, TaskRow) {
+pub(super) fn machine_with_task(number: u8, phase: MachinePhase, task_phase: TaskPhase) -> (MachineRow, TaskRow) {
     let task_id = TaskId::from_random([number; 16]);
     let hostname: Hostname = format!("node-{number}").parse().unwrap();
-    let device =
-        DeviceRow { hostname: Some(hostname.clone()), task_id: Some(task_id.clone()), ..device(number, phase) };
+    let machine =
+        MachineRow { hostname: Some(hostname.clone()), task_id: Some(task_id.clone()), ..machine_row(number, phase) };
     let grant = GrantRow {
         request_id: RequestId::from_random([number; 16]),
         granted_at: NOW,
@@ -53,11 +53,11 @@ pub(super) fn pair(number: u8, phase: DevicePhase, task_phase: TaskPhase) -> (De
     };
     let task = TaskRow {
         task_id,
-        device_id: device.device_id.clone(),
+        machine_id: machine.machine_id.clone(),
         hostname,
         disk_id: Some("virtio-1".parse().unwrap()),
-        fingerprint: device.fingerprint,
-        inventory_hash: device.inventory_hash,
+        fingerprint: machine.fingerprint,
+        inventory_hash: machine.inventory_hash,
         inventory_revision: 1,
         phase: task_phase,
         approved_at: NOW,
@@ -65,10 +65,10 @@ pub(super) fn pair(number: u8, phase: DevicePhase, task_phase: TaskPhase) -> (De
         grant: (task_phase != TaskPhase::Approved).then_some(grant),
         replaces: None,
     };
-    (device, task)
+    (machine, task)
 }
 
-fn event(journal: &mut Journal, kind: Act) {
+fn record_event(journal: &mut Journal, kind: AuditAction) {
     let actor = "operator:1000".parse().unwrap();
     journal.record(Event::new(NOW, kind, actor)).unwrap();
 }
@@ -76,23 +76,23 @@ fn event(journal: &mut Journal, kind: Act) {
 /// One machine in each phase, and an ended task whose machine is gone.
 fn journal() -> Journal {
     let mut journal = Journal { generation: 7, ..Journal::empty() };
-    journal.devices.push(device(1, DevicePhase::Discovered));
-    journal.devices.push(device(2, DevicePhase::Rejected));
+    journal.machines.push(machine_row(1, MachinePhase::Discovered));
+    journal.machines.push(machine_row(2, MachinePhase::Rejected));
     for (number, phase, task_phase) in [
-        (3, DevicePhase::Approved, TaskPhase::Approved),
-        (4, DevicePhase::Approved, TaskPhase::GrantIssued),
-        (5, DevicePhase::Installing, TaskPhase::Installing),
-        (6, DevicePhase::AwaitingEnrollment, TaskPhase::AwaitingEnrollment),
-        (7, DevicePhase::Managed, TaskPhase::Managed),
-        (8, DevicePhase::Failed, TaskPhase::Failed),
+        (3, MachinePhase::Approved, TaskPhase::Approved),
+        (4, MachinePhase::Approved, TaskPhase::GrantIssued),
+        (5, MachinePhase::Installing, TaskPhase::Installing),
+        (6, MachinePhase::AwaitingEnrollment, TaskPhase::AwaitingEnrollment),
+        (7, MachinePhase::Managed, TaskPhase::Managed),
+        (8, MachinePhase::Failed, TaskPhase::Failed),
     ] {
-        let (device, task) = pair(number, phase, task_phase);
-        journal.devices.push(device);
+        let (machine, task) = machine_with_task(number, phase, task_phase);
+        journal.machines.push(machine);
         journal.tasks.push(task);
     }
-    journal.tasks.push(pair(9, DevicePhase::Failed, TaskPhase::Failed).1);
-    event(&mut journal, Act::WindowOpened);
-    event(&mut journal, Act::Discovered);
+    journal.tasks.push(machine_with_task(9, MachinePhase::Failed, TaskPhase::Failed).1);
+    record_event(&mut journal, AuditAction::WindowOpened);
+    record_event(&mut journal, AuditAction::Discovered);
     journal
 }
 
@@ -100,7 +100,7 @@ type Change = fn(&mut Journal);
 
 // spec: JO-21
 #[test]
-fn a_journal_survives_its_bytes() {
+fn journal_round_trips_through_bytes() {
     for journal in [Journal::empty(), journal()] {
         let bytes = journal.to_bytes().unwrap();
         assert_eq!(Journal::from_bytes(&bytes), Ok(journal));
@@ -109,13 +109,13 @@ fn a_journal_survives_its_bytes() {
 
 // spec: JO-320
 #[test]
-fn text_that_is_no_longer_printable_stops_no_journal_from_before() {
+fn journal_with_legacy_text_still_loads() {
     let hidden = "Acme\u{a0}Pro \u{3164}\u{fe0f}";
     assert!(!crate::base::text::is_printable(hidden));
-    let told = json::to_string(&inventory()).unwrap().replacen('{', &format!("{{\"manufacturer\":\"{hidden}\","), 1);
-    let fields: InventoryFields = json::from_str(&told, 4096, JSON_DEPTH_MAX).unwrap();
+    let text = json::to_string(&inventory()).unwrap().replacen('{', &format!("{{\"manufacturer\":\"{hidden}\","), 1);
+    let fields: InventoryFields = json::from_str(&text, 4096, JSON_DEPTH_MAX).unwrap();
     let mut journal = journal();
-    let [row, ..] = journal.devices.as_mut_slice() else { panic!("no device") };
+    let [row, ..] = journal.machines.as_mut_slice() else { panic!("no device") };
     row.inventory = HardwareInventory::try_from(fields).unwrap();
     row.inventory_hash = row.inventory.inventory_hash();
     row.message = serde_json::from_str(&format!("\"{hidden}\"")).unwrap();
@@ -127,41 +127,41 @@ fn text_that_is_no_longer_printable_stops_no_journal_from_before() {
 
 // spec: JO-22
 #[test]
-fn rows_that_contradict_one_another_are_refused() {
+fn inconsistent_rows_are_refused() {
     let cases: [(&str, Change); 43] = [
-        ("fingerprint", |j| j.devices[0].fingerprint = j.devices[1].fingerprint),
-        ("fingerprint", |j| j.devices[0].device_id = "0123456789abcdef0123456789abcdef".parse().unwrap()),
-        ("publicKeyPem", |j| j.devices[0].public_key_pem = j.devices[1].public_key_pem.clone()),
-        ("publicKeyPem", |j| j.devices[0].public_key_pem = PemText::try_from("-----BEGIN X-----".to_owned()).unwrap()),
-        ("verificationCode", |j| j.devices[0].verification_code = j.devices[1].verification_code.clone()),
-        ("verificationCode", |j| j.devices[0].verification_code = "0000-0000-0000".parse().unwrap()),
-        ("deviceId", |j| j.devices.push(j.devices[0].clone())),
-        ("inventoryHash", |j| j.devices[0].inventory_hash = Digest::ZERO),
-        ("inventoryRevision", |j| j.devices[0].inventory_revision = 0),
-        ("expiresAt", |j| j.devices[0].expires_at = UnixTime::EPOCH),
-        ("address", |j| j.devices[0].address = "::ffff:10.0.0.7".parse().unwrap()),
-        ("taskId", |j| j.devices[2].task_id = None),
-        ("taskId", |j| j.devices[2].task_id = Some(TaskId::from_random([99; 16]))),
-        ("taskId", |j| j.devices[2].task_id = j.devices[3].task_id.clone()),
-        ("taskId", |j| j.devices[0].task_id = j.devices[3].task_id.clone()),
-        ("phase", |j| j.devices[2].phase = DevicePhase::Installing),
-        ("phase", |j| j.devices[6].phase = DevicePhase::AwaitingEnrollment),
-        ("phase", |j| j.devices[6].phase = DevicePhase::Discovered),
-        ("phase", |j| j.devices[5].phase = DevicePhase::Managed),
-        ("phase", |j| j.devices[7].phase = DevicePhase::Rejected),
+        ("fingerprint", |j| j.machines[0].fingerprint = j.machines[1].fingerprint),
+        ("fingerprint", |j| j.machines[0].machine_id = "0123456789abcdef0123456789abcdef".parse().unwrap()),
+        ("publicKeyPem", |j| j.machines[0].public_key_pem = j.machines[1].public_key_pem.clone()),
+        ("publicKeyPem", |j| j.machines[0].public_key_pem = PemText::try_from("-----BEGIN X-----".to_owned()).unwrap()),
+        ("verificationCode", |j| j.machines[0].verification_code = j.machines[1].verification_code.clone()),
+        ("verificationCode", |j| j.machines[0].verification_code = "0000-0000-0000".parse().unwrap()),
+        ("deviceId", |j| j.machines.push(j.machines[0].clone())),
+        ("inventoryHash", |j| j.machines[0].inventory_hash = Digest::ZERO),
+        ("inventoryRevision", |j| j.machines[0].inventory_revision = 0),
+        ("expiresAt", |j| j.machines[0].expires_at = UnixTime::EPOCH),
+        ("address", |j| j.machines[0].address = "::ffff:10.0.0.7".parse().unwrap()),
+        ("taskId", |j| j.machines[2].task_id = None),
+        ("taskId", |j| j.machines[2].task_id = Some(TaskId::from_random([99; 16]))),
+        ("taskId", |j| j.machines[2].task_id = j.machines[3].task_id.clone()),
+        ("taskId", |j| j.machines[0].task_id = j.machines[3].task_id.clone()),
+        ("phase", |j| j.machines[2].phase = MachinePhase::Installing),
+        ("phase", |j| j.machines[6].phase = MachinePhase::AwaitingEnrollment),
+        ("phase", |j| j.machines[6].phase = MachinePhase::Discovered),
+        ("phase", |j| j.machines[5].phase = MachinePhase::Managed),
+        ("phase", |j| j.machines[7].phase = MachinePhase::Rejected),
         ("phase", |j| j.tasks[3].phase = TaskPhase::Managed),
         ("phase", |j| j.tasks[3].phase = TaskPhase::Failed),
-        ("hostname", |j| j.devices[2].hostname = None),
-        ("hostname", |j| j.devices[2].hostname = j.devices[3].hostname.clone()),
-        ("hostname", |j| j.devices[0].hostname = j.devices[3].hostname.clone()),
+        ("hostname", |j| j.machines[2].hostname = None),
+        ("hostname", |j| j.machines[2].hostname = j.machines[3].hostname.clone()),
+        ("hostname", |j| j.machines[0].hostname = j.machines[3].hostname.clone()),
         ("hostname", |j| {
-            j.devices[3].hostname = j.devices[2].hostname.clone();
+            j.machines[3].hostname = j.machines[2].hostname.clone();
             j.tasks[1].hostname = j.tasks[0].hostname.clone();
         }),
         ("taskId", |j| j.tasks.push(j.tasks[6].clone())),
         ("diskId", |j| j.tasks[1].disk_id = None),
-        ("diskId", |j| j.devices[3].running = true),
-        ("replaces", |j| j.tasks[6].replaces = Some(j.tasks[6].device_id.clone())),
+        ("diskId", |j| j.machines[3].running = true),
+        ("replaces", |j| j.tasks[6].replaces = Some(j.tasks[6].machine_id.clone())),
         ("fingerprint", |j| j.tasks[6].fingerprint = j.tasks[5].fingerprint),
         // A key with the same id, which would take a collision on half of a SHA-256.
         ("fingerprint", |j| {
@@ -181,7 +181,7 @@ fn rows_that_contradict_one_another_are_refused() {
             j.tasks[6].phase = TaskPhase::Managed;
         }),
         ("taskId", |j| {
-            let (_, task) = pair(3, DevicePhase::Approved, TaskPhase::Approved);
+            let (_, task) = machine_with_task(3, MachinePhase::Approved, TaskPhase::Approved);
             j.tasks.push(TaskRow { task_id: TaskId::from_random([77; 16]), ..task });
         }),
     ];
@@ -190,7 +190,7 @@ fn rows_that_contradict_one_another_are_refused() {
         change(&mut journal);
         let error = journal.to_bytes().unwrap_err();
         match &error {
-            JournalError::Device { field, .. } | JournalError::Task { field, .. } => {
+            JournalError::Machine { field, .. } | JournalError::Task { field, .. } => {
                 assert_eq!(*field, want, "case {index}: {error}");
             }
             other => panic!("case {index}: {other}"),
@@ -203,9 +203,9 @@ fn rows_that_contradict_one_another_are_refused() {
 
 // spec: JO-22
 #[test]
-fn an_ended_installation_gives_its_name_back() {
+fn ended_installation_releases_its_hostname() {
     let mut journal = journal();
-    journal.devices[7].hostname = journal.devices[2].hostname.clone();
+    journal.machines[7].hostname = journal.machines[2].hostname.clone();
     journal.tasks[5].hostname = journal.tasks[0].hostname.clone();
     assert_eq!(journal.check(), Ok(()));
 }
@@ -214,10 +214,10 @@ fn an_ended_installation_gives_its_name_back() {
 #[test]
 fn the_chain_covers_every_event_and_its_order() {
     let cases: [(&str, Change); 11] = [
-        ("kind", |j| j.events[0].kind = Act::WindowClosed),
+        ("kind", |j| j.events[0].kind = AuditAction::WindowClosed),
         ("time", |j| j.events[1].at = UnixTime::EPOCH),
         ("actor", |j| j.events[1].actor = "someone".parse().unwrap()),
-        ("device", |j| j.events[1].device_id = Some(j.devices[0].device_id.clone())),
+        ("device", |j| j.events[1].machine_id = Some(j.machines[0].machine_id.clone())),
         ("head", |j| j.chain_head = Digest::ZERO),
         ("base", |j| j.chain_base = Digest::of(b"x")),
         ("first cut", |j| drop(j.events.remove(0))),
@@ -246,12 +246,12 @@ fn the_chain_covers_every_event_and_its_order() {
 
 // spec: JO-24
 #[test]
-fn old_events_leave_and_the_chain_goes_on() {
+fn chain_continues_when_old_events_are_dropped() {
     assert_eq!(EVENTS_MAX, 2048);
     let mut journal = Journal::empty();
     let mut heads = vec![journal.chain_head];
     for _ in 0..EVENTS_MAX + 3 {
-        event(&mut journal, Act::Discovered);
+        record_event(&mut journal, AuditAction::Discovered);
         heads.push(journal.chain_head);
     }
     assert_eq!(journal.events.len(), EVENTS_MAX);
@@ -289,9 +289,9 @@ fn the_schema_is_strict() {
     for cut in [0, 1, text.len() / 2, text.len() - 1] {
         assert!(Journal::from_bytes(&text.as_bytes()[..cut]).is_err(), "{cut}");
     }
-    let rows = |count: usize| vec![journal().devices[0].clone(); count];
-    let many = Journal { devices: rows(crate::base::limits::DEVICES_MAX + 1), ..Journal::empty() };
-    assert_eq!(many.check(), Err(JournalError::TooMany { what: "devices", max: crate::base::limits::DEVICES_MAX }));
+    let rows = |count: usize| vec![journal().machines[0].clone(); count];
+    let many = Journal { machines: rows(crate::base::limits::MACHINES_MAX + 1), ..Journal::empty() };
+    assert_eq!(many.check(), Err(JournalError::TooMany { what: "devices", max: crate::base::limits::MACHINES_MAX }));
     let rows = |count: usize| vec![journal().tasks[0].clone(); count];
     let many = Journal { tasks: rows(crate::base::limits::TASKS_MAX + 1), ..Journal::empty() };
     assert_eq!(many.check(), Err(JournalError::TooMany { what: "tasks", max: crate::base::limits::TASKS_MAX }));
@@ -299,9 +299,9 @@ fn the_schema_is_strict() {
 
 // spec: JO-49
 #[test]
-fn what_a_row_and_an_event_say_about_clones_is_bounded_and_a_managed_node_s() {
+fn clone_fields_are_bounded_and_require_a_managed_node() {
     let start = |number: u8| StartId::from_random([number; 16]);
-    let holder = |number: u8| Holder {
+    let instance = |number: u8| Instance {
         start_id: Some(start(number)),
         boot_id: None,
         address: "10.0.0.7".parse().unwrap(),
@@ -309,85 +309,88 @@ fn what_a_row_and_an_event_say_about_clones_is_bounded_and_a_managed_node_s() {
         last_seen_at: None,
         memory_lost: false,
     };
-    let frozen = FrozenRow { at: NOW, holders: vec![holder(1), holder(2)] };
-    let kept = KeptRow { at: NOW, holder: holder(1), refused: vec![start(2)] };
-    let with = |phase: DevicePhase, change: &dyn Fn(&mut DeviceRow)| {
+    let frozen = FrozenRow { at: NOW, instances: vec![instance(1), instance(2)] };
+    let decision = CloneDecisionRow { at: NOW, instance: instance(1), refused: vec![start(2)] };
+    let with = |phase: MachinePhase, change: &dyn Fn(&mut MachineRow)| {
         let mut journal = journal();
-        change(journal.devices.iter_mut().find(|row| row.phase == phase).unwrap());
+        change(journal.machines.iter_mut().find(|row| row.phase == phase).unwrap());
         journal.check().is_ok()
     };
-    for phase in [DevicePhase::Managed, DevicePhase::AwaitingEnrollment, DevicePhase::Discovered] {
-        let managed = phase == DevicePhase::Managed;
+    for phase in [MachinePhase::Managed, MachinePhase::AwaitingEnrollment, MachinePhase::Discovered] {
+        let managed = phase == MachinePhase::Managed;
         assert_eq!(with(phase, &|row| row.frozen = Some(frozen.clone())), managed, "{phase:?}");
-        assert_eq!(with(phase, &|row| row.kept = Some(kept.clone())), managed, "{phase:?}");
+        assert_eq!(with(phase, &|row| row.clone_decision = Some(decision.clone())), managed, "{phase:?}");
     }
-    let wrong: [&dyn Fn(&mut DeviceRow); 5] = [
-        &|row| row.frozen = Some(FrozenRow { at: NOW, holders: vec![holder(1)] }),
-        &|row| row.frozen = Some(FrozenRow { at: NOW, holders: vec![holder(1), holder(2), holder(3)] }),
-        &|row| row.kept = Some(KeptRow { refused: vec![start(2); 9], ..kept.clone() }),
-        &|row| row.kept = Some(KeptRow { holder: Holder { start_id: None, ..holder(1) }, ..kept.clone() }),
+    let wrong: [&dyn Fn(&mut MachineRow); 5] = [
+        &|row| row.frozen = Some(FrozenRow { at: NOW, instances: vec![instance(1)] }),
+        &|row| row.frozen = Some(FrozenRow { at: NOW, instances: vec![instance(1), instance(2), instance(3)] }),
+        &|row| row.clone_decision = Some(CloneDecisionRow { refused: vec![start(2); 9], ..decision.clone() }),
+        &|row| {
+            row.clone_decision =
+                Some(CloneDecisionRow { instance: Instance { start_id: None, ..instance(1) }, ..decision.clone() })
+        },
         &|row| (row.frozen, row.message) = (Some(frozen.clone()), Some("x".parse().unwrap())),
     ];
     for (at, change) in wrong.into_iter().enumerate() {
-        assert!(!with(DevicePhase::Managed, change), "case {at}");
+        assert!(!with(MachinePhase::Managed, change), "case {at}");
     }
     for (actor, count, ok) in
         [("x", 2, true), ("x", 3, false), (&*"x".repeat(65), 2, false), (&*"x".repeat(65), 0, true)]
     {
         let mut journal = Journal::empty();
-        let (holders, actor) = (vec![holder(1); count], actor.parse().unwrap());
-        let kind = Act::Frozen;
-        journal.record(Event { holders, ..Event::new(NOW, kind, actor) }).unwrap();
+        let (instances, actor) = (vec![instance(1); count], actor.parse().unwrap());
+        let kind = AuditAction::Frozen;
+        journal.record(Event { instances, ..Event::new(NOW, kind, actor) }).unwrap();
         assert_eq!(journal.check().is_ok(), ok, "{count} holders");
     }
 }
 
 // spec: NN-1
 #[test]
-fn a_name_before_a_rename_is_a_managed_nodes_and_nobody_elses() {
-    let with = |phase: DevicePhase, former: &str| {
+fn former_hostname_is_unique_and_requires_a_managed_node() {
+    let with = |phase: MachinePhase, former: &str| {
         let mut journal = journal();
-        journal.devices.iter_mut().find(|row| row.phase == phase).unwrap().former_hostname =
+        journal.machines.iter_mut().find(|row| row.phase == phase).unwrap().former_hostname =
             Some(former.parse().unwrap());
         journal.check()
     };
     let field = |journal: Result<(), JournalError>| match journal {
-        Err(JournalError::Device { field, .. }) => Some(field),
+        Err(JournalError::Machine { field, .. }) => Some(field),
         _ => None,
     };
-    assert_eq!(with(DevicePhase::Managed, "web"), Ok(()));
-    for phase in [DevicePhase::Discovered, DevicePhase::AwaitingEnrollment, DevicePhase::Failed] {
+    assert_eq!(with(MachinePhase::Managed, "web"), Ok(()));
+    for phase in [MachinePhase::Discovered, MachinePhase::AwaitingEnrollment, MachinePhase::Failed] {
         assert_eq!(field(with(phase, "web")), Some("formerHostname"), "{phase:?}");
     }
     // Its own approved name and another node's, in either row order.
-    assert_eq!(field(with(DevicePhase::Managed, "node-7")), Some("formerHostname"));
-    assert_eq!(field(with(DevicePhase::Managed, "node-6")), Some("formerHostname"));
+    assert_eq!(field(with(MachinePhase::Managed, "node-7")), Some("formerHostname"));
+    assert_eq!(field(with(MachinePhase::Managed, "node-6")), Some("formerHostname"));
     let mut other = journal();
-    other.devices.reverse();
-    other.devices.iter_mut().find(|row| row.phase == DevicePhase::Managed).unwrap().former_hostname =
+    other.machines.reverse();
+    other.machines.iter_mut().find(|row| row.phase == MachinePhase::Managed).unwrap().former_hostname =
         Some("node-6".parse().unwrap());
     assert_eq!(field(other.check()), Some("hostname"));
 }
 
 // spec: NN-30
 #[test]
-fn names_are_of_a_rename_alone_and_two() {
+fn only_rename_events_have_two_distinct_names() {
     let named = |kind, from: &str, to: &str, actor: &str| {
-        let names = Some(NewName { from: from.parse().unwrap(), to: to.parse().unwrap() });
+        let names = Some(NameChange { from: from.parse().unwrap(), to: to.parse().unwrap() });
         let mut journal = journal();
         let actor = actor.parse().unwrap();
-        let (device_id, task_id, holders) = (None, None, Vec::new());
-        let event = Event { device_id, task_id, holders, names, ..Event::new(NOW, kind, actor) };
+        let (machine_id, task_id, instances) = (None, None, Vec::new());
+        let event = Event { machine_id, task_id, instances, names, ..Event::new(NOW, kind, actor) };
         journal.record(event).unwrap();
         journal
     };
-    let good = named(Act::Renamed, "n1", "web", "operator:1000");
+    let good = named(AuditAction::Renamed, "n1", "web", "operator:1000");
     let bytes = good.to_bytes().unwrap();
     assert_eq!(Journal::from_bytes(&bytes).as_ref(), Ok(&good));
     for bad in [
-        named(Act::Enrolled, "n1", "web", "operator:1000"),
-        named(Act::Renamed, "n1", "n1", "operator:1000"),
-        named(Act::Renamed, "n1", "web", &"x".repeat(65)),
+        named(AuditAction::Enrolled, "n1", "web", "operator:1000"),
+        named(AuditAction::Renamed, "n1", "n1", "operator:1000"),
+        named(AuditAction::Renamed, "n1", "web", &"x".repeat(65)),
     ] {
         assert_eq!(bad.check(), Err(JournalError::Names { sequence: 3 }));
     }
@@ -415,17 +418,17 @@ fn names_are_of_a_rename_alone_and_two() {
 
 // spec: PG-91
 #[test]
-fn the_name_of_who_was_removed_stands_in_a_removal_alone() {
+fn only_removal_events_have_a_hostname() {
     let removed = |kind, actor: &str| {
         let mut journal = journal();
         let (actor, hostname) = (actor.parse().unwrap(), Some("web-1".parse().unwrap()));
-        let (device_id, task_id, holders) = (None, None, Vec::new());
-        journal.record(Event { device_id, task_id, holders, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
+        let (machine_id, task_id, instances) = (None, None, Vec::new());
+        journal.record(Event { machine_id, task_id, instances, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
         journal
     };
-    let good = removed(Act::Removed, "owner:alice");
+    let good = removed(AuditAction::Removed, "owner:alice");
     assert_eq!(Journal::from_bytes(&good.to_bytes().unwrap()).as_ref(), Ok(&good));
-    for bad in [removed(Act::Enrolled, "device"), removed(Act::Removed, &"x".repeat(65))] {
+    for bad in [removed(AuditAction::Enrolled, "device"), removed(AuditAction::Removed, &"x".repeat(65))] {
         assert_eq!(bad.check(), Err(JournalError::Removed { sequence: 3 }));
     }
 }

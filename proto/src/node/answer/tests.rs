@@ -1,13 +1,13 @@
 use super::*;
 use crate::base::limits::ANSWER_MAX;
 use crate::node::directory::{Dn, reader_dn};
-use crate::pki::sealed::Sealed;
+use crate::pki::sealed::SealedSecret;
 use crate::test_support::{TestCa, TestNode, hostile_answers};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
 /// Checks an answer as a node would that sent its CSR and has this state.
-fn judge(
+fn accept_as_node(
     answer: &SignedAnswer,
     node: &TestNode,
     root: &Root,
@@ -27,13 +27,13 @@ fn judge(
 
 // spec: EN-1
 #[test]
-fn an_answer_of_the_worker_for_this_node_is_accepted() {
+fn worker_answer_for_this_node_is_accepted() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let signed = ca.sign_answer(&ca.answer(&node, NOW));
     let text = json::to_string(&signed).unwrap();
     assert!(text.len() <= ANSWER_MAX);
     let read: SignedAnswer = json::from_str(&text, ANSWER_MAX, 8).unwrap();
-    let accepted = judge(&read, &node, &ca.root(), None).unwrap();
+    let accepted = accept_as_node(&read, &node, &ca.root(), None).unwrap();
     assert_eq!(accepted.answer(), &ca.answer(&node, NOW));
     assert_eq!(accepted.leaf().public_key(), node.key.public());
     assert_eq!(accepted.chain().leaf_sha256(), accepted.leaf().sha256());
@@ -45,31 +45,35 @@ fn an_answer_of_the_worker_for_this_node_is_accepted() {
 fn any_other_answer_is_refused_naming_what_is_wrong() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     for (name, field, answer) in hostile_answers(&ca, &node, NOW) {
-        let verdict = judge(&answer, &node, &ca.root(), None).map(|_| ()).map_err(|error| error.field());
+        let verdict = accept_as_node(&answer, &node, &ca.root(), None).map(|_| ()).map_err(|error| error.field());
         assert_eq!(verdict, Err(field), "{name}");
     }
 }
 
 // spec: EN-3
 #[test]
-fn an_answer_never_takes_the_bundle_back() {
+fn answer_cannot_roll_back_the_bundle() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let root = ca.root();
-    let held = ca.signed_bundle(2, NOW).verify(&root).unwrap();
+    let current = ca.signed_bundle(2, NOW).verify(&root).unwrap();
     let with =
         |version| ca.sign_answer(&AnswerPayload { bundle: ca.signed_bundle(version, NOW), ..ca.answer(&node, NOW) });
-    assert!(matches!(judge(&with(1), &node, &root, Some(&held)), Err(AnswerError::Bundle(BundleError::Older { .. }))));
-    assert!(judge(&with(2), &node, &root, Some(&held)).is_ok());
-    assert_eq!(judge(&with(3), &node, &root, Some(&held)).unwrap().bundle().bundle().version, 3);
+    assert!(matches!(
+        accept_as_node(&with(1), &node, &root, Some(&current)),
+        Err(AnswerError::Bundle(BundleError::Older { .. }))
+    ));
+    assert!(accept_as_node(&with(2), &node, &root, Some(&current)).is_ok());
+    assert_eq!(accept_as_node(&with(3), &node, &root, Some(&current)).unwrap().bundle().bundle().version, 3);
 }
 
 // spec: EN-5
 #[test]
-fn a_directory_in_an_answer_is_this_nodes_own() {
+fn directory_settings_must_belong_to_this_node() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let base: Dn = "dc=lucia,dc=home,dc=arpa".parse().unwrap();
     let seed = zeroize::Zeroizing::new([7; 32]);
-    let password = Sealed::seal(&[b'p'; 43], node.key.public(), &node.node_id, &node.csr_sha256(), &seed).unwrap();
+    let password =
+        SealedSecret::seal(&[b'p'; 43], node.key.public(), &node.node_id, &node.csr_sha256(), &seed).unwrap();
     let right = DirectoryAccess {
         uri: "ldaps://directory.lucia.home.arpa".parse().unwrap(),
         bind_dn: reader_dn(&node.node_id, &base).unwrap(),
@@ -79,7 +83,7 @@ fn a_directory_in_an_answer_is_this_nodes_own() {
     };
     let field = |directory: DirectoryAccess| {
         let answer = AnswerPayload { directory: Some(directory), ..ca.answer(&node, NOW) };
-        judge(&ca.sign_answer(&answer), &node, &ca.root(), None).map(|_| ()).map_err(|error| error.field())
+        accept_as_node(&ca.sign_answer(&answer), &node, &ca.root(), None).map(|_| ()).map_err(|error| error.field())
     };
     assert_eq!(field(right.clone()), Ok(()));
     let others = reader_dn(&TestNode::new(8).node_id, &base).unwrap();
@@ -98,14 +102,14 @@ fn a_directory_in_an_answer_is_this_nodes_own() {
 
 // spec: EN-6
 #[test]
-fn a_roster_in_an_answer_is_a_workers_of_this_fleet() {
+fn enclosed_roster_must_be_worker_signed_for_this_fleet() {
     let (world, node) = (crate::test_support::OrderWorld::new(NOW), TestNode::new(7));
     let with = |roster: &VerifiedRoster| AnswerPayload {
         roster: Some(roster.signed().clone()),
         ..world.ca.answer(&node, NOW)
     };
     let good = world.ca.sign_answer(&with(&world.roster));
-    let accepted = judge(&good, &node, &world.ca.root(), None).unwrap();
+    let accepted = accept_as_node(&good, &node, &world.ca.root(), None).unwrap();
     assert_eq!(accepted.roster().map(VerifiedRoster::signed), Some(world.roster.signed()));
     let text = json::to_string(&good).unwrap();
     assert!(text.len() <= ANSWER_MAX);
@@ -115,25 +119,25 @@ fn a_roster_in_an_answer_is_a_workers_of_this_fleet() {
     let foreign = SignedRoster::sign(&foreign, &world.ca.worker_key).unwrap();
     for roster in [forged, foreign] {
         let answer = AnswerPayload { roster: Some(roster), ..world.ca.answer(&node, NOW) };
-        let refused = judge(&world.ca.sign_answer(&answer), &node, &world.ca.root(), None);
+        let refused = accept_as_node(&world.ca.sign_answer(&answer), &node, &world.ca.root(), None);
         assert_eq!(refused.map(|_| ()).map_err(|error| error.field()), Err("roster"));
     }
 }
 
 #[test]
-fn a_worker_that_left_the_bundle_answers_nobody() {
+fn answer_from_retired_worker_is_refused() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let mut bundle = ca.bundle(2, NOW);
     bundle.workers = vec![crate::test_support::key(60).public().to_pem()];
     let bundle = SignedBundle::sign(&bundle, &ca.root_key).unwrap();
     let answer = AnswerPayload { bundle, ..ca.answer(&node, NOW) };
-    assert!(matches!(judge(&ca.sign_answer(&answer), &node, &ca.root(), None), Err(AnswerError::Signature)));
+    assert!(matches!(accept_as_node(&ca.sign_answer(&answer), &node, &ca.root(), None), Err(AnswerError::Signature)));
     let new_worker = SignedAnswer::sign(&answer, &crate::test_support::key(60)).unwrap();
-    assert!(judge(&new_worker, &node, &ca.root(), None).is_ok());
+    assert!(accept_as_node(&new_worker, &node, &ca.root(), None).is_ok());
 }
 
 #[test]
-fn without_a_known_task_any_task_will_do() {
+fn task_is_not_checked_when_unknown() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let answer = AnswerPayload { task_id: TaskId::from_random([1; 16]), ..ca.answer(&node, NOW) };
     let (root, csr_sha256) = (ca.root(), node.csr_sha256());

@@ -9,9 +9,9 @@ use crate::base::ids::{NodeId, StartId, TaskId};
 use crate::base::limits::CHAIN_PEM_MAX;
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::files::journal::Holder;
+use crate::files::journal::Instance;
 use crate::node::heartbeat::Heartbeat;
-use crate::node::state::SnapshotState;
+use crate::node::liveness::Liveness;
 use crate::pki::key::Fingerprint;
 
 /// The record of one node. Its [`state`](Self::state) is computed from the time, not stored.
@@ -48,7 +48,7 @@ pub struct IdentityRecord {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Lineage {
     /// The starts that were seen, newest (the current one) first; at most 4.
-    pub heard: Vec<Holder>,
+    pub heard: Vec<Instance>,
     /// Earlier starts, newest first; at most 24. A caller that uses one of them is another instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<StartId>,
@@ -56,20 +56,22 @@ pub struct Lineage {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<StartId>,
     /// The rejected instance that called last.
-    pub last_refused: Option<Holder>,
-    /// The last [`KeptRow::at`](crate::files::journal::KeptRow::at) that this reflects.
-    pub kept_at: Option<UnixTime>,
+    pub last_refused: Option<Instance>,
+    /// The last [`CloneDecisionRow::at`](crate::files::journal::CloneDecisionRow::at) that this reflects.
+    #[serde(rename = "keptAt")]
+    pub decided_at: Option<UnixTime>,
     /// When it was frozen.
     pub frozen_at: Option<UnixTime>,
     /// The instances of a frozen identity as last seen; at most 4, and empty unless frozen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub holders: Vec<Holder>,
+    #[serde(rename = "holders")]
+    pub instances: Vec<Instance>,
 }
 
 impl IdentityRecord {
     /// Returns the node's state at `now`.
     #[must_use]
-    pub fn state(&self, now: UnixTime) -> SnapshotState {
-        SnapshotState::of(self.last_seen_at, now)
+    pub fn state(&self, now: UnixTime) -> Liveness {
+        Liveness::from_last_seen(self.last_seen_at, now)
     }
 }

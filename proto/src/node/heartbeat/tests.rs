@@ -1,17 +1,17 @@
 use super::*;
 use crate::base::json;
 use crate::base::limits::{JSON_DEPTH_MAX, REPORT_MAX};
-use crate::test_support::fault;
+use crate::test_support::json_error_summary;
 
 /// A heartbeat with every field.
-fn full() -> HeartbeatFields {
+fn full_heartbeat() -> HeartbeatFields {
     json::from_str(include_str!("../../../../tests/vectors/heartbeat-full.json"), REPORT_MAX, JSON_DEPTH_MAX).unwrap()
 }
 
 type Change = fn(&mut HeartbeatFields);
 
-fn checked(change: Change) -> Result<Heartbeat, OutOfBounds> {
-    let mut fields = full();
+fn validate_with(change: Change) -> Result<Heartbeat, OutOfBounds> {
+    let mut fields = full_heartbeat();
     change(&mut fields);
     Heartbeat::try_from(fields)
 }
@@ -61,18 +61,20 @@ fn every_field_is_bounded() {
         }),
         ("updates.packages", |f| f.updates.as_mut().unwrap().packages = vec![package(f); 3]),
         ("updates.securityCount", |f| f.updates.as_mut().unwrap().count = 0),
-        ("formerStarts", |f| (f.start_id, f.former_starts) = (Some(start(9)), (0..9).map(start).collect())),
-        ("formerStarts", |f| (f.start_id, f.former_starts) = (Some(start(9)), vec![start(1), start(2), start(1)])),
-        ("formerStarts", |f| (f.start_id, f.former_starts) = (Some(start(1)), vec![start(2), start(1)])),
-        ("formerStarts", |f| f.former_starts = vec![start(1)]),
+        ("formerStarts", |f| (f.start_id, f.former_starts) = (Some(start_id(9)), (0..9).map(start_id).collect())),
+        ("formerStarts", |f| {
+            (f.start_id, f.former_starts) = (Some(start_id(9)), vec![start_id(1), start_id(2), start_id(1)])
+        }),
+        ("formerStarts", |f| (f.start_id, f.former_starts) = (Some(start_id(1)), vec![start_id(2), start_id(1)])),
+        ("formerStarts", |f| f.former_starts = vec![start_id(1)]),
         ("chain", |f| f.chain = Some(Digest::ZERO)),
     ];
     for (index, (field, change)) in cases.into_iter().enumerate() {
-        assert_eq!(checked(change).map(|_| ()).map_err(|e| e.field), Err(field), "case {index}");
+        assert_eq!(validate_with(change).map(|_| ()).map_err(|e| e.field), Err(field), "case {index}");
     }
 }
 
-fn start(number: u8) -> StartId {
+fn start_id(number: u8) -> StartId {
     StartId::from_random([number; 16])
 }
 
@@ -86,7 +88,7 @@ fn package(fields: &HeartbeatFields) -> Package {
 
 // spec: HB-1
 #[test]
-fn the_bounds_themselves_are_fine() {
+fn boundary_values_are_accepted() {
     let cases: [Change; 13] = [
         |_| (),
         |f| f.uptime_seconds = 0,
@@ -106,14 +108,14 @@ fn the_bounds_themselves_are_fine() {
         },
     ];
     for (index, change) in cases.into_iter().enumerate() {
-        assert!(checked(change).is_ok(), "case {index}: {:?}", checked(change));
+        assert!(validate_with(change).is_ok(), "case {index}: {:?}", validate_with(change));
     }
 }
 
 // spec: HB-1
 #[test]
 fn a_checked_heartbeat_can_always_be_read_back() {
-    let heartbeat = checked(|f| {
+    let heartbeat = validate_with(|f| {
         f.load_average = Some(-0.0);
         f.cpu_percent = Some(-0.0);
         f.gpu_percent = Some(f64::MIN_POSITIVE);
@@ -128,9 +130,10 @@ fn a_checked_heartbeat_can_always_be_read_back() {
 
 // spec: HB-2 (V-1, V-2, J-3)
 #[test]
-fn json_goes_through_the_same_check_and_names_the_field() {
-    let text = json::to_string(&full()).unwrap();
-    let read = |text: &str| json::from_str::<Heartbeat>(text, REPORT_MAX, JSON_DEPTH_MAX).map_err(|e| fault(&e));
+fn json_is_validated_and_errors_name_the_field() {
+    let text = json::to_string(&full_heartbeat()).unwrap();
+    let read =
+        |text: &str| json::from_str::<Heartbeat>(text, REPORT_MAX, JSON_DEPTH_MAX).map_err(|e| json_error_summary(&e));
     assert!(read(&text).is_ok());
     for (from, to, error) in [
         ("\"uptimeSeconds\":86400", "\"uptimeSeconds\":-1", "uptimeSeconds: Unexpected"),
@@ -170,7 +173,7 @@ fn json_goes_through_the_same_check_and_names_the_field() {
 
 // spec: HB-4
 #[test]
-fn a_reply_has_no_place_for_keys_that_nobody_signed() {
+fn reply_rejects_unsigned_ssh_keys() {
     let read = |text: &str| json::from_str::<HeartbeatReply>(text, 1000, JSON_DEPTH_MAX);
     let plain = read(r#"{"accepted":true}"#).unwrap();
     assert_eq!(json::to_string(&plain).as_deref(), Ok(r#"{"accepted":true}"#));

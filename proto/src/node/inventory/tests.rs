@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::json;
-use crate::test_support::fault;
+use crate::test_support::json_error_summary;
 
 fn fields() -> InventoryFields {
     let interface = |name: &str, mac: &str| Interface {
@@ -77,7 +77,7 @@ fn every_count_and_size_is_bounded() {
 
 // spec: ID-11
 #[test]
-fn the_hash_leaves_out_addresses_and_order_and_nothing_else() {
+fn hash_ignores_only_addresses_and_order() {
     let hash = |change: Change| {
         let mut fields = fields();
         change(&mut fields);
@@ -111,9 +111,9 @@ fn the_hash_leaves_out_addresses_and_order_and_nothing_else() {
 
 // spec: ID-12
 #[test]
-fn json_goes_through_the_same_check_and_names_the_field() {
+fn json_is_validated_and_errors_name_the_field() {
     let text = json::to_string(&fields()).unwrap();
-    let read = |text: &str| json::from_str::<HardwareInventory>(text, 1 << 17, 24).map_err(|e| fault(&e));
+    let read = |text: &str| json::from_str::<HardwareInventory>(text, 1 << 17, 24).map_err(|e| json_error_summary(&e));
     assert_eq!(
         read(&text).map(|i| i.inventory_hash()),
         Ok(HardwareInventory::try_from(fields()).unwrap().inventory_hash())

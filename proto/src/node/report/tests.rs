@@ -4,8 +4,8 @@ use super::*;
 use crate::base::time::UnixTime;
 use crate::node::challenge::Challenge;
 
-fn key(byte: u8) -> NodeKey {
-    NodeKey::from_random(&Zeroizing::new([byte; 32])).unwrap()
+fn key(byte: u8) -> PrivateKey {
+    PrivateKey::from_random(&Zeroizing::new([byte; 32])).unwrap()
 }
 
 fn challenge(byte: u8) -> Challenge {
@@ -16,26 +16,26 @@ fn challenge(byte: u8) -> Challenge {
     }
 }
 
-fn question(key: &NodeKey, purpose: Purpose) -> Question {
-    Question { node_id: key.public().fingerprint().node_id(), purpose }
+fn bare_report(key: &PrivateKey, purpose: Purpose) -> BareReport {
+    BareReport { node_id: key.public().fingerprint().node_id(), purpose }
 }
 
-fn signed_raw(report_json: &str, key: &NodeKey) -> Proof {
+fn signed_raw(report_json: &str, key: &PrivateKey) -> Proof {
     let at = challenge(1);
     let text = signed_text(&at.challenge_id, &at.nonce, report_json);
     Proof { challenge_id: at.challenge_id, report_json: report_json.to_owned(), signature: key.sign(&text).to_text() }
 }
 
-fn verify(proof: &Proof, key: &NodeKey) -> Result<Verified<Question>, ProofError> {
+fn verify(proof: &Proof, key: &PrivateKey) -> Result<Verified<BareReport>, ProofError> {
     let node = key.public().fingerprint().node_id();
-    proof.verify(&challenge(1).nonce, key.public(), &node, Purpose::DeviceState)
+    proof.verify(&challenge(1).nonce, key.public(), &node, Purpose::MachineState)
 }
 
 // spec: PR-4
 #[test]
 fn a_good_proof_becomes_a_verified_report() {
     let key = key(7);
-    let report = question(&key, Purpose::DeviceState);
+    let report = bare_report(&key, Purpose::MachineState);
     let proof = Proof::sign(&report, &challenge(1), &key).unwrap();
     let verified = verify(&proof, &key).unwrap();
     assert_eq!(*verified, report);
@@ -45,43 +45,43 @@ fn a_good_proof_becomes_a_verified_report() {
 
 // spec: PR-5
 #[test]
-fn s_8_a_proof_is_for_one_challenge_key_node_and_purpose() {
+fn s_8_proof_binds_challenge_key_node_and_purpose() {
     let (mine, other) = (key(7), key(8));
-    let proof = Proof::sign(&question(&mine, Purpose::DeviceState), &challenge(1), &mine).unwrap();
+    let proof = Proof::sign(&bare_report(&mine, Purpose::MachineState), &challenge(1), &mine).unwrap();
     let node = mine.public().fingerprint().node_id();
-    let check = |proof: &Proof, nonce: &Nonce, key: &NodeKey, node: &NodeId, purpose: Purpose| {
-        proof.verify::<Question>(nonce, key.public(), node, purpose).map(|_| ())
+    let check = |proof: &Proof, nonce: &Nonce, key: &PrivateKey, node: &NodeId, purpose: Purpose| {
+        proof.verify::<BareReport>(nonce, key.public(), node, purpose).map(|_| ())
     };
     let good = challenge(1).nonce;
-    assert!(check(&proof, &good, &mine, &node, Purpose::DeviceState).is_ok());
+    assert!(check(&proof, &good, &mine, &node, Purpose::MachineState).is_ok());
     let refused = |result: Result<(), ProofError>| result.unwrap_err();
     assert!(matches!(
-        refused(check(&proof, &challenge(2).nonce, &mine, &node, Purpose::DeviceState)),
+        refused(check(&proof, &challenge(2).nonce, &mine, &node, Purpose::MachineState)),
         ProofError::Signature(KeyError::Mismatch)
     ));
     assert!(matches!(
-        refused(check(&proof, &good, &other, &node, Purpose::DeviceState)),
+        refused(check(&proof, &good, &other, &node, Purpose::MachineState)),
         ProofError::Signature(KeyError::Mismatch)
     ));
     assert!(matches!(
-        refused(check(&proof, &good, &mine, &other.public().fingerprint().node_id(), Purpose::DeviceState)),
+        refused(check(&proof, &good, &mine, &other.public().fingerprint().node_id(), Purpose::MachineState)),
         ProofError::Node { .. }
     ));
     assert!(matches!(refused(check(&proof, &good, &mine, &node, Purpose::Installation)), ProofError::Purpose { .. }));
-    // Both the report and the call say `heartbeat`, but a `Question` is not a heartbeat.
-    let wrong = Proof::sign(&question(&mine, Purpose::Heartbeat), &challenge(1), &mine).unwrap();
+    // Both the report and the call say `heartbeat`, but a `BareReport` is not a heartbeat.
+    let wrong = Proof::sign(&bare_report(&mine, Purpose::Heartbeat), &challenge(1), &mine).unwrap();
     assert!(matches!(refused(check(&wrong, &good, &mine, &node, Purpose::Heartbeat)), ProofError::Purpose { .. }));
     let mut moved = proof.clone();
     moved.challenge_id = challenge(2).challenge_id;
     assert!(matches!(
-        refused(check(&moved, &good, &mine, &node, Purpose::DeviceState)),
+        refused(check(&moved, &good, &mine, &node, Purpose::MachineState)),
         ProofError::Signature(KeyError::Mismatch)
     ));
 }
 
 // spec: PR-6
 #[test]
-fn j_8_other_bytes_of_the_same_value_are_another_report() {
+fn j_8_signature_covers_exact_bytes() {
     let key = key(7);
     let id = key.public().fingerprint().node_id();
     let plain = format!("{{\"nodeId\":\"{id}\",\"purpose\":\"device-state\"}}");
@@ -95,7 +95,7 @@ fn j_8_other_bytes_of_the_same_value_are_another_report() {
 
 // spec: PR-4
 #[test]
-fn nothing_of_a_report_is_read_before_its_signature_verified() {
+fn signature_is_verified_before_parsing() {
     let (signer, other) = (key(7), key(8));
     for report in ["[]", "{\"nodeId\":1}", "{}"] {
         let refused = verify(&signed_raw(report, &signer), &other);
@@ -105,7 +105,7 @@ fn nothing_of_a_report_is_read_before_its_signature_verified() {
 
 // spec: PR-12
 #[test]
-fn a_signed_report_is_still_read_strictly_and_within_its_size() {
+fn signed_report_is_parsed_strictly_and_size_limited() {
     let key = key(7);
     let id = key.public().fingerprint().node_id();
     for (name, report) in [
@@ -139,9 +139,9 @@ fn a_body_proof_covers_one_text() {
 }
 
 #[test]
-fn a_header_carries_the_same_proof() {
+fn proof_round_trips_through_header() {
     let key = key(7);
-    let proof = Proof::sign(&question(&key, Purpose::DeviceState), &challenge(1), &key).unwrap();
+    let proof = Proof::sign(&bare_report(&key, Purpose::MachineState), &challenge(1), &key).unwrap();
     let header = HeaderProof { certificate_pem: None, proof };
     assert_eq!(HeaderProof::from_header(header.to_header().as_bytes()).unwrap(), header);
     for bad in ["", "!!", "e30=", &"A".repeat(PROOF_HEADER_MAX + 4)] {

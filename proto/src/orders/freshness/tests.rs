@@ -8,18 +8,18 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The machine's uptime when the test starts.
 const UP: Duration = Duration::from_secs(1000);
 
-struct World {
+struct FreshnessFixture {
     fleet: OrderWorld,
     fresh: Freshness,
 }
 
-impl World {
+impl FreshnessFixture {
     fn new() -> Self {
         Self { fleet: OrderWorld::new(NOW), fresh: Freshness::default() }
     }
 
-    fn ask(&mut self, random: u8, since_boot: Duration) -> FreshnessRequest {
-        self.fresh.ask(&self.fleet.node.node_id, &[random; 32], since_boot).unwrap()
+    fn request(&mut self, random: u8, since_boot: Duration) -> FreshnessRequest {
+        self.fresh.next_request(&self.fleet.node.node_id, &[random; 32], since_boot).unwrap()
     }
 
     fn answer(&self, request: &FreshnessRequest, time: UnixTime) -> FreshnessAnswer {
@@ -33,27 +33,27 @@ impl World {
         }
     }
 
-    fn take(&mut self, answer: &FreshnessAnswer) -> Result<(), FreshnessError> {
+    fn accept(&mut self, answer: &FreshnessAnswer) -> Result<(), FreshnessError> {
         let signed = SignedFreshness::sign(answer, &self.fleet.ca.worker_key).unwrap();
-        self.take_signed(&signed)
+        self.accept_signed(&signed)
     }
 
-    fn take_signed(&mut self, signed: &SignedFreshness) -> Result<(), FreshnessError> {
-        self.fresh.take(signed, &self.fleet.bundle, &self.fleet.fleet, &self.fleet.node.node_id)
+    fn accept_signed(&mut self, signed: &SignedFreshness) -> Result<(), FreshnessError> {
+        self.fresh.accept_answer(signed, &self.fleet.bundle, &self.fleet.fleet, &self.fleet.node.node_id)
     }
 }
 
 // spec: FR-1
 #[test]
-fn it_is_the_workers_time_and_what_passed_since_the_node_asked() {
-    let mut world = World::new();
+fn time_is_worker_time_plus_elapsed_since_request() {
+    let mut world = FreshnessFixture::new();
     assert_eq!(world.fresh.time(UP), None);
-    let request = world.ask(1, UP);
+    let request = world.request(1, UP);
     let request = FreshnessRequest::from_bytes(&request.to_bytes().unwrap()).unwrap();
     assert_eq!(world.fresh.time(UP), None);
     // An hour passes between request and answer, wherever the delay was.
     let answer = world.answer(&request, NOW);
-    world.take(&answer).unwrap();
+    world.accept(&answer).unwrap();
     let time = world.fresh.time(UP + HOUR).unwrap();
     assert_eq!((time.now(), time.bundle_version(), time.roster_version()), (NOW.plus(HOUR), 3, 5));
     assert_eq!(world.fresh.time(UP).map(|time| time.now()), Some(NOW));
@@ -61,12 +61,12 @@ fn it_is_the_workers_time_and_what_passed_since_the_node_asked() {
 
 // spec: FR-2
 #[test]
-fn after_a_day_without_an_answer_nobody_knows_how_late_it_is() {
-    let mut world = World::new();
+fn worker_time_expires_after_a_day() {
+    let mut world = FreshnessFixture::new();
     assert!(world.fresh.is_due(UP));
-    let request = world.ask(1, UP);
+    let request = world.request(1, UP);
     let answer = world.answer(&request, NOW);
-    world.take(&answer).unwrap();
+    world.accept(&answer).unwrap();
     for (hours, due) in [(0, false), (5, false), (6, true), (23, true), (24, true), (1000, true)] {
         assert_eq!(world.fresh.is_due(UP + HOUR * hours), due, "{hours}");
     }
@@ -74,7 +74,7 @@ fn after_a_day_without_an_answer_nobody_knows_how_late_it_is() {
     assert!(world.fresh.time(UP + HOUR * 24 - SECOND).is_some());
     assert_eq!(world.fresh.time(UP + HOUR * 24), None);
     // An unanswered request changes nothing, and does not refresh the previous answer.
-    world.ask(2, UP + HOUR * 23);
+    world.request(2, UP + HOUR * 23);
     assert!(world.fresh.time(UP + HOUR * 24 - SECOND).is_some());
     assert_eq!(world.fresh.time(UP + HOUR * 24), None);
     // A clock earlier than the request means another boot.
@@ -84,9 +84,9 @@ fn after_a_day_without_an_answer_nobody_knows_how_late_it_is() {
 
 // spec: FR-3
 #[test]
-fn an_answer_is_for_the_last_question_of_this_node_once() {
-    let mut world = World::new();
-    let (first, second) = (world.ask(1, UP), world.ask(2, UP + HOUR));
+fn answer_must_match_latest_request_and_counts_once() {
+    let mut world = FreshnessFixture::new();
+    let (first, second) = (world.request(1, UP), world.request(2, UP + HOUR));
     let good = world.answer(&second, NOW);
     let other = world.fleet.other.node_id.clone();
     for (name, field, answer) in [
@@ -94,46 +94,46 @@ fn an_answer_is_for_the_last_question_of_this_node_once() {
         ("another node's", "nodeId", FreshnessAnswer { node_id: other, ..good.clone() }),
         ("another fleet's", "fleet", FreshnessAnswer { fleet: Digest::of(b"x"), ..good.clone() }),
     ] {
-        match world.take(&answer) {
+        match world.accept(&answer) {
             Err(FreshnessError::Field { field: found }) => assert_eq!(found, field, "{name}"),
             other => panic!("{name}: {other:?}"),
         }
         assert_eq!(world.fresh.time(UP + HOUR), None, "{name}");
     }
-    world.take(&good).unwrap();
+    world.accept(&good).unwrap();
     assert_eq!(world.fresh.time(UP + HOUR * 2).map(|time| time.now()), Some(NOW.plus(HOUR)));
-    assert!(matches!(world.take(&good), Err(FreshnessError::NotAsked)), "once");
-    assert!(matches!(World::new().take(&good), Err(FreshnessError::NotAsked)));
+    assert!(matches!(world.accept(&good), Err(FreshnessError::NotRequested)), "once");
+    assert!(matches!(FreshnessFixture::new().accept(&good), Err(FreshnessError::NotRequested)));
 }
 
 // spec: FR-7
 #[test]
-fn a_question_stays_the_same_while_its_answer_may_be_on_its_way() {
-    let mut world = World::new();
+fn pending_request_is_repeated_for_ten_minutes() {
+    let mut world = FreshnessFixture::new();
     let (minute, node) = (Duration::from_secs(60), world.fleet.node.node_id.clone());
-    let first = world.ask(1, UP);
+    let first = world.request(1, UP);
     // Each heartbeat offers new random bytes, but the request stays the same.
-    assert_eq!(world.ask(2, UP + minute / 2), first);
-    assert_eq!(world.ask(3, UP + minute * 10 - SECOND), first);
+    assert_eq!(world.request(2, UP + minute / 2), first);
+    assert_eq!(world.request(3, UP + minute * 10 - SECOND), first);
     let answer = world.answer(&first, NOW);
-    let mut late = world.ask(4, UP + minute * 10);
+    let mut late = world.request(4, UP + minute * 10);
     assert_ne!(late, first);
-    assert!(world.take(&answer).is_err());
+    assert!(world.accept(&answer).is_err());
     // The machine rebooted, which reset its clock.
-    assert_eq!(world.ask(5, UP + minute * 11), late);
-    late = world.ask(6, UP);
+    assert_eq!(world.request(5, UP + minute * 11), late);
+    late = world.request(6, UP);
     assert_eq!(late.nonce, Nonce::from_bytes(&[6; 32]));
     let answer = world.answer(&late, NOW);
-    world.take(&answer).unwrap();
-    assert_eq!(world.fresh.ask(&node, &[7; 32], UP + HOUR * 6 - SECOND), None, "not due");
-    assert_eq!(world.ask(7, UP + HOUR * 6).nonce, Nonce::from_bytes(&[7; 32]));
+    world.accept(&answer).unwrap();
+    assert_eq!(world.fresh.next_request(&node, &[7; 32], UP + HOUR * 6 - SECOND), None, "not due");
+    assert_eq!(world.request(7, UP + HOUR * 6).nonce, Nonce::from_bytes(&[7; 32]));
 }
 
 // spec: FR-4
 #[test]
-fn only_a_worker_of_the_bundle_says_how_late_it_is() {
-    let mut world = World::new();
-    let request = world.ask(1, UP);
+fn only_a_bundle_worker_can_sign_the_time() {
+    let mut world = FreshnessFixture::new();
+    let request = world.request(1, UP);
     let answer = world.answer(&request, NOW);
     let good = SignedFreshness::sign(&answer, &world.fleet.ca.worker_key).unwrap();
     let (payload, signature) = (good.parts().payload().to_vec(), good.parts().signature().to_vec());
@@ -150,7 +150,7 @@ fn only_a_worker_of_the_bundle_says_how_late_it_is() {
         }),
         ("nobody", payload.clone(), Vec::new()),
     ] {
-        let refused = world.take_signed(&SignedFreshness::from_parts(payload, signature));
+        let refused = world.accept_signed(&SignedFreshness::from_parts(payload, signature));
         assert!(matches!(refused, Err(FreshnessError::Signature)), "{name}");
     }
     // A worker that the next bundle no longer lists.
@@ -158,38 +158,39 @@ fn only_a_worker_of_the_bundle_says_how_late_it_is() {
     bundle.workers = vec![key(98).public().to_pem()];
     let bundle = SignedBundle::sign(&bundle, &world.fleet.ca.root_key).unwrap().verify(&world.fleet.ca.root()).unwrap();
     let (fleet, node) = (world.fleet.fleet, world.fleet.node.node_id.clone());
-    assert!(matches!(world.fresh.take(&good, &bundle, &fleet, &node), Err(FreshnessError::Signature)));
+    assert!(matches!(world.fresh.accept_answer(&good, &bundle, &fleet, &node), Err(FreshnessError::Signature)));
     let foreign = TestCa::with_keys(NOW, 211);
     let foreign = foreign.signed_bundle(3, NOW).verify(&foreign.root()).unwrap();
-    assert!(matches!(world.fresh.take(&good, &foreign, &fleet, &node), Err(FreshnessError::Signature)));
+    assert!(matches!(world.fresh.accept_answer(&good, &foreign, &fleet, &node), Err(FreshnessError::Signature)));
     for text in ["", "[]", "{}", "{\"time\":\"2026-11-29T20:00:00Z\"}"] {
         let signature = world.fleet.ca.worker_key.sign_der(&[TAG, text.as_bytes()].concat());
-        let refused = world.take_signed(&SignedFreshness::from_parts(text.into(), signature));
+        let refused = world.accept_signed(&SignedFreshness::from_parts(text.into(), signature));
         assert!(matches!(refused, Err(FreshnessError::Json(_))), "{text}");
     }
-    world.take_signed(&good).unwrap();
+    world.accept_signed(&good).unwrap();
 }
 
 // spec: FR-5
 #[test]
-fn a_controller_that_withholds_and_delays_keeps_a_removed_owner_for_less_than_a_day() {
-    let mut world = World::new();
+fn withholding_controller_cannot_extend_removed_owner_past_a_day() {
+    let mut world = FreshnessFixture::new();
     // The last answer before the worker changes the roster; the controller withholds all later ones.
-    let request = world.ask(1, UP);
+    let request = world.request(1, UP);
     let answer = world.answer(&request, NOW);
-    world.take(&answer).unwrap();
+    world.accept(&answer).unwrap();
     let order = world.fleet.order(crate::orders::OrderKind::SshKey);
-    let at = |world: &World, span: Duration| {
+    let at = |world: &FreshnessFixture, span: Duration| {
         let time = world.fresh.time(UP + span);
-        let checker = crate::orders::Checker { time, ..world.fleet.checker(crate::orders::OrderKind::SshKey) };
+        let checker =
+            crate::orders::CheckContext { time, ..world.fleet.check_context(crate::orders::OrderKind::SshKey) };
         order.check(&checker).map(|_| ()).map_err(|refusal| refusal.code())
     };
     assert_eq!(at(&world, HOUR * 24 - SECOND), Ok(()));
     assert_eq!(at(&world, HOUR * 24), Err(crate::orders::OrderCode::NoFreshness));
     // Every later answer reports the next roster, however long it was delayed.
-    let request = world.ask(2, UP + HOUR * 7);
+    let request = world.request(2, UP + HOUR * 7);
     let mut answer = world.answer(&request, NOW.plus(HOUR * 9));
     answer.roster_version = 6;
-    world.take(&answer).unwrap();
+    world.accept(&answer).unwrap();
     assert_eq!(at(&world, HOUR * 20), Err(crate::orders::OrderCode::RosterBehind));
 }

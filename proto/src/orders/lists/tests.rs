@@ -7,25 +7,25 @@ use crate::test_support::{OrderWorld, TestCa, TestNode, key};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-fn barred(world: &OrderWorld) -> List<Fingerprint> {
+fn revoked_keys(world: &OrderWorld) -> ListPayload<Fingerprint> {
     let mut entries = vec![world.node.fingerprint, TestNode::new(8).fingerprint];
     entries.sort();
-    List { fleet: world.fleet, number: 5, time: NOW, entries }
+    ListPayload { fleet: world.fleet, number: 5, time: NOW, entries }
 }
 
-fn names(world: &OrderWorld) -> List<NamedNode> {
+fn names(world: &OrderWorld) -> ListPayload<NamedNode> {
     let named = |node: TestNode| NamedNode { id: node.node_id, hostname: node.hostname };
     let mut entries = vec![named(TestNode::new(7)), named(TestNode::new(8))];
     entries.sort_by(|a, b| a.id.cmp(&b.id));
-    List { fleet: world.fleet, number: 5, time: NOW, entries }
+    ListPayload { fleet: world.fleet, number: 5, time: NOW, entries }
 }
 
 /// Both lists follow the same rules, and any error invalidates the whole list.
-fn holds_to_the_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &List<E>) {
+fn assert_list_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &ListPayload<E>) {
     let world = OrderWorld::new(NOW);
-    let sign = |list: &List<E>| SignedList::sign(list, &world.ca.worker_key).unwrap();
+    let sign = |list: &ListPayload<E>| SignedList::sign(list, &world.ca.worker_key).unwrap();
     let verify = |signed: &SignedList<E>| signed.verify(&world.bundle, &world.fleet);
-    let with = |change: &dyn Fn(&mut List<E>)| {
+    let with = |change: &dyn Fn(&mut ListPayload<E>)| {
         let mut list = good.clone();
         change(&mut list);
         verify(&sign(&list))
@@ -82,16 +82,16 @@ fn holds_to_the_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &List<E>
         (list.number, list.time) = (number, time);
         verify(&sign(&list)).unwrap()
     };
-    let held = list.taken();
-    assert!(at(5, NOW).supersedes(Some(held), &world.bundle).is_ok());
-    assert!(at(6, NOW).supersedes(Some(held), &world.bundle).is_ok());
-    assert!(at(1, NOW).supersedes(None, &world.bundle).is_ok());
-    let older = at(4, NOW).supersedes(Some(held), &world.bundle);
+    let previous = list.high_water_mark();
+    assert!(at(5, NOW).check_supersedes(Some(previous), &world.bundle).is_ok());
+    assert!(at(6, NOW).check_supersedes(Some(previous), &world.bundle).is_ok());
+    assert!(at(1, NOW).check_supersedes(None, &world.bundle).is_ok());
+    let older = at(4, NOW).check_supersedes(Some(previous), &world.bundle);
     assert!(matches!(older, Err(ListError::Older { current: 5, offered: 4, .. })));
-    let other = at(5, NOW.plus(LIST_INTERVAL)).supersedes(Some(held), &world.bundle);
+    let other = at(5, NOW.plus(LIST_INTERVAL)).check_supersedes(Some(previous), &world.bundle);
     assert!(matches!(other, Err(ListError::Conflict { number: 5, .. })));
     let former = world.ca.signed_bundle(2, NOW).verify(&world.ca.root()).unwrap();
-    let before = signed.verify(&former, &world.fleet).unwrap().supersedes(Some(held), &former);
+    let before = signed.verify(&former, &world.fleet).unwrap().check_supersedes(Some(previous), &former);
     assert!(matches!(before, Err(ListError::OlderBundle { current: 3, offered: 2, .. })));
 
     // Its time.
@@ -109,10 +109,10 @@ fn holds_to_the_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &List<E>
 
 // spec: LI-260, LI-261, LI-262
 #[test]
-fn both_lists_are_of_this_fleet_by_its_worker_whole_in_order_and_never_older() {
+fn both_lists_enforce_fleet_signer_order_and_version() {
     let world = OrderWorld::new(NOW);
-    holds_to_the_rules(&barred(&world));
-    holds_to_the_rules(&names(&world));
+    assert_list_rules(&revoked_keys(&world));
+    assert_list_rules(&names(&world));
     let listed = SignedList::sign(&names(&world), &world.ca.worker_key).unwrap();
     let listed = listed.verify(&world.bundle, &world.fleet).unwrap();
     assert_eq!(listed.get(&TestNode::new(7).node_id).map(|node| &node.hostname), Some(&TestNode::new(7).hostname));
@@ -121,12 +121,12 @@ fn both_lists_are_of_this_fleet_by_its_worker_whole_in_order_and_never_older() {
 
 // spec: LI-263
 #[test]
-fn the_longest_lists_have_room() {
+fn longest_lists_fit_their_limits() {
     let world = OrderWorld::new(NOW);
     let id = |at: usize| format!("{at:032x}");
     let longest: Hostname = "a".repeat(63).parse().unwrap();
     let named = |at| NamedNode { id: id(at).parse().unwrap(), hostname: longest.clone() };
-    let list = List {
+    let list = ListPayload {
         fleet: world.fleet,
         number: u64::MAX >> 11,
         time: NOW,
@@ -138,12 +138,12 @@ fn the_longest_lists_have_room() {
     assert!(SignedNames::from_bytes(&bytes).unwrap().verify(&world.bundle, &world.fleet).is_ok());
     let keys = |at: usize| format!("{at:064x}").parse::<Fingerprint>().unwrap();
     let entries = (0..LIST_ENTRIES_MAX).map(keys).collect();
-    let list = List { fleet: world.fleet, number: list.number, time: NOW, entries };
+    let list = ListPayload { fleet: world.fleet, number: list.number, time: NOW, entries };
     let signed = SignedList::sign(&list, &world.ca.worker_key).unwrap();
     assert!(signed.to_bytes().unwrap().len() <= LIST_FILE_MAX && signed.verify(&world.bundle, &world.fleet).is_ok());
 }
 
-fn golden<E: ListEntry + PartialEq + std::fmt::Debug>(list: &List<E>, text: &str, payload: &str) {
+fn assert_golden<E: ListEntry + PartialEq + std::fmt::Debug>(list: &ListPayload<E>, text: &str, payload: &str) {
     let world = OrderWorld::new(NOW);
     let signed = SignedList::<E>::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(signed.to_bytes().unwrap(), text.as_bytes());
@@ -162,6 +162,6 @@ macro_rules! vector {
 #[test]
 fn the_golden_lists_never_change() {
     let world = OrderWorld::new(NOW);
-    golden(&barred(&world), vector!("barred.json"), vector!("barred-payload.json"));
-    golden(&names(&world), vector!("names.json"), vector!("names-payload.json"));
+    assert_golden(&revoked_keys(&world), vector!("barred.json"), vector!("barred-payload.json"));
+    assert_golden(&names(&world), vector!("names.json"), vector!("names-payload.json"));
 }

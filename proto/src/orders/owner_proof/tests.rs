@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::time::UnixTime;
-use crate::node::report::{Proof, Purpose, Question};
+use crate::node::report::{BareReport, Proof, Purpose};
 use crate::orders::owner::{KeyUse, OwnerId, OwnerKey};
 use crate::test_support::{OrderWorld, TestOwner, key};
 
@@ -26,41 +26,45 @@ fn request(world: &OrderWorld, owner: &TestOwner) -> OwnerRequest {
     }
 }
 
-fn arrived(world: &OrderWorld) -> Arrived<'_> {
-    Arrived { fleet: &world.fleet, method: Method::Post, target: TARGET, body: BODY }
+fn received_request(world: &OrderWorld) -> ReceivedRequest<'_> {
+    ReceivedRequest { fleet: &world.fleet, method: Method::Post, target: TARGET, body: BODY }
 }
 
-fn verify(world: &OrderWorld, proof: &OwnerProof, arrived: &Arrived<'_>) -> Result<VerifiedRequest, OwnerProofError> {
-    proof.verify(&challenge(1).nonce, &world.roster, key(90).public(), arrived)
+fn verify(
+    world: &OrderWorld,
+    proof: &OwnerProof,
+    received: &ReceivedRequest<'_>,
+) -> Result<VerifiedRequest, OwnerProofError> {
+    proof.verify(&challenge(1).nonce, &world.roster, key(90).public(), received)
 }
 
-fn signed(world: &OrderWorld, owner: &TestOwner) -> OwnerProof {
+fn signed_proof(world: &OrderWorld, owner: &TestOwner) -> OwnerProof {
     OwnerProof::sign(&request(world, owner), &challenge(1), &owner.key).unwrap()
 }
 
 // spec: OW-5
 #[test]
-fn a_proof_is_for_one_request_of_one_owner_over_one_challenge() {
+fn proof_binds_request_owner_and_challenge() {
     let world = OrderWorld::new(NOW);
-    let proof = signed(&world, &world.alice);
+    let proof = signed_proof(&world, &world.alice);
     let proof = OwnerProof::from_header(proof.to_header().as_bytes()).unwrap();
-    let good = arrived(&world);
+    let good = received_request(&world);
     let verified = verify(&world, &proof, &good).unwrap();
     assert_eq!(verified.owner().name.as_str(), "alice");
     assert_eq!(*verified, request(&world, &world.alice));
     let foreign = Digest::of(b"another root");
-    for (field, arrived) in [
-        ("fleet", Arrived { fleet: &foreign, ..good }),
-        ("method", Arrived { method: Method::Delete, ..good }),
-        ("method", Arrived { method: Method::Get, ..good }),
-        ("target", Arrived { target: "/api/host/onboarding/window", ..good }),
-        ("target", Arrived { target: "/api/host/onboarding/window?x=2", ..good }),
-        ("target", Arrived { target: "/api/host/onboarding/window?x=1&x=1", ..good }),
-        ("target", Arrived { target: "/API/host/onboarding/window?x=1", ..good }),
-        ("bodySha256", Arrived { body: br#"{"minutes":60}"#, ..good }),
-        ("bodySha256", Arrived { body: b"", ..good }),
+    for (field, received) in [
+        ("fleet", ReceivedRequest { fleet: &foreign, ..good }),
+        ("method", ReceivedRequest { method: Method::Delete, ..good }),
+        ("method", ReceivedRequest { method: Method::Get, ..good }),
+        ("target", ReceivedRequest { target: "/api/host/onboarding/window", ..good }),
+        ("target", ReceivedRequest { target: "/api/host/onboarding/window?x=2", ..good }),
+        ("target", ReceivedRequest { target: "/api/host/onboarding/window?x=1&x=1", ..good }),
+        ("target", ReceivedRequest { target: "/API/host/onboarding/window?x=1", ..good }),
+        ("bodySha256", ReceivedRequest { body: br#"{"minutes":60}"#, ..good }),
+        ("bodySha256", ReceivedRequest { body: b"", ..good }),
     ] {
-        match verify(&world, &proof, &arrived) {
+        match verify(&world, &proof, &received) {
             Err(OwnerProofError::Field { field: found }) => assert_eq!(found, field),
             other => panic!("{field}: {other:?}"),
         }
@@ -81,13 +85,13 @@ fn a_proof_is_for_one_request_of_one_owner_over_one_challenge() {
 /// The key identifies the caller; the id derived from the key alone is never another person's.
 // spec: OW-40
 #[test]
-fn a_further_key_speaks_for_its_owner_under_either_id_and_under_no_other() {
+fn additional_key_authenticates_only_its_owner() {
     let mut world = OrderWorld::new(NOW);
     let further = key(77);
     let entry = OwnerKey { key_use: KeyUse::OwnerKey, public_key_pem: further.public().to_pem(), credential_id: None };
     world.change_roster(|roster| roster.owners[0].keys.push(entry));
-    let own = OwnerId::of(&further.public().fingerprint());
-    let good = arrived(&world);
+    let own = OwnerId::from_first_key(&further.public().fingerprint());
+    let good = received_request(&world);
     for (owner, is_good) in [(world.alice.id.clone(), true), (own, true), (world.bob.id.clone(), false)] {
         let request = OwnerRequest { owner, ..request(&world, &world.alice) };
         let proof = OwnerProof::sign(&request, &challenge(1), &further).unwrap();
@@ -100,14 +104,14 @@ fn a_further_key_speaks_for_its_owner_under_either_id_and_under_no_other() {
 
 // spec: OW-6
 #[test]
-fn whoever_is_not_believed_is_told_one_and_the_same() {
+fn all_authentication_failures_have_the_same_code() {
     let world = OrderWorld::new(NOW);
-    let good = arrived(&world);
+    let good = received_request(&world);
     let passkey = OwnerProof::sign(&request(&world, &world.alice), &challenge(1), &world.alice.passkey).unwrap();
-    let stranger = signed(&world, &world.mallory);
-    let mut forged = signed(&world, &world.alice);
-    forged.signature = signed(&world, &world.bob).signature;
-    let mut no_signature = signed(&world, &world.alice);
+    let stranger = signed_proof(&world, &world.mallory);
+    let mut forged = signed_proof(&world, &world.alice);
+    forged.signature = signed_proof(&world, &world.bob).signature;
+    let mut no_signature = signed_proof(&world, &world.alice);
     no_signature.signature.clear();
     // The dummy key does not authenticate anyone.
     let dummy = OwnerProof::sign(&request(&world, &world.alice), &challenge(1), &key(90)).unwrap();
@@ -134,7 +138,7 @@ fn whoever_is_not_believed_is_told_one_and_the_same() {
         ("an array", raw("[]")),
         ("too long", raw(&format!("{json}{}", " ".repeat(OWNER_REQUEST_MAX)))),
         ("another order of members", {
-            let mut proof = signed(&world, &world.alice);
+            let mut proof = signed_proof(&world, &world.alice);
             proof.request_json = json.replacen("{\"fleet\"", "{ \"fleet\"", 1);
             proof
         }),
@@ -144,46 +148,51 @@ fn whoever_is_not_believed_is_told_one_and_the_same() {
     }
     let mut world = world;
     world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "alice"));
-    let proof = signed(&world, &world.alice);
-    assert_eq!(verify(&world, &proof, &arrived(&world)).unwrap_err().code(), Code::ActorRequired);
+    let proof = signed_proof(&world, &world.alice);
+    assert_eq!(verify(&world, &proof, &received_request(&world)).unwrap_err().code(), Code::ActorRequired);
 }
 
 // spec: OW-7
 #[test]
-fn no_signature_for_anything_else_is_one_for_a_request_and_no_request_is_anything_else() {
+fn request_signatures_are_domain_separated() {
     let world = OrderWorld::new(NOW);
-    let good = arrived(&world);
+    let good = received_request(&world);
     let json = json::to_string(&request(&world, &world.alice)).unwrap();
     for head in ["lucia-discovery-v1", "lucia-intent-v1", "lucia-owner-v2", ""] {
         let at = challenge(1);
         let text = [head, at.challenge_id.as_str(), at.nonce.as_str(), &json].join("\n");
-        let mut proof = signed(&world, &world.alice);
+        let mut proof = signed_proof(&world, &world.alice);
         proof.signature = world.alice.key.sign(text.as_bytes()).to_text();
         let refused = verify(&world, &proof, &good);
         assert!(matches!(refused, Err(OwnerProofError::Signature(KeyError::Mismatch))), "{head}");
     }
     // An owner's key is mistakenly also a node's: neither signature is valid in the other's place.
     let node_id = world.alice.key.public().fingerprint().node_id();
-    let report = Question { node_id: node_id.clone(), purpose: Purpose::DeviceState };
+    let report = BareReport { node_id: node_id.clone(), purpose: Purpose::MachineState };
     let node = Proof::sign(&report, &challenge(1), &world.alice.key).unwrap();
-    let mut proof = signed(&world, &world.alice);
+    let mut proof = signed_proof(&world, &world.alice);
     (proof.request_json, proof.signature) = (node.report_json.clone(), node.signature.clone());
     assert!(matches!(verify(&world, &proof, &good), Err(OwnerProofError::Signature(_))));
     let mut node = node;
-    (node.report_json, node.signature) = (json, signed(&world, &world.alice).signature);
+    (node.report_json, node.signature) = (json, signed_proof(&world, &world.alice).signature);
     let refused =
-        node.verify::<Question>(&challenge(1).nonce, world.alice.key.public(), &node_id, Purpose::DeviceState);
+        node.verify::<BareReport>(&challenge(1).nonce, world.alice.key.public(), &node_id, Purpose::MachineState);
     assert!(refused.is_err());
 }
 
 // spec: OW-8
 #[test]
-fn a_viewer_may_look_and_an_owner_may_all() {
+fn viewer_lacks_the_owner_role() {
     let world = OrderWorld::new(NOW);
     for (owner, viewer_s, owner_s) in [(&world.alice, Ok(()), Ok(())), (&world.victor, Ok(()), Err(Code::RoleRequired))]
     {
-        let verified = verify(&world, &signed(&world, owner), &arrived(&world)).unwrap();
-        assert_eq!((verified.may(Role::Viewer), verified.may(Role::Owner)), (viewer_s, owner_s), "{}", owner.name);
+        let verified = verify(&world, &signed_proof(&world, owner), &received_request(&world)).unwrap();
+        assert_eq!(
+            (verified.require_role(Role::Viewer), verified.require_role(Role::Owner)),
+            (viewer_s, owner_s),
+            "{}",
+            owner.name
+        );
     }
     assert_eq!(world.roster.key(&world.alice.id, &world.alice.key.public().fingerprint(), KeyUse::OrderPasskey), None);
 }
@@ -192,7 +201,7 @@ fn a_viewer_may_look_and_an_owner_may_all() {
 #[test]
 fn a_header_is_bounded_and_strict() {
     let world = OrderWorld::new(NOW);
-    let header = signed(&world, &world.alice).to_header();
+    let header = signed_proof(&world, &world.alice).to_header();
     let text = String::from_utf8(STANDARD.decode(&header).unwrap()).unwrap();
     for (name, value) in [
         ("empty", String::new()),
@@ -218,7 +227,7 @@ fn a_header_is_bounded_and_strict() {
         assert_eq!(target.parse::<Target>().is_ok(), ok, "{target:?}");
     }
     for method in ["GET", "POST", "DELETE"] {
-        assert_eq!(Method::of_word(method).map(Method::as_str), Some(method));
+        assert_eq!(Method::from_name(method).map(Method::as_str), Some(method));
     }
-    assert_eq!(Method::of_word("get"), None);
+    assert_eq!(Method::from_name("get"), None);
 }

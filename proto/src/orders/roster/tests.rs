@@ -18,7 +18,7 @@ fn verify(world: &OrderWorld, signed: &SignedRoster) -> Result<VerifiedRoster, R
 
 // spec: RO-1
 #[test]
-fn a_roster_a_worker_signed_is_read_whole() {
+fn worker_signed_roster_round_trips() {
     let world = OrderWorld::new(NOW);
     let signed = sign(&world, |roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
@@ -45,13 +45,13 @@ fn a_roster_a_worker_signed_is_read_whole() {
 
 // spec: RO-2
 #[test]
-fn one_wrong_entry_refuses_the_whole() {
+fn one_invalid_entry_invalidates_the_roster() {
     let world = OrderWorld::new(NOW);
     let check = |name: &str, change: &dyn Fn(&mut Roster), is_right: fn(&RosterError) -> bool| {
         let error = verify(&world, &sign(&world, change)).expect_err(name);
         assert!(is_right(&error), "{name}: {error}");
     };
-    let twice = |error: &RosterError| matches!(error, RosterError::Twice { .. });
+    let twice = |error: &RosterError| matches!(error, RosterError::Duplicate { .. });
     let credential = |error: &RosterError| matches!(error, RosterError::Credential { .. });
     let first = |roster: &mut Roster, change: &dyn Fn(&mut Owner)| change(roster.owners.first_mut().unwrap());
     let owner_key = |number: u8| OwnerKey {
@@ -178,18 +178,18 @@ fn only_a_workers_signature_over_the_exact_bytes_counts() {
 
 // spec: RO-4
 #[test]
-fn versions_only_rise_and_one_version_is_one_roster() {
+fn roster_cannot_roll_back_or_conflict() {
     let world = OrderWorld::new(NOW);
     let verified = |change: &dyn Fn(&mut Roster)| verify(&world, &sign(&world, change)).unwrap();
-    let held = verified(&|_| ());
+    let previous = verified(&|_| ());
     let lower = verified(&|roster| roster.version = 4);
     let higher = verified(&|roster| roster.version = 6);
     let other = verified(&|roster| drop(roster.owners.pop()));
-    let mark = held.taken();
+    let mark = previous.high_water_mark();
     let mark: TakenRoster = json::from_str(&json::to_string(&mark).unwrap(), 1024, 2).unwrap();
-    let take = |held: Option<&TakenRoster>, new: &VerifiedRoster| accept(held, new.clone(), &world.bundle);
+    let take = |previous: Option<&TakenRoster>, new: &VerifiedRoster| accept(previous, new.clone(), &world.bundle);
     assert_eq!(take(None, &lower).unwrap(), lower);
-    assert_eq!(take(Some(&mark), &held).unwrap(), held);
+    assert_eq!(take(Some(&mark), &previous).unwrap(), previous);
     assert_eq!(take(Some(&mark), &higher).unwrap(), higher);
     assert!(matches!(take(Some(&mark), &lower), Err(RosterError::Older { current: 5, offered: 4 })));
     assert!(matches!(take(Some(&mark), &other), Err(RosterError::Conflict { version: 5 })));
@@ -198,9 +198,9 @@ fn versions_only_rise_and_one_version_is_one_roster() {
     bundle.workers = vec![key(98).public().to_pem()];
     let bundle = crate::pki::bundle::SignedBundle::sign(&bundle, &world.ca.root_key).unwrap();
     let bundle = bundle.verify(&world.ca.root()).unwrap();
-    assert!(held.signed().verify(&bundle, &world.fleet).is_err());
-    let again = SignedRoster::sign(held.roster(), &key(98)).unwrap().verify(&bundle, &world.fleet).unwrap();
-    assert_ne!(again.signed(), held.signed());
+    assert!(previous.signed().verify(&bundle, &world.fleet).is_err());
+    let again = SignedRoster::sign(previous.roster(), &key(98)).unwrap().verify(&bundle, &world.fleet).unwrap();
+    assert_ne!(again.signed(), previous.signed());
     assert_eq!(accept(Some(&mark), again.clone(), &bundle).unwrap(), again);
 }
 
@@ -208,34 +208,41 @@ fn versions_only_rise_and_one_version_is_one_roster() {
 /// stops both.
 // spec: RO-90
 #[test]
-fn a_mark_binds_for_as_long_as_the_bundle_names_the_worker_who_signed_it() {
+fn high_water_mark_binds_until_its_signer_is_retired() {
     let world = OrderWorld::new(NOW);
     let (first, next) = (&world.ca.worker_key, key(98));
-    let bundle = |version: u64, workers: &[&NodeKey]| {
+    let bundle = |version: u64, workers: &[&PrivateKey]| {
         let mut bundle = world.ca.bundle(version, NOW);
         bundle.workers = workers.iter().map(|key| key.public().to_pem()).collect();
         crate::pki::bundle::SignedBundle::sign(&bundle, &world.ca.root_key).unwrap().verify(&world.ca.root()).unwrap()
     };
     let (third, both, fifth) = (bundle(3, &[first]), bundle(4, &[first, &next]), bundle(5, &[&next]));
-    let roster = |version: u64, by: &NodeKey, bundle: &VerifiedBundle| {
+    let roster = |version: u64, by: &PrivateKey, bundle: &VerifiedBundle| {
         let roster = Roster { version, ..world.roster.roster().clone() };
         SignedRoster::sign(&roster, by).unwrap().verify(bundle, &world.fleet).unwrap()
     };
     let most = 1 << 53;
-    let stolen = roster(most, first, &third).taken();
+    let stolen = roster(most, first, &third).high_water_mark();
     let older: fn(&RosterError) -> bool = |error| matches!(error, RosterError::Older { .. });
     let of_before: fn(&RosterError) -> bool = |error| matches!(error, RosterError::OlderBundle { .. });
-    for (name, held, bundle, offered, by, want) in [
+    for (name, previous, bundle, offered, by, want) in [
         ("the same bundle", &stolen, &third, 6, first, Some(older)),
         ("a newer one that still names the key", &stolen, &both, 6, &next, Some(older)),
         ("a newer one that retires it", &stolen, &fifth, 6, &next, None),
         ("and the lowest", &stolen, &fifth, 1, &next, None),
-        ("the next worker's own", &roster(7, &next, &fifth).taken(), &fifth, 6, &next, Some(older)),
+        ("the next worker's own", &roster(7, &next, &fifth).high_water_mark(), &fifth, 6, &next, Some(older)),
         // An old bundle and roster, as an attacker in the middle could replay where no bundle is stored.
-        ("an older bundle", &roster(7, &next, &fifth).taken(), &third, 8, first, Some(of_before)),
-        ("an older bundle that names it", &roster(7, &next, &fifth).taken(), &both, 8, &next, Some(of_before)),
+        ("an older bundle", &roster(7, &next, &fifth).high_water_mark(), &third, 8, first, Some(of_before)),
+        (
+            "an older bundle that names it",
+            &roster(7, &next, &fifth).high_water_mark(),
+            &both,
+            8,
+            &next,
+            Some(of_before),
+        ),
     ] {
-        let taken = accept(Some(held), roster(offered, by, bundle), bundle);
+        let taken = accept(Some(previous), roster(offered, by, bundle), bundle);
         match want {
             None => assert_eq!(taken.unwrap().version(), offered, "{name}"),
             Some(is_right) => assert!(is_right(&taken.unwrap_err()), "{name}"),
@@ -250,7 +257,7 @@ fn a_mark_binds_for_as_long_as_the_bundle_names_the_worker_who_signed_it() {
 
 // spec: RO-5
 #[test]
-fn a_key_is_found_for_its_owner_and_its_use_alone() {
+fn key_lookup_requires_matching_owner_and_use() {
     let world = OrderWorld::new(NOW);
     let (alice, bob) = (&world.alice, &world.bob);
     let (key, passkey) = (alice.key.public().fingerprint(), alice.passkey.public().fingerprint());
@@ -260,9 +267,9 @@ fn a_key_is_found_for_its_owner_and_its_use_alone() {
     assert_eq!(roster.key(&alice.id, &key, KeyUse::OrderPasskey), None);
     assert_eq!(roster.key(&alice.id, &passkey, KeyUse::OwnerKey), None);
     assert_eq!(roster.key(&bob.id, &key, KeyUse::OwnerKey), None);
-    assert_eq!(roster.caller(&key).map(|(owner, key)| (&owner.id, key)), Some((&alice.id, alice.key.public())));
-    assert_eq!(roster.caller(&passkey), None);
-    assert_eq!(roster.caller(&world.mallory.key.public().fingerprint()), None);
+    assert_eq!(roster.find_owner_key(&key).map(|(owner, key)| (&owner.id, key)), Some((&alice.id, alice.key.public())));
+    assert_eq!(roster.find_owner_key(&passkey), None);
+    assert_eq!(roster.find_owner_key(&world.mallory.key.public().fingerprint()), None);
 }
 
 /// Returns the roster of `good` with a modified payload, signed by the worker.
@@ -275,7 +282,7 @@ fn resigned(world: &OrderWorld, change: impl FnOnce(String) -> String) -> Signed
 
 // spec: RO-400
 #[test]
-fn a_kind_of_a_later_version_is_kept_and_allows_nothing() {
+fn unknown_kind_is_preserved_and_allows_nothing() {
     let mut world = OrderWorld::new(NOW);
     world.change_roster(|roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
@@ -302,12 +309,12 @@ fn a_kind_of_a_later_version_is_kept_and_allows_nothing() {
     assert!(!String::from_utf8_lossy(plain.parts().payload()).contains("pageKinds"));
     assert!(verify(&world, &plain).is_ok());
     // This version accepts no order of such a kind.
-    assert_eq!(OrderKind::of_word("later"), None);
+    assert_eq!(OrderKind::from_name("later"), None);
 }
 
 // spec: RO-401
 #[test]
-fn a_word_that_is_no_kind_in_any_version_refuses_the_roster() {
+fn malformed_kind_name_invalidates_the_roster() {
     let mut world = OrderWorld::new(NOW);
     world.change_roster(|roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();

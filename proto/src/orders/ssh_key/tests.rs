@@ -37,12 +37,12 @@ const RSA_1024: &str = concat!(
 );
 
 #[track_caller]
-fn refused(line: &str, want: BadSshKey) {
+fn assert_refused(line: &str, want: BadSshKey) {
     assert_eq!(line.parse::<SshKey>(), Err(want), "{line:?}");
 }
 
 /// `line` with the bytes of its blob changed by `change`.
-fn changed(line: &str, change: impl FnOnce(&mut Vec<u8>)) -> String {
+fn with_changed_blob(line: &str, change: impl FnOnce(&mut Vec<u8>)) -> String {
     let (kind, blob) = line.split_once(' ').unwrap();
     let mut blob = STANDARD.decode(blob).unwrap();
     change(&mut blob);
@@ -51,7 +51,7 @@ fn changed(line: &str, change: impl FnOnce(&mut Vec<u8>)) -> String {
 
 // spec: KY-1
 #[test]
-fn five_kinds_of_key_are_taken_and_written_in_one_way() {
+fn five_key_kinds_parse_to_canonical_text() {
     for (line, kind) in [
         (ED25519, SshKeyKind::Ed25519),
         (ECDSA, SshKeyKind::EcdsaP256),
@@ -70,45 +70,45 @@ fn five_kinds_of_key_are_taken_and_written_in_one_way() {
 
 // spec: KY-2
 #[test]
-fn d_4_what_could_be_more_than_one_key_is_none() {
+fn d_4_options_and_extra_lines_are_refused() {
     for options in
         ["command=\"id\" ", "from=\"*\" ", "cert-authority ", "environment=\"A=b\" ", "restrict,pty ", "# ", " "]
     {
-        refused(&format!("{options}{ED25519}"), BadSshKey::Kind);
+        assert_refused(&format!("{options}{ED25519}"), BadSshKey::Kind);
     }
     for inside in ["\n", "\r", "\0", "\t", "\u{1b}[31m", "\u{202e}"] {
-        refused(&format!("{ED25519} a{inside}{ED25519}"), BadSshKey::Line);
+        assert_refused(&format!("{ED25519} a{inside}{ED25519}"), BadSshKey::Line);
     }
-    refused(&format!("{ED25519} {}", "a".repeat(1 << 20)), BadSshKey::Line);
-    refused(&format!("{ED25519}\n\n"), BadSshKey::Line);
-    refused("", BadSshKey::Kind);
+    assert_refused(&format!("{ED25519} {}", "a".repeat(1 << 20)), BadSshKey::Line);
+    assert_refused(&format!("{ED25519}\n\n"), BadSshKey::Line);
+    assert_refused("", BadSshKey::Kind);
 }
 
 // spec: KY-3
 #[test]
-fn d_4_the_blob_is_one_whole_key_of_the_kind_named() {
-    refused("ssh-ed25519", BadSshKey::Blob);
-    refused(ECDSA.trim_end_matches('='), BadSshKey::Base64);
-    refused(&ED25519.replace("AAAA", "AA-_"), BadSshKey::Base64);
-    refused(&ED25519.replace("ssh-ed25519", "ssh-dss"), BadSshKey::Kind);
-    refused(ECDSA_384, BadSshKey::Kind);
-    refused(&ED25519.replace("ssh-ed25519 ", "ssh-rsa "), BadSshKey::Blob);
-    refused(&ED25519.replace("ssh-ed25519 ", "ssh-ed25519  "), BadSshKey::Blob);
-    refused(&ECDSA_384.replace("ecdsa-sha2-nistp384 ", "ecdsa-sha2-nistp256 "), BadSshKey::Blob);
+fn d_4_blob_must_be_one_key_of_named_kind() {
+    assert_refused("ssh-ed25519", BadSshKey::Blob);
+    assert_refused(ECDSA.trim_end_matches('='), BadSshKey::Base64);
+    assert_refused(&ED25519.replace("AAAA", "AA-_"), BadSshKey::Base64);
+    assert_refused(&ED25519.replace("ssh-ed25519", "ssh-dss"), BadSshKey::Kind);
+    assert_refused(ECDSA_384, BadSshKey::Kind);
+    assert_refused(&ED25519.replace("ssh-ed25519 ", "ssh-rsa "), BadSshKey::Blob);
+    assert_refused(&ED25519.replace("ssh-ed25519 ", "ssh-ed25519  "), BadSshKey::Blob);
+    assert_refused(&ECDSA_384.replace("ecdsa-sha2-nistp384 ", "ecdsa-sha2-nistp256 "), BadSshKey::Blob);
     for line in [ED25519, ECDSA, RSA, FIDO_ED25519, FIDO_ECDSA] {
-        refused(&changed(line, |blob| blob.push(0)), BadSshKey::Blob);
-        refused(&changed(line, |blob| blob.truncate(blob.len() - 1)), BadSshKey::Blob);
-        refused(&changed(line, Vec::clear), BadSshKey::Blob);
+        assert_refused(&with_changed_blob(line, |blob| blob.push(0)), BadSshKey::Blob);
+        assert_refused(&with_changed_blob(line, |blob| blob.truncate(blob.len() - 1)), BadSshKey::Blob);
+        assert_refused(&with_changed_blob(line, Vec::clear), BadSshKey::Blob);
     }
     // Off the curve, and the compressed form of a point.
-    refused(&changed(ECDSA, |blob| *blob.last_mut().unwrap() ^= 1), BadSshKey::Blob);
+    assert_refused(&with_changed_blob(ECDSA, |blob| *blob.last_mut().unwrap() ^= 1), BadSshKey::Blob);
 }
 
 // spec: KY-10
 #[test]
-fn a_fido_key_is_one_that_was_made_for_ssh() {
+fn fido_key_needs_an_ssh_application() {
     let application = |text: &[u8]| {
-        changed(FIDO_ED25519, |blob| {
+        with_changed_blob(FIDO_ED25519, |blob| {
             blob.truncate(blob.len() - 8);
             blob.extend(u32::try_from(text.len()).unwrap().to_be_bytes());
             blob.extend(text);
@@ -125,12 +125,12 @@ fn a_fido_key_is_one_that_was_made_for_ssh() {
         b"ssh:\xff",
         &[&b"ssh:"[..], &[b'a'; 252]].concat(),
     ] {
-        refused(&application(other), BadSshKey::Blob);
+        assert_refused(&application(other), BadSshKey::Blob);
     }
     // Neither kind is accepted as the other, or as the key it wraps.
-    refused(&FIDO_ED25519.replace("sk-ssh-ed25519@openssh.com ", "ssh-ed25519 "), BadSshKey::Blob);
-    refused(&ED25519.replace("ssh-ed25519 ", "sk-ssh-ed25519@openssh.com "), BadSshKey::Blob);
-    refused(
+    assert_refused(&FIDO_ED25519.replace("sk-ssh-ed25519@openssh.com ", "ssh-ed25519 "), BadSshKey::Blob);
+    assert_refused(&ED25519.replace("ssh-ed25519 ", "sk-ssh-ed25519@openssh.com "), BadSshKey::Blob);
+    assert_refused(
         &FIDO_ED25519.replace("sk-ssh-ed25519@openssh.com ", "sk-ssh-ed25519-cert-v01@openssh.com "),
         BadSshKey::Kind,
     );
@@ -138,20 +138,20 @@ fn a_fido_key_is_one_that_was_made_for_ssh() {
 
 // spec: KY-4
 #[test]
-fn an_rsa_key_has_a_sound_size() {
-    refused(RSA_1024, BadSshKey::Rsa);
+fn rsa_key_needs_valid_size_and_exponent() {
+    assert_refused(RSA_1024, BadSshKey::Rsa);
     // The three-byte exponent follows the kind, at offset 4 + 7 + 4.
     for exponent in [[1, 0, 2], [0x7f, 0, 0]] {
-        refused(&changed(RSA, |blob| blob[15..18].copy_from_slice(&exponent)), BadSshKey::Rsa);
+        assert_refused(&with_changed_blob(RSA, |blob| blob[15..18].copy_from_slice(&exponent)), BadSshKey::Rsa);
     }
     // Non-minimal, zero, and negative.
     for exponent in [[0, 0, 3], [0, 1, 1], [0x80, 0, 1]] {
-        refused(&changed(RSA, |blob| blob[15..18].copy_from_slice(&exponent)), BadSshKey::Blob);
+        assert_refused(&with_changed_blob(RSA, |blob| blob[15..18].copy_from_slice(&exponent)), BadSshKey::Blob);
     }
 }
 
 #[test]
-fn the_fingerprint_is_the_one_that_ssh_keygen_shows() {
+fn fingerprint_matches_ssh_keygen() {
     for (line, shown) in [
         (ED25519, "SHA256:uNHxz55xlS2v/BpcS3gQySWW2xnxHfb2nu2RmrK5BT0"),
         (FIDO_ED25519, "SHA256:mxVLnr1rJcm4QbhONhg+MIQTMSUdhbGurrLrnaGVKQU"),

@@ -6,41 +6,41 @@ use crate::base::limits::ORDER_BODY_MAX;
 
 // spec: OR-442
 #[test]
-fn every_kind_keeps_the_contract_of_orders() {
+fn every_kind_satisfies_the_order_contract() {
     let world = world();
     for kind in OrderKind::ALL {
         let order = world.order(*kind);
-        let by = world.checker(*kind);
+        let by = world.check_context(*kind);
         let body = world.body(*kind);
         // Its text is canonical, and its name resolves to its kind.
-        assert_eq!((body.kind(), OrderKind::of_word(kind.as_str())), (*kind, Some(*kind)));
+        assert_eq!((body.kind(), OrderKind::from_name(kind.as_str())), (*kind, Some(*kind)));
         assert_eq!(Body::parse(*kind, &body.to_text().unwrap()).unwrap(), body);
         assert_eq!(body.to_text().unwrap(), order.body);
-        assert!(!kind.actors().is_empty() && !kind.title().is_empty() && body.about(None).is_some());
+        assert!(!kind.actors().is_empty() && !kind.title().is_empty() && body.summary(None).is_some());
         // Other signers and other targets are rejected.
         let draft = world.draft(*kind, |_| ());
         for stranger in [&world.mallory, &world.victor, &world.bob] {
-            refused(&world.signed(&draft, vec![stranger.sign(&draft)]), &by, OrderCode::OwnerUnknown);
+            assert_refused(&world.signed(&draft, vec![stranger.sign(&draft)]), &by, OrderCode::OwnerUnknown);
         }
         let besides = vec![world.alice.sign(&draft), world.victor.sign(&draft)];
-        refused(&world.signed(&draft, besides), &by, OrderCode::NotAnOwner);
-        refused(&order, &Checker { node: &world.other.node_id, ..by }, OrderCode::NotNamed);
+        assert_refused(&world.signed(&draft, besides), &by, OrderCode::NotAnOwner);
+        assert_refused(&order, &CheckContext { node: &world.other.node_id, ..by }, OrderCode::NotNamed);
         if body.hostname().is_some() && body.new_key().is_none() {
-            refused(&order, &Checker { hostname: &world.other.hostname, ..by }, OrderCode::NameDiffers);
+            assert_refused(&order, &CheckContext { hostname: &world.other.hostname, ..by }, OrderCode::NameDiffers);
         }
         // It cannot be saved for another day.
         let at = |now| Some(freshness::OrderTime::at_worker(now, 3, 5));
         let early = NOW.minus(ORDER_AHEAD).minus(SECOND);
-        let young = OrderMemory::begin(early);
-        refused(&order, &Checker { time: None, ..by }, OrderCode::NoFreshness);
-        refused(&order, &Checker { time: at(early), memory: &young, ..by }, OrderCode::NotYet);
-        let late = order.check(&Checker { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
+        let young = OrderMemory::starting_at(early);
+        assert_refused(&order, &CheckContext { time: None, ..by }, OrderCode::NoFreshness);
+        assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, OrderCode::NotYet);
+        let late = order.check(&CheckContext { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
         assert_eq!(late.err().map(|why| why.code()), (!kind.is_state()).then_some(OrderCode::Expired), "{kind:?}");
         // It runs only once.
         let mut memory = world.memory.clone();
         assert!(memory.remember(order.check(&by).unwrap()).is_ok());
-        let again = if kind.is_state() { OrderCode::AlreadyHeld } else { OrderCode::AlreadyDone };
-        refused(&order, &Checker { memory: &memory, ..by }, again);
+        let again = if kind.is_state() { OrderCode::AlreadyInForce } else { OrderCode::AlreadyDone };
+        assert_refused(&order, &CheckContext { memory: &memory, ..by }, again);
         // A body is rejected if it is too long, of another kind, or has an extra member.
         let long = format!("{}{}", order.body, " ".repeat(ORDER_BODY_MAX));
         let more = order.body.replacen('{', "{\"later\":1,", 1);

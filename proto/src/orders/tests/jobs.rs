@@ -6,12 +6,12 @@ use super::*;
 use crate::base::bytes::Base64;
 
 fn is_valid(kind: OrderKind, body: &serde_json::Value) -> bool {
-    Body::parse(kind, &body.to_string()).is_ok_and(|body| body.fits(&[], None).is_ok())
+    Body::parse(kind, &body.to_string()).is_ok_and(|body| body.check_head(&[], None).is_ok())
 }
 
 // spec: JB-3
 #[test]
-fn a_script_has_bounds_and_names_no_program() {
+fn exec_body_is_bounded_and_names_no_program() {
     let script = |bytes: &[u8]| json!(Base64::<20_000>::truncated(bytes));
     for (member, value, valid) in [
         ("script", script(&[b'#'; 16_384]), true),
@@ -38,7 +38,7 @@ fn a_script_has_bounds_and_names_no_program() {
 
 // spec: JB-4
 #[test]
-fn a_service_is_named_by_the_grammar_of_units_and_is_not_the_agent() {
+fn service_must_be_a_valid_non_agent_unit() {
     let is_valid = |name| is_valid(OrderKind::RestartService, &json!({"service": name}));
     for name in ["nginx.service", "getty@tty1.service", r"systemd-fsck@dev-a\x2db.service", "lucia-controller.service"]
     {
@@ -53,13 +53,13 @@ fn a_service_is_named_by_the_grammar_of_units_and_is_not_the_agent() {
 
 // spec: JB-5
 #[test]
-fn scripts_leave_room_in_the_memory_for_a_stop() {
+fn scripts_leave_memory_capacity_for_a_stop() {
     let world = world();
     let mut memory = json!(world.memory);
     memory["nonces"] =
         vec![json!({"nonce": crate::node::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 960].into();
     let memory = serde_json::from_value(memory).unwrap();
-    let by = Checker { memory: &memory, ..world.checker(OrderKind::Exec) };
-    refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);
+    let by = CheckContext { memory: &memory, ..world.check_context(OrderKind::Exec) };
+    assert_refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);
     assert!(world.order(OrderKind::ExecStop).check(&by).is_ok());
 }

@@ -16,73 +16,78 @@ fn nonce(number: usize) -> Nonce {
 }
 
 /// Alice's order with another nonce, issued at another time.
-fn once(world: &OrderWorld, number: usize, issued_at: UnixTime) -> SignedOrder {
-    let draft = world.draft(KIND, |intent| {
-        intent.issued_at = issued_at;
-        intent.terms = Terms::Once { not_after: issued_at.plus(ORDER_LIFETIME_MAX), nonce: nonce(number) };
+fn one_shot_order(world: &OrderWorld, number: usize, issued_at: UnixTime) -> SignedOrder {
+    let draft = world.draft(KIND, |head| {
+        head.issued_at = issued_at;
+        head.terms = Terms::Once { not_after: issued_at.plus(ORDER_LIFETIME_MAX), nonce: nonce(number) };
     });
     world.signed(&draft, vec![world.alice.sign(&draft)])
 }
 
-fn state(world: &OrderWorld, subject: &str, revision: u64, issued_at: UnixTime) -> SignedOrder {
-    let mut intent = world.intent(OrderKind::SshKey);
-    intent.terms = Terms::State { subject: subject.parse().unwrap(), revision };
-    intent.issued_at = issued_at;
+fn state_order(world: &OrderWorld, subject: &str, revision: u64, issued_at: UnixTime) -> SignedOrder {
+    let mut head = world.head(OrderKind::SshKey);
+    head.terms = Terms::State { subject: subject.parse().unwrap(), revision };
+    head.issued_at = issued_at;
     let account = subject.parse().unwrap();
-    let draft = Draft::new(intent, &Body::SshKey(SshKeys { account, keys: Vec::new() })).unwrap();
+    let draft = Draft::new(head, &Body::SshKey(SshKeys { account, keys: Vec::new() })).unwrap();
     world.signed(&draft, vec![world.alice.sign(&draft)])
 }
 
-fn at(now: UnixTime) -> Option<OrderTime> {
+fn worker_time(now: UnixTime) -> Option<OrderTime> {
     Some(OrderTime::at_worker(now, 3, 5))
 }
 
-fn take(world: &mut OrderWorld, order: &SignedOrder) -> Result<Order, OrderRefusal> {
-    let kind = OrderHead::parse(&order.intent_json).unwrap().kind;
-    let verified = order.check(&world.checker(kind))?;
+fn accept(world: &mut OrderWorld, order: &SignedOrder) -> Result<Order, OrderRefusal> {
+    let kind = OrderHead::parse(&order.head_json).unwrap().kind;
+    let verified = order.check(&world.check_context(kind))?;
     world.memory.remember(verified)
 }
 
 // spec: IN-13
 #[test]
-fn what_is_done_once_is_done_once_whoever_brings_it_and_whoever_signed_it() {
+fn one_shot_order_runs_only_once() {
     let mut world = world();
-    let order = once(&world, 1, NOW);
-    let (first, second) = (order.check(&world.checker(KIND)).unwrap(), order.check(&world.checker(KIND)).unwrap());
+    let order = one_shot_order(&world, 1, NOW);
+    let (first, second) =
+        (order.check(&world.check_context(KIND)).unwrap(), order.check(&world.check_context(KIND)).unwrap());
     assert!(world.memory.remember(first).is_ok());
     // Both were checked before either was remembered; only one wins.
     assert_eq!(world.memory.remember(second).unwrap_err().code(), OrderCode::AlreadyDone);
     // Stored and read again, in the last second, under two signatures: still the same order.
     world.memory = OrderMemory::from_bytes(&world.memory.to_bytes().unwrap()).unwrap();
-    world.time = at(NOW.plus(ORDER_LIFETIME_MAX));
-    refused(&order, &world.checker(KIND), OrderCode::AlreadyDone);
-    let draft = Draft { intent_json: order.intent_json.clone(), body: order.body.clone() };
+    world.time = worker_time(NOW.plus(ORDER_LIFETIME_MAX));
+    assert_refused(&order, &world.check_context(KIND), OrderCode::AlreadyDone);
+    let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
     let both = world.signed(&draft, vec![world.alice.sign(&draft), world.bob.sign(&draft)]);
-    refused(&both, &world.checker(KIND), OrderCode::AlreadyDone);
+    assert_refused(&both, &world.check_context(KIND), OrderCode::AlreadyDone);
     // The memory treats another order with the same nonce as a repeat.
-    let twin = once(&world, 1, NOW.plus(SECOND));
-    refused(&twin, &world.checker(KIND), OrderCode::AlreadyDone);
-    let fresh = once(&world, 2, NOW.plus(SECOND));
-    assert!(take(&mut world, &fresh).is_ok());
+    let twin = one_shot_order(&world, 1, NOW.plus(SECOND));
+    assert_refused(&twin, &world.check_context(KIND), OrderCode::AlreadyDone);
+    let fresh = one_shot_order(&world, 2, NOW.plus(SECOND));
+    assert!(accept(&mut world, &fresh).is_ok());
 }
 
 /// Threat group C: an attacker on the controller holds back a refused order until the obstacle is gone.
 // spec: IN-90
 #[test]
-fn what_an_owner_ordered_once_and_was_refused_stays_refused() {
+fn refused_one_shot_order_stays_refused() {
     let fresh = world();
-    let order = once(&fresh, 1, NOW);
+    let order = one_shot_order(&fresh, 1, NOW);
     let two = OrderPolicy::allow_all().with(KIND, Rule::TwoOwners);
     let forbid = OrderPolicy::forbid_all();
     let called = fresh.other.hostname.clone();
     for (name, by, want) in [
-        ("forbidden", Checker { policy: &forbid, ..fresh.checker(KIND) }, Some(OrderCode::KindForbidden)),
-        ("another name", Checker { hostname: &called, ..fresh.checker(KIND) }, Some(OrderCode::NameDiffers)),
+        ("forbidden", CheckContext { policy: &forbid, ..fresh.check_context(KIND) }, Some(OrderCode::KindForbidden)),
+        ("another name", CheckContext { hostname: &called, ..fresh.check_context(KIND) }, Some(OrderCode::NameDiffers)),
         // These can still arrive without a new order: a second owner's signature, and the worker time.
-        ("one owner of two", Checker { policy: &two, ..fresh.checker(KIND) }, None),
-        ("no answer", Checker { time: None, ..fresh.checker(KIND) }, None),
-        ("no answer, and forbidden", Checker { policy: &forbid, time: None, ..fresh.checker(KIND) }, None),
-        ("for another node", Checker { policy: &forbid, node: &fresh.other.node_id, ..fresh.checker(KIND) }, None),
+        ("one owner of two", CheckContext { policy: &two, ..fresh.check_context(KIND) }, None),
+        ("no answer", CheckContext { time: None, ..fresh.check_context(KIND) }, None),
+        ("no answer, and forbidden", CheckContext { policy: &forbid, time: None, ..fresh.check_context(KIND) }, None),
+        (
+            "for another node",
+            CheckContext { policy: &forbid, node: &fresh.other.node_id, ..fresh.check_context(KIND) },
+            None,
+        ),
     ] {
         let refusal = order.check(&by).expect_err(name);
         let memory = order.remember_refused(&by, &refusal);
@@ -90,24 +95,24 @@ fn what_an_owner_ordered_once_and_was_refused_stays_refused() {
         let mut world = world();
         let Some(memory) = memory else { continue };
         world.memory = OrderMemory::from_bytes(&memory.to_bytes().unwrap()).unwrap();
-        let again = order.check(&world.checker(KIND)).expect_err("the way is free");
+        let again = order.check(&world.check_context(KIND)).expect_err("the way is free");
         assert!(matches!(again, OrderRefusal::RefusedBefore(code) if Some(code) == want), "{name}: {again}");
         assert_eq!(Some(again.code()), want, "{name}");
-        assert_eq!(order.remember_refused(&world.checker(KIND), &again), None, "{name}");
-        let anew = once(&world, 2, NOW);
-        assert!(take(&mut world, &anew).is_ok(), "{name}");
+        assert_eq!(order.remember_refused(&world.check_context(KIND), &again), None, "{name}");
+        let reissued = one_shot_order(&world, 2, NOW);
+        assert!(accept(&mut world, &reissued).is_ok(), "{name}");
     }
     // Only an owner can fill the memory.
-    let by = Checker { policy: &forbid, ..fresh.checker(KIND) };
-    let draft = Draft { intent_json: order.intent_json.clone(), body: order.body.clone() };
+    let by = CheckContext { policy: &forbid, ..fresh.check_context(KIND) };
+    let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
     for forged in [fresh.signed(&draft, vec![fresh.mallory.sign(&draft)]), SignedOrder { body: String::new(), ..order }]
     {
         let refusal = forged.check(&by).unwrap_err();
         assert_eq!((refusal.code(), forged.remember_refused(&by, &refusal)), (OrderCode::KindForbidden, None));
     }
     // A state order can be retried: it stands until a later revision replaces it.
-    let keys = state(&fresh, "alice", 1, NOW);
-    let by = Checker { policy: &forbid, ..fresh.checker(OrderKind::SshKey) };
+    let keys = state_order(&fresh, "alice", 1, NOW);
+    let by = CheckContext { policy: &forbid, ..fresh.check_context(OrderKind::SshKey) };
     let refusal = keys.check(&by).unwrap_err();
     assert_eq!((refusal.code(), keys.remember_refused(&by, &refusal)), (OrderCode::KindForbidden, None));
 }
@@ -116,119 +121,123 @@ fn what_an_owner_ordered_once_and_was_refused_stays_refused() {
 /// that is refused.
 // spec: IN-90
 #[test]
-fn a_refused_order_ends_no_other_of_the_same_nonce() {
+fn refused_order_does_not_cancel_others_with_its_nonce() {
     let mut world = world();
-    let (order, theirs) = (once(&world, 1, NOW), once(&world, 1, NOW.plus(SECOND)));
+    let (order, theirs) = (one_shot_order(&world, 1, NOW), one_shot_order(&world, 1, NOW.plus(SECOND)));
     assert_ne!(order.id(), theirs.id());
     let forbid = OrderPolicy::forbid_all();
-    let by = Checker { policy: &forbid, ..world.checker(KIND) };
+    let by = CheckContext { policy: &forbid, ..world.check_context(KIND) };
     let memory = theirs.remember_refused(&by, &theirs.check(&by).unwrap_err()).unwrap();
     world.memory = OrderMemory::from_bytes(&memory.to_bytes().unwrap()).unwrap();
-    assert!(take(&mut world, &order).is_ok());
-    refused(&order, &world.checker(KIND), OrderCode::AlreadyDone);
+    assert!(accept(&mut world, &order).is_ok());
+    assert_refused(&order, &world.check_context(KIND), OrderCode::AlreadyDone);
     // Execution uses up the nonce for all orders, and a refused order stays refused.
-    refused(&theirs, &world.checker(KIND), OrderCode::KindForbidden);
-    refused(&once(&world, 1, NOW.plus(SECOND * 2)), &world.checker(KIND), OrderCode::AlreadyDone);
+    assert_refused(&theirs, &world.check_context(KIND), OrderCode::KindForbidden);
+    assert_refused(
+        &one_shot_order(&world, 1, NOW.plus(SECOND * 2)),
+        &world.check_context(KIND),
+        OrderCode::AlreadyDone,
+    );
 }
 
 // spec: IN-14
 #[test]
-fn time_never_falls_below_what_an_order_bore_out_and_nothing_before_it_is_forgotten_too_early() {
+fn floor_keeps_forgotten_orders_expired() {
     let mut world = world();
-    let (early, late) = (once(&world, 1, NOW), once(&world, 2, NOW.plus(ORDER_LIFETIME_MAX)));
-    assert!(take(&mut world, &early).is_ok());
+    let (early, late) = (one_shot_order(&world, 1, NOW), one_shot_order(&world, 2, NOW.plus(ORDER_LIFETIME_MAX)));
+    assert!(accept(&mut world, &early).is_ok());
     assert_eq!(world.memory.floor(), NOW);
     // The controller delayed an answer for a day, so the time appears later than it is and the first nonce is
     // forgotten.
-    world.time = at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
-    assert!(take(&mut world, &late).is_ok());
+    world.time = worker_time(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
+    assert!(accept(&mut world, &late).is_ok());
     assert_eq!(world.memory.floor(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
     // Checked earlier, but only remembered now.
     let mut stale = OrderWorld::new(NOW);
-    stale.memory = OrderMemory::begin(UnixTime::EPOCH);
-    let checked = early.check(&stale.checker(KIND)).unwrap();
+    stale.memory = OrderMemory::starting_at(UnixTime::EPOCH);
+    let checked = early.check(&stale.check_context(KIND)).unwrap();
     assert_eq!(world.memory.remember(checked).unwrap_err().code(), OrderCode::Expired);
     // The next answer is prompt and has the real time. The first order still counts as expired.
-    world.time = at(NOW.plus(SECOND));
-    refused(&early, &world.checker(KIND), OrderCode::Expired);
-    refused(&once(&world, 3, NOW), &world.checker(KIND), OrderCode::Expired);
+    world.time = worker_time(NOW.plus(SECOND));
+    assert_refused(&early, &world.check_context(KIND), OrderCode::Expired);
+    assert_refused(&one_shot_order(&world, 3, NOW), &world.check_context(KIND), OrderCode::Expired);
     assert_eq!(world.memory.floor(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
 }
 
 // spec: IN-14
 #[test]
-fn a_clock_that_runs_away_alone_raises_no_floor() {
+fn runaway_clock_alone_does_not_raise_the_floor() {
     let mut world = world();
     let far = NOW.plus(ORDER_LIFETIME_MAX * 3650);
-    world.time = at(far);
-    refused(&once(&world, 1, NOW), &world.checker(KIND), OrderCode::Expired);
-    let keys = state(&world, "alice", 1, NOW);
-    assert!(take(&mut world, &keys).is_ok());
+    world.time = worker_time(far);
+    assert_refused(&one_shot_order(&world, 1, NOW), &world.check_context(KIND), OrderCode::Expired);
+    let keys = state_order(&world, "alice", 1, NOW);
+    assert!(accept(&mut world, &keys).is_ok());
     // By the owner's time, not by the worker's.
     assert_eq!(world.memory.floor(), NOW);
-    world.time = at(NOW);
-    let order = once(&world, 1, NOW);
-    assert!(take(&mut world, &order).is_ok());
+    world.time = worker_time(NOW);
+    let order = one_shot_order(&world, 1, NOW);
+    assert!(accept(&mut world, &order).is_ok());
     // An owner's clock that is ahead by the allowed skew does not raise the floor above the worker time.
-    let ahead = state(&world, "bob", 1, NOW.plus(ORDER_AHEAD));
-    assert!(take(&mut world, &ahead).is_ok());
+    let ahead = state_order(&world, "bob", 1, NOW.plus(ORDER_AHEAD));
+    assert!(accept(&mut world, &ahead).is_ok());
     assert_eq!(world.memory.floor(), NOW);
 }
 
 // spec: IN-15
 #[test]
-fn a_state_only_moves_forward_and_one_revision_is_one_order() {
+fn state_revision_cannot_roll_back_or_conflict() {
     let mut world = world();
     let subject: Subject = "alice".parse().unwrap();
     let [four, five, other] =
-        [(4, NOW), (5, NOW), (4, NOW.minus(SECOND))].map(|(revision, at)| state(&world, "alice", revision, at));
-    assert!(take(&mut world, &four).is_ok());
-    assert_eq!(take(&mut world, &four).unwrap_err().code(), OrderCode::AlreadyHeld);
-    assert_eq!(take(&mut world, &other).unwrap_err().code(), OrderCode::RevisionConflict);
-    assert_eq!(world.memory.held(OrderKind::SshKey, &subject), Some((4, four.id())));
-    assert!(take(&mut world, &five).is_ok());
+        [(4, NOW), (5, NOW), (4, NOW.minus(SECOND))].map(|(revision, at)| state_order(&world, "alice", revision, at));
+    assert!(accept(&mut world, &four).is_ok());
+    assert_eq!(accept(&mut world, &four).unwrap_err().code(), OrderCode::AlreadyInForce);
+    assert_eq!(accept(&mut world, &other).unwrap_err().code(), OrderCode::RevisionConflict);
+    assert_eq!(world.memory.current_revision(OrderKind::SshKey, &subject), Some((4, four.id())));
+    assert!(accept(&mut world, &five).is_ok());
     for (order, code) in [(&four, OrderCode::OlderRevision), (&other, OrderCode::OlderRevision)] {
-        assert_eq!(take(&mut world, order).unwrap_err().code(), code);
+        assert_eq!(accept(&mut world, order).unwrap_err().code(), code);
     }
-    assert_eq!(world.memory.held(OrderKind::SshKey, &subject), Some((5, five.id())));
+    assert_eq!(world.memory.current_revision(OrderKind::SshKey, &subject), Some((5, five.id())));
     // Each subject has its own revisions.
-    let bob = state(&world, "bob", 1, NOW);
-    assert!(take(&mut world, &bob).is_ok());
-    let raced = [6, 6].map(|revision| state(&world, "alice", revision, NOW));
-    let [first, second] = raced.map(|order| order.check(&world.checker(OrderKind::SshKey)).unwrap());
+    let bob = state_order(&world, "bob", 1, NOW);
+    assert!(accept(&mut world, &bob).is_ok());
+    let raced = [6, 6].map(|revision| state_order(&world, "alice", revision, NOW));
+    let [first, second] = raced.map(|order| order.check(&world.check_context(OrderKind::SshKey)).unwrap());
     assert!(world.memory.remember(first).is_ok());
-    assert_eq!(world.memory.remember(second).unwrap_err().code(), OrderCode::AlreadyHeld);
+    assert_eq!(world.memory.remember(second).unwrap_err().code(), OrderCode::AlreadyInForce);
 }
 
 // spec: IN-28
 #[test]
-fn no_owner_can_order_a_last_revision() {
+fn revision_leaps_are_refused() {
     let mut world = world();
     let leap = crate::base::limits::ORDER_REVISION_LEAP;
     let [over, first, next, last] =
-        [leap + 1, leap, leap * 2, 1 << 53].map(|revision| state(&world, "alice", revision, NOW));
-    assert_eq!(take(&mut world, &over).unwrap_err().code(), OrderCode::RevisionLeap);
-    assert!(take(&mut world, &first).is_ok());
-    assert_eq!(take(&mut world, &last).unwrap_err().code(), OrderCode::RevisionLeap);
-    assert!(take(&mut world, &next).is_ok());
+        [leap + 1, leap, leap * 2, 1 << 53].map(|revision| state_order(&world, "alice", revision, NOW));
+    assert_eq!(accept(&mut world, &over).unwrap_err().code(), OrderCode::RevisionLeap);
+    assert!(accept(&mut world, &first).is_ok());
+    assert_eq!(accept(&mut world, &last).unwrap_err().code(), OrderCode::RevisionLeap);
+    assert!(accept(&mut world, &next).is_ok());
 }
 
 // spec: IN-16
 #[test]
-fn a_memory_that_was_lost_takes_no_order_from_before() {
+fn reset_memory_refuses_earlier_orders() {
     let mut world = world();
-    let order = once(&world, 1, NOW);
-    assert!(take(&mut world, &order).is_ok());
-    world.memory = OrderMemory::begin(NOW.plus(SECOND));
-    world.time = at(NOW.plus(SECOND));
-    refused(&order, &world.checker(KIND), OrderCode::BeforeMemory);
-    let order = once(&world, 2, NOW.plus(SECOND));
-    assert!(take(&mut world, &order).is_ok());
+    let order = one_shot_order(&world, 1, NOW);
+    assert!(accept(&mut world, &order).is_ok());
+    world.memory = OrderMemory::starting_at(NOW.plus(SECOND));
+    world.time = worker_time(NOW.plus(SECOND));
+    assert_refused(&order, &world.check_context(KIND), OrderCode::BeforeMemory);
+    let order = one_shot_order(&world, 2, NOW.plus(SECOND));
+    assert!(accept(&mut world, &order).is_ok());
 }
 
 // spec: IN-17
 #[test]
-fn a_memory_is_bounded_and_makes_room_for_what_comes_later() {
+fn memory_is_bounded_and_drops_expired_entries() {
     let mut world = world();
     // Filled directly, since a thousand signatures would add nothing to the test.
     let text = String::from_utf8(world.memory.to_bytes().unwrap()).unwrap();
@@ -252,24 +261,28 @@ fn a_memory_is_bounded_and_makes_room_for_what_comes_later() {
     let text = text.replace("\"states\":[]", &format!("\"states\":[{}]", states.join(",")));
     assert!(text.len() < crate::base::limits::ORDER_MEMORY_MAX, "{}", text.len());
     world.memory = OrderMemory::from_bytes(text.as_bytes()).unwrap();
-    refused(&once(&world, 5000, NOW), &world.checker(KIND), OrderCode::MemoryFull);
-    refused(&state(&world, "alice", 1, NOW), &world.checker(OrderKind::SshKey), OrderCode::MemoryFull);
-    let known = state(&world, "s7", 2, NOW);
+    assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
+    assert_refused(
+        &state_order(&world, "alice", 1, NOW),
+        &world.check_context(OrderKind::SshKey),
+        OrderCode::MemoryFull,
+    );
+    let known = state_order(&world, "s7", 2, NOW);
     // An existing subject needs no extra space.
-    assert!(take(&mut world, &known).is_ok());
-    world.time = at(until);
-    refused(&once(&world, 5000, NOW), &world.checker(KIND), OrderCode::MemoryFull);
-    world.time = at(until.plus(SECOND));
-    let order = once(&world, 5000, NOW);
-    assert!(take(&mut world, &order).is_ok());
+    assert!(accept(&mut world, &known).is_ok());
+    world.time = worker_time(until);
+    assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
+    world.time = worker_time(until.plus(SECOND));
+    let order = one_shot_order(&world, 5000, NOW);
+    assert!(accept(&mut world, &order).is_ok());
     let now = world.memory.to_bytes().unwrap();
     // Expired entries are forgotten.
     assert!(now.len() + ORDER_NONCES_MAX * 50 < text.len());
 }
 
 #[test]
-fn a_damaged_memory_is_none() {
-    let text = String::from_utf8(OrderMemory::begin(NOW).to_bytes().unwrap()).unwrap();
+fn damaged_memory_is_rejected() {
+    let text = String::from_utf8(OrderMemory::starting_at(NOW).to_bytes().unwrap()).unwrap();
     assert!(OrderMemory::from_bytes(text.as_bytes()).is_ok());
     for (name, bad) in [
         ("cut", text[..text.len() - 1].to_owned()),

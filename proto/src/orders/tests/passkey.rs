@@ -5,56 +5,56 @@ use crate::base::digest::Digest;
 use crate::node::challenge::Nonce;
 use crate::node::challenge::{Challenge, ChallengeId};
 use crate::orders::head::signed_text;
-use crate::pki::key::NodeKey;
+use crate::pki::key::PrivateKey;
 use crate::test_support::assertion;
 use owner::PageOrigin;
 
 const KIND: OrderKind = OrderKind::SshKey;
 
 /// A world whose page may sign SSH keys.
-fn page() -> OrderWorld {
+fn world_with_page_signing() -> OrderWorld {
     let mut world = world();
     world.change_roster(|roster| roster.page_kinds = vec![KIND].into());
     world
 }
 
-fn by_passkey(world: &OrderWorld, draft: &Draft, key: &NodeKey, assertion: Assertion) -> SignedOrder {
+fn signed_by_passkey(world: &OrderWorld, draft: &Draft, key: &PrivateKey, assertion: Assertion) -> SignedOrder {
     let fingerprint = key.public().fingerprint();
     world.signed(draft, vec![OrderSignature::with_passkey(world.alice.id.clone(), fingerprint, assertion)])
 }
 
 // spec: IN-18
 #[test]
-fn a_passkey_signs_the_kinds_that_the_roster_names_and_no_others() {
-    let world = page();
+fn passkey_signs_only_kinds_the_roster_allows() {
+    let world = world_with_page_signing();
     for kind in OrderKind::ALL {
         let draft = world.draft(*kind, |_| ());
-        let order = world.signed(&draft, vec![world.alice.touch(&draft, &OrderWorld::origin())]);
+        let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
         if *kind == KIND {
-            assert!(order.check(&world.checker(*kind)).is_ok());
+            assert!(order.check(&world.check_context(*kind)).is_ok());
         } else {
-            refused(&order, &world.checker(*kind), OrderCode::PageNotAllowed);
+            assert_refused(&order, &world.check_context(*kind), OrderCode::PageNotAllowed);
         }
     }
-    let mut world = page();
+    let mut world = world_with_page_signing();
     world.change_roster(|roster| roster.page_kinds = Vec::new().into());
     let draft = world.draft(KIND, |_| ());
-    let order = world.signed(&draft, vec![world.alice.touch(&draft, &OrderWorld::origin())]);
-    refused(&order, &world.checker(KIND), OrderCode::PageNotAllowed);
+    let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
+    assert_refused(&order, &world.check_context(KIND), OrderCode::PageNotAllowed);
 }
 
 type Change = dyn Fn(&mut String, &mut Vec<u8>);
 
 // spec: IN-19
 #[test]
-fn an_assertion_is_of_this_page_this_order_and_a_verified_person() {
-    let world = page();
+fn assertion_binds_origin_order_and_user_verification() {
+    let world = world_with_page_signing();
     let draft = world.draft(KIND, |_| ());
-    let right = passkey_challenge(&draft.intent_json);
+    let right = passkey_challenge(&draft.head_json);
     let origin = OrderWorld::origin();
     let made = |challenge: &[u8; 32], origin: &PageOrigin, change: &Change| {
         let assertion = assertion(&world.alice.passkey, challenge, origin, change);
-        by_passkey(&world, &draft, &world.alice.passkey, assertion).check(&world.checker(KIND))
+        signed_by_passkey(&world, &draft, &world.alice.passkey, assertion).check(&world.check_context(KIND))
     };
     let same: &Change = &|_, _| ();
     assert!(made(&right, &origin, same).is_ok());
@@ -96,12 +96,12 @@ fn an_assertion_is_of_this_page_this_order_and_a_verified_person() {
         let refusal = made(&right, &origin, change).expect_err(name);
         assert_eq!(refusal.code(), OrderCode::SignatureInvalid, "{name}");
     }
-    let another = world.draft(KIND, |intent| intent.issued_at = NOW.minus(SECOND));
+    let another = world.draft(KIND, |head| head.issued_at = NOW.minus(SECOND));
     for (name, challenge) in [
         ("a sign-in's challenge", [7; 32]),
-        ("the hash of the order", *Digest::of(draft.intent_json.as_bytes()).as_bytes()),
-        ("the hash of what an owner key signs", *Digest::of(&signed_text(&draft.intent_json)).as_bytes()),
-        ("another order's challenge", passkey_challenge(&another.intent_json)),
+        ("the hash of the order", *Digest::of(draft.head_json.as_bytes()).as_bytes()),
+        ("the hash of what an owner key signs", *Digest::of(&signed_text(&draft.head_json)).as_bytes()),
+        ("another order's challenge", passkey_challenge(&another.head_json)),
     ] {
         let refusal = made(&challenge, &origin, same).expect_err(name);
         assert_eq!(refusal.code(), OrderCode::SignatureInvalid, "{name}");
@@ -109,36 +109,37 @@ fn an_assertion_is_of_this_page_this_order_and_a_verified_person() {
     // Modified after the passkey signed it; and signed by someone else.
     let mut changed = assertion(&world.alice.passkey, &right, &origin, |_, _| ());
     changed.authenticator_data[36] ^= 1;
-    let order = by_passkey(&world, &draft, &world.alice.passkey, changed);
-    super::refused(&order, &world.checker(KIND), OrderCode::SignatureInvalid);
+    let order = signed_by_passkey(&world, &draft, &world.alice.passkey, changed);
+    assert_refused(&order, &world.check_context(KIND), OrderCode::SignatureInvalid);
     let forged = assertion(&world.mallory.passkey, &right, &origin, |_, _| ());
-    let order = by_passkey(&world, &draft, &world.alice.passkey, forged);
-    super::refused(&order, &world.checker(KIND), OrderCode::SignatureInvalid);
+    let order = signed_by_passkey(&world, &draft, &world.alice.passkey, forged);
+    assert_refused(&order, &world.check_context(KIND), OrderCode::SignatureInvalid);
 }
 
 // spec: IN-20
 #[test]
-fn what_a_page_gets_signed_for_signing_in_is_no_order() {
-    let world = page();
+fn sign_in_signature_cannot_authorize_an_order() {
+    let world = world_with_page_signing();
     let draft = world.draft(KIND, |_| ());
-    let right = passkey_challenge(&draft.intent_json);
+    let right = passkey_challenge(&draft.head_json);
     // The page offers the order's challenge as a sign-in. The sign-in passkey is not in any roster.
     let sign_in = crate::test_support::key(61);
-    let order = by_passkey(&world, &draft, &sign_in, assertion(&sign_in, &right, &OrderWorld::origin(), |_, _| ()));
-    refused(&order, &world.checker(KIND), OrderCode::KeyUnknown);
+    let order =
+        signed_by_passkey(&world, &draft, &sign_in, assertion(&sign_in, &right, &OrderWorld::origin(), |_, _| ()));
+    assert_refused(&order, &world.check_context(KIND), OrderCode::KeyUnknown);
     // The controller offers the order as a request's challenge, in every form that a challenge can take.
-    for nonce in [Nonce::from_bytes(&right), Nonce::from_bytes(Digest::of(draft.intent_json.as_bytes()).as_bytes())] {
+    for nonce in [Nonce::from_bytes(&right), Nonce::from_bytes(Digest::of(draft.head_json.as_bytes()).as_bytes())] {
         let challenge = Challenge { challenge_id: ChallengeId::from_parts(1, 2), nonce, expires_at: NOW };
         let request = owner_proof::OwnerRequest {
             fleet: world.fleet,
             owner: world.alice.id.clone(),
             method: owner_proof::Method::Get,
             target: "/api/host/nodes".parse().unwrap(),
-            body_sha256: Digest::of(draft.intent_json.as_bytes()),
+            body_sha256: Digest::of(draft.head_json.as_bytes()),
         };
         let proof = owner_proof::OwnerProof::sign(&request, &challenge, &world.alice.key).unwrap();
         let fingerprint = world.alice.key.public().fingerprint();
         let signature = OrderSignature::with_key(world.alice.id.clone(), fingerprint, proof.signature);
-        refused(&world.signed(&draft, vec![signature]), &world.checker(KIND), OrderCode::SignatureInvalid);
+        assert_refused(&world.signed(&draft, vec![signature]), &world.check_context(KIND), OrderCode::SignatureInvalid);
     }
 }

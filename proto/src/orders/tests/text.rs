@@ -6,20 +6,20 @@ use crate::base::json::JsonErrorKind;
 use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_MAX, ORDER_NODES_MAX};
 use crate::base::time::UnixTime;
 use crate::node::challenge::Nonce;
-use crate::test_support::fault;
+use crate::test_support::json_error_summary;
 use proptest::prelude::*;
 
 /// Parses an order's head, or returns the field for which it is rejected.
 fn parse(text: &str) -> Result<OrderHead, String> {
-    OrderHead::parse(text).map_err(|error| fault(&error).split(": ").next().unwrap().to_owned())
+    OrderHead::parse(text).map_err(|error| json_error_summary(&error).split(": ").next().unwrap().to_owned())
 }
 
 // spec: IN-5
 #[test]
-fn an_intent_is_bounded_and_of_one_form() {
+fn order_head_is_bounded_and_canonical() {
     let world = world();
-    let once = world.draft(OrderKind::Admit, |_| ()).intent_json;
-    let state = world.draft(OrderKind::SshKey, |_| ()).intent_json;
+    let once = world.draft(OrderKind::Admit, |_| ()).head_json;
+    let state = world.draft(OrderKind::SshKey, |_| ()).head_json;
     assert!(parse(&once).is_ok() && parse(&state).is_ok());
     let id = world.node.node_id.as_str();
     let nodes = |ids: &[&str]| once.replacen(&format!("[\"{id}\"]"), &format!("[\"{}\"]", ids.join("\",\"")), 1);
@@ -63,57 +63,57 @@ fn an_intent_is_bounded_and_of_one_form() {
     assert_eq!(long.kind(), &JsonErrorKind::TooLarge { max_bytes: ORDER_MAX });
 }
 
-fn fails(intent: OrderHead, body: &Body) -> &'static str {
-    match Draft::new(intent, body) {
-        Err(DraftError::DoesNotFit(error)) => error.field,
+fn mismatched_field(head: OrderHead, body: &Body) -> &'static str {
+    match Draft::new(head, body) {
+        Err(DraftError::HeadMismatch(error)) => error.field,
         other => panic!("{other:?}"),
     }
 }
 
 // spec: IN-21
 #[test]
-fn head_and_body_speak_of_the_same() {
+fn head_and_body_must_match() {
     let world = world();
     let body = |kind| world.body(kind);
     let two = |kind| {
-        let mut intent = world.intent(kind);
-        intent.nodes = vec![world.node.node_id.clone(), world.other.node_id.clone()];
-        intent.nodes.sort();
-        intent
+        let mut head = world.head(kind);
+        head.nodes = vec![world.node.node_id.clone(), world.other.node_id.clone()];
+        head.nodes.sort();
+        head
     };
     for kind in OrderKind::ALL {
-        assert!(Draft::new(world.intent(*kind), &body(*kind)).is_ok(), "{kind:?}");
+        assert!(Draft::new(world.head(*kind), &body(*kind)).is_ok(), "{kind:?}");
         // A single-node kind names one node; kinds that only nodes execute may name many.
         let both = Draft::new(two(*kind), &body(*kind));
         assert_eq!(both.is_ok(), kind.actors() == [Actor::Node], "{kind:?}");
     }
     let Body::Admit(mut admit) = body(OrderKind::Admit) else { panic!() };
     admit.fingerprint = world.other.fingerprint;
-    assert_eq!(fails(world.intent(OrderKind::Admit), &Body::Admit(admit.clone())), "fingerprint");
+    assert_eq!(mismatched_field(world.head(OrderKind::Admit), &Body::Admit(admit.clone())), "fingerprint");
     admit.fingerprint = world.node.fingerprint;
     admit.replaces = Some(world.node.node_id.clone());
-    assert_eq!(fails(world.intent(OrderKind::Admit), &Body::Admit(admit)), "replaces");
+    assert_eq!(mismatched_field(world.head(OrderKind::Admit), &Body::Admit(admit)), "replaces");
     let Body::SshKey(mut keys) = body(OrderKind::SshKey) else { panic!() };
     keys.keys.push(keys.keys.first().unwrap().clone());
-    assert_eq!(fails(world.intent(OrderKind::SshKey), &Body::SshKey(keys.clone())), "keys");
+    assert_eq!(mismatched_field(world.head(OrderKind::SshKey), &Body::SshKey(keys.clone())), "keys");
     keys.keys.truncate(1);
     keys.account = "bob".parse().unwrap();
-    assert_eq!(fails(world.intent(OrderKind::SshKey), &Body::SshKey(keys)), "account");
+    assert_eq!(mismatched_field(world.head(OrderKind::SshKey), &Body::SshKey(keys)), "account");
     let Body::CloneDecision(decision) = body(OrderKind::CloneDecision) else { panic!() };
     for (decided, start_id) in [(Decision::Split, decision.start_id.clone()), (Decision::Keep, None)] {
         let body = CloneDecision { decision: decided, start_id, ..decision.clone() };
-        assert_eq!(fails(world.intent(OrderKind::CloneDecision), &Body::CloneDecision(body)), "startId");
+        assert_eq!(mismatched_field(world.head(OrderKind::CloneDecision), &Body::CloneDecision(body)), "startId");
     }
     let Body::ReleaseLapse(mut lapse) = body(OrderKind::ReleaseLapse) else { panic!() };
     lapse.fingerprint = world.other.fingerprint;
-    assert_eq!(fails(world.intent(OrderKind::ReleaseLapse), &Body::ReleaseLapse(lapse)), "fingerprint");
+    assert_eq!(mismatched_field(world.head(OrderKind::ReleaseLapse), &Body::ReleaseLapse(lapse)), "fingerprint");
     // A body of another kind does not even have the right shape.
-    assert!(matches!(Draft::new(world.intent(OrderKind::Admit), &body(OrderKind::SshKey)), Err(DraftError::Body(_))));
+    assert!(matches!(Draft::new(world.head(OrderKind::Admit), &body(OrderKind::SshKey)), Err(DraftError::Body(_))));
 }
 
 // spec: IN-22
 #[test]
-fn a_key_in_an_order_is_a_key_and_nothing_more() {
+fn ordered_ssh_key_must_be_bare() {
     let world = world();
     let good = world.order(OrderKind::SshKey).body;
     let Body::SshKey(keys) = Body::parse(OrderKind::SshKey, &good).unwrap() else { panic!() };
@@ -140,48 +140,48 @@ fn a_key_in_an_order_is_a_key_and_nothing_more() {
 
 // spec: IN-320
 #[test]
-fn a_label_that_hides_something_is_read_in_an_older_order_and_never_signed_again() {
+fn unprintable_label_parses_but_cannot_be_signed() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let mut intent = OrderHead::parse(&draft.intent_json).unwrap();
-    assert!(draft.read_new().is_ok());
+    let mut head = OrderHead::parse(&draft.head_json).unwrap();
+    assert!(draft.parse_for_signing().is_ok());
     for hidden in ["lap\u{3164}top", "lap\u{a0}top", "laptop\u{fe0f}", "lap\u{2800}top", "laptop\u{301}\u{301}\u{301}"]
     {
         let body = draft.body.replacen("laptop", hidden, 1);
         assert_ne!(body, draft.body);
-        intent.body_sha256 = Digest::of(body.as_bytes());
-        let old = Draft { intent_json: json::to_string(&intent).unwrap(), body };
-        let read = old.read().unwrap();
-        assert!(matches!(old.read_new(), Err(DraftError::Hidden)), "{hidden:?}");
-        assert!(matches!(Draft::new(intent.clone(), read.body()), Err(DraftError::Hidden)), "{hidden:?}");
-        assert!(read.words().iter().all(|line| crate::base::text::is_printable(line)), "{hidden:?}");
+        head.body_sha256 = Digest::of(body.as_bytes());
+        let old = Draft { head_json: json::to_string(&head).unwrap(), body };
+        let read = old.parse().unwrap();
+        assert!(matches!(old.parse_for_signing(), Err(DraftError::UnprintableLabel)), "{hidden:?}");
+        assert!(matches!(Draft::new(head.clone(), read.body()), Err(DraftError::UnprintableLabel)), "{hidden:?}");
+        assert!(read.describe().iter().all(|line| crate::base::text::is_printable(line)), "{hidden:?}");
     }
 }
 
 // spec: IN-23
 #[test]
-fn only_a_draft_that_was_read_whole_is_shown_or_signed() {
+fn only_a_fully_parsed_draft_is_shown_or_signed() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let read = draft.read().unwrap();
-    assert_eq!(read.code(), OrderId::of(&draft.intent_json).code());
+    let read = draft.parse().unwrap();
+    assert_eq!(read.code(), OrderId::from_head_json(&draft.head_json).code());
     assert_ne!(
         read.code(),
-        world.draft(OrderKind::SshKey, |intent| intent.issued_at = NOW.plus(SECOND)).read().unwrap().code()
+        world.draft(OrderKind::SshKey, |head| head.issued_at = NOW.plus(SECOND)).parse().unwrap().code()
     );
     let with = |change: &dyn Fn(&mut Draft)| {
         let mut draft = draft.clone();
         change(&mut draft);
-        draft.read().map(|_| ())
+        draft.parse().map(|_| ())
     };
     assert!(matches!(with(&|draft| draft.body.push(' ')), Err(DraftError::BodyMismatch)));
     assert!(matches!(with(&|draft| draft.body = "{}".to_owned()), Err(DraftError::BodyMismatch)));
-    assert!(matches!(with(&|draft| draft.intent_json.push('x')), Err(DraftError::OrderHead(_))));
+    assert!(matches!(with(&|draft| draft.head_json.push('x')), Err(DraftError::OrderHead(_))));
     // A body that matches the head's hash but is invalid for this kind.
     let swapped = |draft: &mut Draft| {
         let was = Digest::of(draft.body.as_bytes()).to_string();
         draft.body = "{}".to_owned();
-        draft.intent_json = draft.intent_json.replace(&was, &Digest::of(b"{}").to_string());
+        draft.head_json = draft.head_json.replace(&was, &Digest::of(b"{}").to_string());
     };
     assert!(matches!(with(&swapped), Err(DraftError::Body(_))));
     let text = json::to_string(&draft).unwrap();
@@ -190,15 +190,15 @@ fn only_a_draft_that_was_read_whole_is_shown_or_signed() {
 
 // spec: IN-24
 #[test]
-fn what_is_signed_is_written_out_in_full() {
+fn description_contains_everything_signed() {
     let world = world();
     for kind in OrderKind::ALL {
         let draft = world.draft(*kind, |_| ());
-        let read = draft.read().unwrap();
-        let lines = read.words();
+        let read = draft.parse().unwrap();
+        let lines = read.describe();
         assert!(lines.iter().all(|line| crate::base::text::is_printable(line)), "{kind:?}: {lines:?}");
         let text = lines.join("\n");
-        let signed: serde_json::Value = serde_json::from_str(&draft.intent_json).unwrap();
+        let signed: serde_json::Value = serde_json::from_str(&draft.head_json).unwrap();
         let mut body: serde_json::Value = serde_json::from_str(&draft.body).unwrap();
         if let Body::Exec(exec) = read.body() {
             body["script"] = exec.script.as_str().into();
@@ -207,39 +207,39 @@ fn what_is_signed_is_written_out_in_full() {
         for (name, value) in body.as_object().unwrap().iter().filter(|(_, value)| value.is_boolean()) {
             let (mut other, mut others) = (body.clone(), Vec::new());
             other[name] = (value == false).into();
-            Body::parse(*kind, &other.to_string()).unwrap().words(&mut others);
+            Body::parse(*kind, &other.to_string()).unwrap().describe(&mut others);
             assert!(!text.contains(&others.join("\n")), "{kind:?}: {name}");
         }
         body.as_object_mut().unwrap().retain(|_, value| !value.is_boolean());
         let mut leaves = Vec::new();
-        collect(&signed, &mut leaves);
-        collect(&body, &mut leaves);
+        collect_leaves(&signed, &mut leaves);
+        collect_leaves(&body, &mut leaves);
         assert!(leaves.len() > 7, "{leaves:?}");
         for leaf in leaves {
             // The body is shown in full in place of its hash, and keep is worded differently.
-            let said = text.contains(&leaf) || leaf == read.intent().body_sha256.to_string() || leaf == "keep";
-            assert!(said, "{kind:?}: {leaf}\n{text}");
+            let is_shown = text.contains(&leaf) || leaf == read.head().body_sha256.to_string() || leaf == "keep";
+            assert!(is_shown, "{kind:?}: {leaf}\n{text}");
         }
     }
     let mut admit = world.body(OrderKind::Admit);
     if let Body::Admit(body) = &mut admit {
         body.replaces = Some(world.other.node_id.clone());
     }
-    let lines = Draft::new(world.intent(OrderKind::Admit), &admit).unwrap().read().unwrap().words().join("\n");
+    let lines = Draft::new(world.head(OrderKind::Admit), &admit).unwrap().parse().unwrap().describe().join("\n");
     assert!(lines.contains(&format!("from node {}, whose key is permanently barred", world.other.node_id)), "{lines}");
 }
 
-fn collect(value: &serde_json::Value, out: &mut Vec<String>) {
+fn collect_leaves(value: &serde_json::Value, out: &mut Vec<String>) {
     match value {
-        serde_json::Value::Object(members) => members.values().for_each(|value| collect(value, out)),
-        serde_json::Value::Array(values) => values.iter().for_each(|value| collect(value, out)),
+        serde_json::Value::Object(members) => members.values().for_each(|value| collect_leaves(value, out)),
+        serde_json::Value::Array(values) => values.iter().for_each(|value| collect_leaves(value, out)),
         serde_json::Value::String(text) => out.push(text.clone()),
         other => out.push(other.to_string()),
     }
 }
 
 /// Recovers the text from its lines, or returns `None` if a line is ambiguous.
-fn undo(lines: &[String]) -> Option<String> {
+fn unquote_lines(lines: &[String]) -> Option<String> {
     let mut out = Vec::new();
     for line in lines {
         let (mark, rest) = line.split_at(2);
@@ -262,7 +262,7 @@ fn undo(lines: &[String]) -> Option<String> {
 
 // spec: IN-25
 #[test]
-fn no_character_of_a_script_hides_moves_or_is_left_out() {
+fn quoted_script_shows_every_character() {
     for (text, want) in [
         ("id", vec!["| id"]),
         ("", vec!["| "]),
@@ -283,57 +283,57 @@ fn no_character_of_a_script_hides_moves_or_is_left_out() {
         ("zero\u{200b}width", vec!["! zero\\u{200b}width"]),
         ("  two  ", vec!["|   two  "]),
     ] {
-        assert_eq!(visible(text), want, "{text:?}");
+        assert_eq!(quote_lines(text), want, "{text:?}");
     }
     let long = "x".repeat(100_000);
-    assert_eq!(undo(&visible(&long)), Some(long));
+    assert_eq!(unquote_lines(&quote_lines(&long)), Some(long));
 }
 
 proptest! {
     // spec: IN-25
     #[test]
     fn two_scripts_never_look_alike(text in "[a\\\\u{9}\t\n\u{1b}|!: ]{0,24}|(a|\t| |   ){0,8}") {
-        let lines = visible(&text);
+        let lines = quote_lines(&text);
         prop_assert!(lines.iter().all(|line| crate::base::text::is_printable(line)));
         // If each text can be recovered from its lines, no two texts share them.
-        prop_assert_eq!(undo(&lines), Some(text));
+        prop_assert_eq!(unquote_lines(&lines), Some(text));
     }
 }
 
 // spec: PG-100
 #[test]
-fn a_few_words_say_what_an_order_is_about() {
+fn summary_describes_the_order_briefly() {
     let world = world();
-    let says = |body: &Body, before: Option<SshKeys>| {
-        body.about(before.map(Body::SshKey).as_ref()).unwrap().as_str().to_owned()
+    let summarize = |body: &Body, before: Option<SshKeys>| {
+        body.summary(before.map(Body::SshKey).as_ref()).unwrap().as_str().to_owned()
     };
     let keys = |labels: &[&str]| {
         let Body::SshKey(SshKeys { account, keys }) = world.body(OrderKind::SshKey) else { panic!("another body") };
         let labelled = |label: &&str| LabelledKey { label: label.parse().unwrap(), ..keys.first().unwrap().clone() };
         SshKeys { account, keys: labels.iter().map(labelled).collect() }
     };
-    let said = |now: &[&str], before: Option<&[&str]>| says(&Body::SshKey(keys(now)), before.map(keys));
-    assert_eq!(said(&["laptop"], Some(&[])), "alice: +laptop");
-    assert_eq!(said(&[], Some(&["laptop"])), "alice: -laptop");
-    assert_eq!(said(&["desk", "phone"], Some(&["laptop", "desk"])), "alice: +phone, -laptop");
-    assert!(!said(&["desk"], Some(&["desk"])).contains("desk"));
-    assert_eq!(said(&["desk", "b"], None), "alice: desk, b");
-    assert!(said(&[], None).starts_with("alice: "));
+    let summarize_keys = |now: &[&str], before: Option<&[&str]>| summarize(&Body::SshKey(keys(now)), before.map(keys));
+    assert_eq!(summarize_keys(&["laptop"], Some(&[])), "alice: +laptop");
+    assert_eq!(summarize_keys(&[], Some(&["laptop"])), "alice: -laptop");
+    assert_eq!(summarize_keys(&["desk", "phone"], Some(&["laptop", "desk"])), "alice: +phone, -laptop");
+    assert!(!summarize_keys(&["desk"], Some(&["desk"])).contains("desk"));
+    assert_eq!(summarize_keys(&["desk", "b"], None), "alice: desk, b");
+    assert!(summarize_keys(&[], None).starts_with("alice: "));
     // With many keys, the first few are named and the rest counted.
-    let many = said(&["a", "b", "c", "d", "e"], Some(&[]));
+    let many = summarize_keys(&["a", "b", "c", "d", "e"], Some(&[]));
     assert!(many.starts_with("alice: +a, +b, +c") && !many.contains("+d") && many.contains('2'), "{many}");
     // A label cannot look like two, and is truncated.
-    assert_eq!(said(&["a, -b\" x"], Some(&[])), "alice: +\"a, -b' x\"");
-    assert_eq!(said(&["0123456789abcdef0123456789"], Some(&[])), "alice: +0123456789abcdef012…");
+    assert_eq!(summarize_keys(&["a, -b\" x"], Some(&[])), "alice: +\"a, -b' x\"");
+    assert_eq!(summarize_keys(&["0123456789abcdef0123456789"], Some(&[])), "alice: +0123456789abcdef012…");
     // The longest fits.
     let labels: Vec<String> = (0..10).map(|n| format!("{n}{}", ", ".repeat(31))).collect();
     let mut most = keys(&labels.iter().map(String::as_str).collect::<Vec<_>>());
     most.account = "a".repeat(32).parse().unwrap();
-    let most = says(&Body::SshKey(most), Some(keys(&[])));
+    let most = summarize(&Body::SshKey(most), Some(keys(&[])));
     assert!(most.contains('7'), "{most}");
     let name = world.node.hostname.to_string();
     for kind in [OrderKind::Admit, OrderKind::ReleaseLapse, OrderKind::RemoveIdentity] {
-        assert_eq!(says(&world.body(kind), None), name);
+        assert_eq!(summarize(&world.body(kind), None), name);
     }
-    assert!(says(&world.body(OrderKind::CloneDecision), None).starts_with(&format!("{name}: ")));
+    assert!(summarize(&world.body(OrderKind::CloneDecision), None).starts_with(&format!("{name}: ")));
 }

@@ -13,7 +13,7 @@ fn sign(ca: &TestCa, change: impl FnOnce(&mut Bundle)) -> SignedBundle {
 
 // spec: BU-1
 #[test]
-fn a_bundle_the_root_signed_is_read_whole() {
+fn root_signed_bundle_round_trips() {
     let ca = TestCa::new(NOW);
     let signed = sign(&ca, |bundle| bundle.release_keys.push(key(5).public().to_pem()));
     let text = json::to_string(&signed).unwrap();
@@ -29,7 +29,7 @@ fn a_bundle_the_root_signed_is_read_whole() {
 
 // spec: BU-2
 #[test]
-fn one_wrong_entry_refuses_the_whole() {
+fn one_invalid_entry_invalidates_the_bundle() {
     let (ca, other, node) = (TestCa::new(NOW), TestCa::with_keys(NOW, 211), TestNode::new(7));
     let leaf = pem::encode(&ca.leaf_spec(&node, NOW).sign(&ca.root_key), LABEL);
     let check = |name: &str, change: &dyn Fn(&mut Bundle), is_right: fn(&BundleError) -> bool| {
@@ -92,7 +92,7 @@ fn only_the_roots_signature_over_the_exact_bytes_counts() {
 /// A bundle signed without a first line is accepted; a payload that contains one is invalid in both forms.
 // spec: BU-241
 #[test]
-fn a_bundle_of_before_the_first_line_is_taken_and_a_new_one_has_it() {
+fn untagged_legacy_bundle_is_accepted_and_new_is_tagged() {
     let ca = TestCa::new(NOW);
     let signed = sign(&ca, |_| ());
     let payload = signed.parts().payload().to_vec();
@@ -110,7 +110,7 @@ fn a_bundle_of_before_the_first_line_is_taken_and_a_new_one_has_it() {
 }
 
 #[test]
-fn signed_bytes_that_are_no_bundle_are_refused() {
+fn signed_payload_must_be_a_bundle() {
     let ca = TestCa::new(NOW);
     for payload in
         ["", "{}", "[]", "{\"version\":1}", "{\"version\":-1,\"issued\":\"2026-11-29T20:00:00Z\",\"issuing_cas\":[]}"]
@@ -148,17 +148,17 @@ fn the_wire_form_is_strict() {
 
 // spec: BU-4
 #[test]
-fn versions_only_rise_and_one_version_is_one_pair() {
+fn bundle_cannot_roll_back_or_conflict() {
     let ca = TestCa::new(NOW);
     let root = ca.root();
     let verified = |change: &dyn Fn(&mut Bundle)| sign(&ca, change).verify(&root).unwrap();
-    let held = verified(&|_| ());
+    let current = verified(&|_| ());
     let lower = verified(&|bundle| bundle.version = 2);
     let higher = verified(&|bundle| bundle.version = 4);
     let other = verified(&|bundle| bundle.workers.clear());
     assert_eq!(accept(None, lower.clone()).unwrap(), lower);
-    assert_eq!(accept(Some(&held), held.clone()).unwrap(), held);
-    assert_eq!(accept(Some(&held), higher.clone()).unwrap(), higher);
-    assert!(matches!(accept(Some(&held), lower), Err(BundleError::Older { current: 3, offered: 2 })));
-    assert!(matches!(accept(Some(&held), other), Err(BundleError::Conflict { version: 3 })));
+    assert_eq!(accept(Some(&current), current.clone()).unwrap(), current);
+    assert_eq!(accept(Some(&current), higher.clone()).unwrap(), higher);
+    assert!(matches!(accept(Some(&current), lower), Err(BundleError::Older { current: 3, offered: 2 })));
+    assert!(matches!(accept(Some(&current), other), Err(BundleError::Conflict { version: 3 })));
 }

@@ -5,14 +5,14 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::der::extension;
 use crate::pki::chain::Root;
-use crate::test_support::{CertificateSpec, TestCa, TestNode, hostile_leaves, judge_leaf};
+use crate::test_support::{CertificateSpec, TestCa, TestNode, hostile_leaves, verify_leaf};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 const HOUR: Duration = Duration::from_secs(3600);
 
 // spec: CE-2
 #[test]
-fn an_issued_leaf_is_accepted_and_says_what_it_is() {
+fn issued_leaf_is_accepted_and_exposes_its_fields() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let pem = ca.issue(&node, NOW);
     let leaf = Leaf::parse(&pem).unwrap().check(&node.rules()).unwrap();
@@ -26,14 +26,14 @@ fn an_issued_leaf_is_accepted_and_says_what_it_is() {
 
 // spec: CE-3
 #[test]
-fn what_breaks_a_rule_is_refused_naming_it() {
+fn hostile_leaves_are_refused_naming_the_field() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let root = ca.root();
     let hostile = hostile_leaves(&ca, &node, NOW);
     assert!(hostile.len() > 100, "{}", hostile.len());
     let wrong: Vec<_> = hostile
         .iter()
-        .map(|case| (case.name, Err(case.field), judge_leaf(&case.pem, &node.rules(), &root, NOW)))
+        .map(|case| (case.name, Err(case.field), verify_leaf(&case.pem, &node.rules(), &root, NOW)))
         .filter(|(_, want, got)| want != got)
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -41,14 +41,14 @@ fn what_breaks_a_rule_is_refused_naming_it() {
 
 // spec: CE-4
 #[test]
-fn what_an_authority_may_choose_is_accepted() {
+fn permitted_ca_variations_are_accepted() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let root = ca.root();
     #[track_caller]
     fn check(ca: &TestCa, node: &TestNode, root: &Root, change: impl FnOnce(&mut CertificateSpec)) {
         let mut spec = ca.leaf_spec(node, NOW);
         change(&mut spec);
-        assert_eq!(judge_leaf(&ca.finish(&spec), &node.rules(), root, NOW), Ok(()));
+        assert_eq!(verify_leaf(&ca.sign_chain(&spec), &node.rules(), root, NOW), Ok(()));
     }
     let usages = |oids: &[&[u8]]| {
         let list: Vec<u8> = oids.iter().flat_map(|oid| tlv(OID, oid)).collect();
@@ -73,7 +73,7 @@ fn what_an_authority_may_choose_is_accepted() {
 }
 
 #[test]
-fn a_leaf_is_for_one_node_one_name_and_one_key() {
+fn leaf_binds_node_name_and_key() {
     let (ca, node, other) = (TestCa::new(NOW), TestNode::new(7), TestNode::new(8));
     let leaf = Leaf::parse(&ca.issue(&node, NOW)).unwrap();
     for (rules, want) in [
@@ -135,7 +135,7 @@ fn a_chain_made_by_another_library_is_accepted() {
     let leaf = params.signed_by(&node_key, &issuer).unwrap();
     let text = [leaf.pem(), issuing.pem()].concat().replace('\r', "");
     let root = Root::from_pem(&root.pem().replace('\r', "")).unwrap();
-    assert_eq!(judge_leaf(&text, &node.rules(), &root, NOW), Ok(()));
+    assert_eq!(verify_leaf(&text, &node.rules(), &root, NOW), Ok(()));
 }
 
 proptest! {
@@ -147,7 +147,7 @@ proptest! {
     }
 
     #[test]
-    fn a_good_chain_with_any_byte_changed_is_refused(
+    fn chain_with_any_byte_changed_is_refused(
         which in 0..2_usize, at in any::<prop::sample::Index>(), with in any::<u8>(), kind in 0..3_u8,
     ) {
         let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -161,7 +161,7 @@ proptest! {
             _ => der.truncate(at),
         }
         let text: String = chain.iter().map(|der| pem::encode(der, LABEL)).collect();
-        let verdict = judge_leaf(&text, &node.rules(), &ca.root(), NOW);
+        let verdict = verify_leaf(&text, &node.rules(), &ca.root(), NOW);
         prop_assert_eq!(verdict.is_ok(), chain == good, "{:?}", verdict);
     }
 }

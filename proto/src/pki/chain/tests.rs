@@ -12,13 +12,13 @@ fn leaf(ca: &TestCa, node: &TestNode, at: UnixTime) -> CheckedLeaf {
     Leaf::parse(&ca.issue(node, at)).unwrap().check(&node.rules()).unwrap()
 }
 
-fn word<T>(result: Result<T, ChainError>) -> Result<(), &'static str> {
+fn error_field<T>(result: Result<T, ChainError>) -> Result<(), &'static str> {
     result.map(|_| ()).map_err(|error| error.field())
 }
 
 // spec: CE-7
 #[test]
-fn a_verdict_ends_with_the_first_certificate_of_its_path() {
+fn proof_expires_with_the_earliest_certificate() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let leaf = leaf(&ca, &node, NOW);
     let verdict = verify(&leaf, &[ca.root()], NOW, Usage::Client).unwrap();
@@ -36,7 +36,7 @@ fn a_verdict_ends_with_the_first_certificate_of_its_path() {
     assert_eq!(verdict.not_after(), NOW.plus(HOUR));
     assert!(verify(&leaf, &[ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
     assert_eq!(
-        word(verify(&leaf, &[ca.root()], NOW.plus(HOUR).plus(Duration::from_secs(1)), Usage::Client)),
+        error_field(verify(&leaf, &[ca.root()], NOW.plus(HOUR).plus(Duration::from_secs(1)), Usage::Client)),
         Err("expired")
     );
 
@@ -44,14 +44,14 @@ fn a_verdict_ends_with_the_first_certificate_of_its_path() {
     let short = CertificateSpec::authority(names.0, names.0, ca.root_key.public(), from, NOW.plus(HOUR / 2));
     let root = Root::from_pem(&pem::encode(&short.sign(&ca.root_key), LABEL)).unwrap();
     assert_eq!(verify(&leaf, std::slice::from_ref(&root), NOW, Usage::Client).unwrap().not_after(), NOW.plus(HOUR / 2));
-    assert_eq!(word(verify(&leaf, std::slice::from_ref(&root), NOW.plus(HOUR), Usage::Client)), Err("expired"));
+    assert_eq!(error_field(verify(&leaf, std::slice::from_ref(&root), NOW.plus(HOUR), Usage::Client)), Err("expired"));
     // The new root beside it has the same name and key.
     assert!(verify(&leaf, &[root, ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
 }
 
 // spec: CE-8
 #[test]
-fn first_and_last_second_count_and_their_neighbours_do_not() {
+fn validity_includes_first_and_last_second_only() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let leaf = leaf(&ca, &node, NOW);
     let second = Duration::from_secs(1);
@@ -61,17 +61,17 @@ fn first_and_last_second_count_and_their_neighbours_do_not() {
         (leaf.not_after(), Ok(())),
         (leaf.not_after().plus(second), Err("expired")),
     ] {
-        assert_eq!(word(verify(&leaf, &[ca.root()], at, Usage::Client)), want, "{at}");
+        assert_eq!(error_field(verify(&leaf, &[ca.root()], at, Usage::Client)), want, "{at}");
     }
 }
 
 // spec: CE-9
 #[test]
-fn a_lapsed_leaf_chains_as_it_did_when_issued() {
+fn lapsed_leaf_is_verified_as_of_issuance() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let leaf = leaf(&ca, &node, NOW);
     let late = leaf.not_after().plus(HOUR * 48);
-    assert_eq!(word(verify(&leaf, &[ca.root()], late, Usage::Client)), Err("expired"));
+    assert_eq!(error_field(verify(&leaf, &[ca.root()], late, Usage::Client)), Err("expired"));
     let lapsed = verify_lapsed(&leaf, &[ca.root()], late).unwrap();
     assert_eq!(lapsed.leaf_sha256(), leaf.sha256());
     assert!(verify_lapsed(&leaf, &[ca.root()], NOW).is_ok());
@@ -82,8 +82,8 @@ fn a_lapsed_leaf_chains_as_it_did_when_issued() {
 
     assert!(verify_lapsed(&leaf, &[ca.root()], leaf.not_before()).is_ok());
     let early = leaf.not_before().minus(Duration::from_secs(1));
-    assert_eq!(word(verify_lapsed(&leaf, &[ca.root()], early)), Err("not yet valid"));
-    assert_eq!(word(verify_lapsed(&leaf, &[TestCa::with_keys(NOW, 211).root()], late)), Err("path"));
+    assert_eq!(error_field(verify_lapsed(&leaf, &[ca.root()], early)), Err("not yet valid"));
+    assert_eq!(error_field(verify_lapsed(&leaf, &[TestCa::with_keys(NOW, 211).root()], late)), Err("path"));
     // The chain is checked one minute after NotBefore; here the CA becomes valid 60 or 61 seconds after the leaf.
     for (gap, want) in [(60, Ok(())), (61, Err("not yet valid"))] {
         let begins = NOW.minus(HOUR).minus(Duration::from_secs(gap));
@@ -94,20 +94,20 @@ fn a_lapsed_leaf_chains_as_it_did_when_issued() {
     // A leaf that predates its CA never chained.
     let early = NOW.minus(HOUR * 400);
     let never = Leaf::parse(&ca.issue(&node, early)).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(word(verify_lapsed(&never, &[ca.root()], late)), Err("not yet valid"));
+    assert_eq!(error_field(verify_lapsed(&never, &[ca.root()], late)), Err("not yet valid"));
 }
 
 #[test]
-fn any_of_the_roots_will_do_and_none_will_not() {
+fn any_listed_root_suffices_and_one_is_required() {
     let (ca, node, other) = (TestCa::new(NOW), TestNode::new(7), TestCa::with_keys(NOW, 211));
     let leaf = leaf(&ca, &node, NOW);
     assert!(verify(&leaf, &[other.root(), ca.root()], NOW, Usage::Client).is_ok());
     assert!(verify(&leaf, &[ca.root(), other.root()], NOW, Usage::Client).is_ok());
-    assert_eq!(word(verify(&leaf, &[], NOW, Usage::Client)), Err("no root"));
+    assert_eq!(error_field(verify(&leaf, &[], NOW, Usage::Client)), Err("no root"));
 }
 
 #[test]
-fn a_look_alike_beside_the_right_authority_does_no_harm() {
+fn look_alike_intermediates_are_ignored() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let look_alikes = [TestCa::with_keys(NOW, 211), TestCa::with_keys(NOW, 221)];
     let mut chain = vec![ca.leaf_spec(&node, NOW).sign(&ca.issuing_key)];
@@ -115,22 +115,22 @@ fn a_look_alike_beside_the_right_authority_does_no_harm() {
     chain.push(ca.issuing_der.clone());
     let text: String = chain.iter().map(|der| pem::encode(der, LABEL)).collect();
     let leaf = Leaf::parse(&text).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(word(verify(&leaf, &[ca.root()], NOW, Usage::Client)), Ok(()));
+    assert_eq!(error_field(verify(&leaf, &[ca.root()], NOW, Usage::Client)), Ok(()));
 }
 
 #[test]
-fn a_leaf_serves_only_where_it_says_so() {
+fn server_usage_requires_server_auth() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let mut spec = ca.leaf_spec(&node, NOW);
     let usages = sequence(&[&tlv(OID, CLIENT_AUTH), &tlv(OID, SERVER_AUTH)]);
     spec.replace(EXTENDED_KEY_USAGE, Some(extension(EXTENDED_KEY_USAGE, false, &usages)));
-    let both = Leaf::parse(&ca.finish(&spec)).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(word(verify(&both, &[ca.root()], NOW, Usage::Server)), Ok(()));
-    assert_eq!(word(verify(&both, &[ca.root()], NOW, Usage::Client)), Ok(()));
-    assert_eq!(word(verify(&leaf(&ca, &node, NOW), &[ca.root()], NOW, Usage::Server)), Err("usage"));
+    let both = Leaf::parse(&ca.sign_chain(&spec)).unwrap().check(&node.rules()).unwrap();
+    assert_eq!(error_field(verify(&both, &[ca.root()], NOW, Usage::Server)), Ok(()));
+    assert_eq!(error_field(verify(&both, &[ca.root()], NOW, Usage::Client)), Ok(()));
+    assert_eq!(error_field(verify(&leaf(&ca, &node, NOW), &[ca.root()], NOW, Usage::Server)), Err("usage"));
 }
 
-fn path_length(spec: &mut CertificateSpec, length: u8) {
+fn set_path_length(spec: &mut CertificateSpec, length: u8) {
     let value = sequence(&[&tlv(BOOLEAN, &[0xff]), &tlv(INTEGER, &[length])]);
     spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, true, &value)));
 }
@@ -142,25 +142,25 @@ fn path_lengths_count_the_roots_too() {
     let from = NOW.minus(HOUR);
     let middle_key = key(240);
     let mut middle = CertificateSpec::authority(TestCa::ROOT, "Middle", middle_key.public(), from, NOW.plus(HOUR));
-    path_length(&mut middle, 1);
+    set_path_length(&mut middle, 1);
     let names = ("Middle", TestCa::ISSUING);
     let mut issuing = CertificateSpec::authority(names.0, names.1, ca.issuing_key.public(), from, NOW.plus(HOUR));
-    path_length(&mut issuing, 0);
+    set_path_length(&mut issuing, 0);
     let chain = [ca.leaf_spec(&node, NOW).sign(&ca.issuing_key), issuing.sign(&middle_key), middle.sign(&ca.root_key)];
     let text = chain.map(|der| pem::encode(&der, LABEL)).concat();
     let leaf = Leaf::parse(&text).unwrap().check(&node.rules()).unwrap();
     for (length, want) in [(0, Err("path length")), (1, Err("path length")), (2, Ok(())), (3, Ok(()))] {
         let to = NOW.plus(HOUR);
         let mut root = CertificateSpec::authority(TestCa::ROOT, TestCa::ROOT, ca.root_key.public(), from, to);
-        path_length(&mut root, length);
+        set_path_length(&mut root, length);
         let root = Root::from_pem(&pem::encode(&root.sign(&ca.root_key), LABEL)).unwrap();
-        assert_eq!(word(verify(&leaf, &[root], NOW, Usage::Client)), want, "{length}");
+        assert_eq!(error_field(verify(&leaf, &[root], NOW, Usage::Client)), want, "{length}");
     }
 }
 
 // spec: CE-11
 #[test]
-fn a_root_is_an_authority_that_signed_itself() {
+fn root_must_be_a_self_signed_ca() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let root = ca.root();
     assert_eq!(root.pem(), ca.root_pem());

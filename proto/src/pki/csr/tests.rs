@@ -3,28 +3,28 @@ use proptest::prelude::*;
 use super::*;
 use crate::test_support::{CsrSpec, TestNode, hostile_csrs, key};
 
-fn verdict(node: &TestNode, text: &str) -> Result<CheckedCsr, &'static str> {
+fn check_for_node(node: &TestNode, text: &str) -> Result<CheckedCsr, &'static str> {
     check(text, &node.node_id, &node.hostname, &node.fingerprint).map_err(|error| error.field())
 }
 
 // spec: CS-1
 #[test]
-fn a_request_is_the_template_and_always_the_same_bytes() {
+fn csr_matches_the_template_and_is_deterministic() {
     let node = TestNode::new(7);
     let text = node.csr();
     assert_eq!(text, node.csr());
     let spec = CsrSpec::new(node.node_id.as_str(), node.hostname.as_str(), node.key.public());
     assert_eq!(text, pem::encode(&spec.sign(&node.key), LABEL));
-    let checked = verdict(&node, &text).unwrap();
+    let checked = check_for_node(&node, &text).unwrap();
     assert_eq!(checked.public_key(), node.key.public());
     assert_eq!(checked.sha256(), node.csr_sha256());
     assert_eq!(pem::encode(checked.der(), LABEL), text);
 }
 
 #[test]
-fn another_implementation_reads_the_same_out_of_it() {
+fn rcgen_parses_the_same_names() {
     let node = TestNode::new(7);
-    let checked = verdict(&node, &node.csr()).unwrap();
+    let checked = check_for_node(&node, &node.csr()).unwrap();
     let read = rcgen::CertificateSigningRequestParams::from_der(&checked.der().into()).unwrap();
     let name = rcgen::SanType::DnsName(node.hostname.as_str().try_into().unwrap());
     assert_eq!(read.params.subject_alt_names, [name]);
@@ -34,13 +34,13 @@ fn another_implementation_reads_the_same_out_of_it() {
 
 // spec: CS-2
 #[test]
-fn what_is_not_the_template_is_refused_naming_the_field() {
+fn hostile_csrs_are_refused_naming_the_field() {
     let node = TestNode::new(7);
     let hostile = hostile_csrs(&node);
     assert!(hostile.len() > 90, "{}", hostile.len());
     let wrong: Vec<_> = hostile
         .iter()
-        .map(|case| (case.name, Err(case.field), verdict(&node, &case.pem).map(|_| ())))
+        .map(|case| (case.name, Err(case.field), check_for_node(&node, &case.pem).map(|_| ())))
         .filter(|(_, want, got)| want != got)
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -48,7 +48,7 @@ fn what_is_not_the_template_is_refused_naming_the_field() {
 
 // spec: CS-3
 #[test]
-fn a_request_is_for_one_node_one_name_and_one_key() {
+fn csr_binds_node_name_and_key() {
     let (node, other) = (TestNode::new(7), TestNode::new(8));
     let text = node.csr();
     for (id, hostname, fingerprint, want) in [
@@ -61,9 +61,9 @@ fn a_request_is_for_one_node_one_name_and_one_key() {
 }
 
 #[test]
-fn the_limit_counts_before_anything_is_read() {
+fn size_is_checked_before_parsing() {
     let node = TestNode::new(7);
-    let error = verdict(&node, &"A".repeat(CSR_PEM_MAX + 1)).unwrap_err();
+    let error = check_for_node(&node, &"A".repeat(CSR_PEM_MAX + 1)).unwrap_err();
     assert_eq!(error, "pem");
 }
 
@@ -75,12 +75,12 @@ fn names(list: &[&str]) -> EndpointNames {
 #[test]
 fn an_endpoint_request_has_exactly_the_configured_names() {
     let key = key(9);
-    let asked = names(&["lucia.example.net", "192.0.2.7", "lucia", "2001:db8::7"]);
-    let text = endpoint_build(&asked, &key);
-    let checked = endpoint_check(&text, &asked).unwrap();
+    let requested = names(&["lucia.example.net", "192.0.2.7", "lucia", "2001:db8::7"]);
+    let text = build_endpoint(&requested, &key);
+    let checked = check_endpoint(&text, &requested).unwrap();
     assert_eq!(checked.csr().public_key(), key.public());
-    assert_eq!(checked.names(), &asked);
-    assert!(endpoint_check(&text, &names(&["lucia.example.net", "2001:db8::7", "192.0.2.7", "lucia"])).is_ok());
+    assert_eq!(checked.names(), &requested);
+    assert!(check_endpoint(&text, &names(&["lucia.example.net", "2001:db8::7", "192.0.2.7", "lucia"])).is_ok());
     for (configured, want) in [
         (&["lucia", "lucia.example.net", "192.0.2.7", "2001:db8::7"][..], "subject"),
         (&["lucia.example.net", "192.0.2.7", "lucia"], "subjectAltName"),
@@ -88,28 +88,28 @@ fn an_endpoint_request_has_exactly_the_configured_names() {
         (&["lucia.example.net", "192.0.2.8", "lucia", "2001:db8::7"], "subjectAltName"),
         (&["lucia.example.net"], "subjectAltName"),
     ] {
-        assert_eq!(endpoint_check(&text, &names(configured)).map_err(|error| error.field()), Err(want));
+        assert_eq!(check_endpoint(&text, &names(configured)).map_err(|error| error.field()), Err(want));
     }
 }
 
 #[test]
-fn a_node_cannot_ask_for_the_endpoint_nor_the_endpoint_for_a_node() {
+fn node_and_endpoint_csrs_are_not_interchangeable() {
     let node = TestNode::new(7);
-    assert!(endpoint_check(&node.csr(), &names(&["lucia"])).is_err());
-    let text = endpoint_build(&names(&[node.hostname.as_str()]), &node.key);
-    assert_eq!(verdict(&node, &text).map(|_| ()), Err("subject"));
+    assert!(check_endpoint(&node.csr(), &names(&["lucia"])).is_err());
+    let text = build_endpoint(&names(&[node.hostname.as_str()]), &node.key);
+    assert_eq!(check_for_node(&node, &text).map(|_| ()), Err("subject"));
 }
 
 #[test]
-fn an_endpoint_request_keeps_the_rules_of_every_request() {
-    let asked = names(&["lucia"]);
-    let text = endpoint_build(&asked, &key(9));
-    assert!(endpoint_check(&text.replace('\n', "\r\n"), &asked).is_err());
-    let good = pem::one(&text, LABEL, CSR_PEM_MAX).unwrap();
-    let other = pem::one(&endpoint_build(&asked, &key(10)), LABEL, CSR_PEM_MAX).unwrap();
+fn endpoint_csr_follows_the_common_rules() {
+    let requested = names(&["lucia"]);
+    let text = build_endpoint(&requested, &key(9));
+    assert!(check_endpoint(&text.replace('\n', "\r\n"), &requested).is_err());
+    let good = pem::decode_one(&text, LABEL, CSR_PEM_MAX).unwrap();
+    let other = pem::decode_one(&build_endpoint(&requested, &key(10)), LABEL, CSR_PEM_MAX).unwrap();
     let ([info, algorithm, _], [_, _, signature]) = (split(&good, "").unwrap(), split(&other, "").unwrap());
     let mixed = pem::encode(&sequence(&[info, algorithm, signature]), LABEL);
-    assert_eq!(endpoint_check(&mixed, &asked).map_err(|error| error.field()), Err("signature"));
+    assert_eq!(check_endpoint(&mixed, &requested).map_err(|error| error.field()), Err("signature"));
 }
 
 proptest! {
@@ -117,16 +117,16 @@ proptest! {
     #[test]
     fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let node = TestNode::new(7);
-        prop_assert!(verdict(&node, &pem::encode(&bytes, LABEL)).is_err());
-        prop_assert!(verdict(&node, &String::from_utf8_lossy(&bytes)).is_err());
+        prop_assert!(check_for_node(&node, &pem::encode(&bytes, LABEL)).is_err());
+        prop_assert!(check_for_node(&node, &String::from_utf8_lossy(&bytes)).is_err());
     }
 
     #[test]
-    fn a_good_request_with_any_byte_changed_is_refused(
+    fn csr_with_any_byte_changed_is_refused(
         at in any::<prop::sample::Index>(), with in any::<u8>(), kind in 0..3_u8,
     ) {
         let node = TestNode::new(7);
-        let good = pem::one(&node.csr(), LABEL, CSR_PEM_MAX).unwrap();
+        let good = pem::decode_one(&node.csr(), LABEL, CSR_PEM_MAX).unwrap();
         let mut der = good.clone();
         let at = at.index(der.len());
         match kind {
@@ -134,6 +134,6 @@ proptest! {
             1 => der.insert(at, with),
             _ => der.truncate(at),
         }
-        prop_assert_eq!(verdict(&node, &pem::encode(&der, LABEL)).is_ok(), der == good);
+        prop_assert_eq!(check_for_node(&node, &pem::encode(&der, LABEL)).is_ok(), der == good);
     }
 }

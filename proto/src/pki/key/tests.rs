@@ -1,22 +1,22 @@
 use super::*;
 
-fn key(byte: u8) -> NodeKey {
-    NodeKey::from_random(&Zeroizing::new([byte; 32])).unwrap()
+fn key(byte: u8) -> PrivateKey {
+    PrivateKey::from_random(&Zeroizing::new([byte; 32])).unwrap()
 }
 
 #[test]
-fn a_key_survives_its_text() {
+fn key_round_trips_through_pem() {
     let key = key(7);
-    let again = NodeKey::from_pem(&key.to_pem().unwrap()).unwrap();
+    let again = PrivateKey::from_pem(&key.to_pem().unwrap()).unwrap();
     assert_eq!(again.public(), key.public());
     assert_eq!(NodePublicKey::from_pem(&key.public().to_pem()).unwrap(), *key.public());
-    assert!(NodeKey::from_random(&Zeroizing::new([0; 32])).is_none());
-    assert!(NodeKey::from_random(&Zeroizing::new([0xff; 32])).is_none());
+    assert!(PrivateKey::from_random(&Zeroizing::new([0; 32])).is_none());
+    assert!(PrivateKey::from_random(&Zeroizing::new([0xff; 32])).is_none());
 }
 
 // spec: ID-3
 #[test]
-fn the_fingerprint_is_the_node() {
+fn fingerprint_determines_node_id_and_code() {
     let fingerprint = key(7).public().fingerprint();
     let hex = Digest::of(key(7).public().der()).to_string();
     assert_eq!(fingerprint.to_string(), hex);
@@ -25,18 +25,18 @@ fn the_fingerprint_is_the_node() {
 }
 
 #[test]
-fn a_fingerprint_is_compared_in_two_rows_and_read_back_as_it_was_shown() {
+fn fingerprint_rows_parse_back() {
     let fingerprint = key(7).public().fingerprint();
     let hex = fingerprint.to_string();
-    let [first, second] = fingerprint.rows();
+    let [first, second] = fingerprint.display_rows();
     assert_eq!((first.len(), second.len()), (39, 39));
     assert!(first.starts_with(&format!("{} {} ", &hex[..4], &hex[4..8])), "{first}");
     assert!(second.starts_with(&format!("{} {} ", &hex[32..36], &hex[36..40])), "{second}");
     for typed in [hex.clone(), hex.to_uppercase(), format!("{first} {second}"), format!("  {first}\n  {second}\n")] {
-        assert_eq!(Fingerprint::typed(&typed), Ok(fingerprint), "{typed:?}");
+        assert_eq!(Fingerprint::parse_lenient(&typed), Ok(fingerprint), "{typed:?}");
     }
     for bad in ["", &hex[1..], &format!("{first}-{second}"), &format!("{hex}0"), &format!("g{}", &hex[1..])] {
-        assert!(Fingerprint::typed(bad).is_err(), "{bad:?}");
+        assert!(Fingerprint::parse_lenient(bad).is_err(), "{bad:?}");
     }
 }
 
@@ -56,7 +56,7 @@ fn a_typed_code_may_be_upper_case_or_bare() {
 }
 
 #[test]
-fn a_debug_text_never_holds_the_key() {
+fn debug_output_omits_the_secret() {
     let key = key(9);
     assert_eq!(format!("{key:?}"), format!("NodeKey({})", key.public().fingerprint()));
 }

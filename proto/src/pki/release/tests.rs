@@ -7,7 +7,7 @@ fn name(text: &str) -> FileName {
 /// Blocks of one file: header, content, padding.
 fn file(name_: &str, content: &[u8]) -> Vec<u8> {
     let size = u64::try_from(content.len()).unwrap();
-    let mut out = header(&name(name_), size, MODE_PROGRAM).unwrap().to_vec();
+    let mut out = build_header(&name(name_), size, MODE_PROGRAM).unwrap().to_vec();
     out.extend_from_slice(content);
     out.resize(out.len().next_multiple_of(BLOCK), 0);
     out
@@ -20,8 +20,8 @@ fn archive(parts: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// A header patched at one offset, with its checksum corrected.
-fn patched(at: usize, bytes: &[u8]) -> Vec<u8> {
-    let mut block = header(&name("agent"), 5, MODE_FILE).unwrap();
+fn patched_file(at: usize, bytes: &[u8]) -> Vec<u8> {
+    let mut block = build_header(&name("agent"), 5, MODE_FILE).unwrap();
     block[at..at + bytes.len()].copy_from_slice(bytes);
     if !(148..156).contains(&at) {
         block[148..156].fill(b' ');
@@ -35,17 +35,17 @@ fn patched(at: usize, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[track_caller]
-fn refused_header(at: usize, bytes: &[u8], field: &'static str) {
-    let error = files(&archive(&[patched(at, bytes)])).unwrap_err();
+fn assert_header_refused(at: usize, bytes: &[u8], field: &'static str) {
+    let error = read_files(&archive(&[patched_file(at, bytes)])).unwrap_err();
     assert_eq!(error, ArchiveError::Header { block: 0, field }, "{at} {bytes:?}");
 }
 
 // spec: RL-1
 #[test]
-fn plain_files_come_out_as_they_went_in() {
+fn plain_files_round_trip() {
     let contents: [&[u8]; 5] = [b"", b"x", &[7; BLOCK - 1], &[8; BLOCK], &[9; BLOCK + 1]];
     let parts: Vec<_> = contents.iter().enumerate().map(|(n, content)| file(&format!("f{n}"), content)).collect();
-    let out = files(&archive(&parts)).unwrap();
+    let out = read_files(&archive(&parts)).unwrap();
     assert_eq!(out.len(), 5);
     for ((found, content), (n, want)) in out.iter().zip(contents.iter().enumerate()) {
         assert_eq!((found.as_str(), content.as_slice()), (format!("f{n}").as_str(), *want));
@@ -57,7 +57,7 @@ fn plain_files_come_out_as_they_went_in() {
 fn gnu_tar_writes_the_same_header() {
     // tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --mode=0755 --sort=name -b1 -cf - agent
     // for a file `agent` of three bytes.
-    let ours = header(&name("agent"), 3, MODE_PROGRAM).unwrap();
+    let ours = build_header(&name("agent"), 3, MODE_PROGRAM).unwrap();
     let mut theirs = [0; BLOCK];
     for (at, text) in [
         (0, "agent"),
@@ -74,12 +74,12 @@ fn gnu_tar_writes_the_same_header() {
 #[test]
 fn only_plain_files() {
     for kind in *b"123456789\0xgLKSVMNDA " {
-        refused_header(156, &[kind], "type");
+        assert_header_refused(156, &[kind], "type");
     }
-    refused_header(157, b"/etc/passwd", "link name");
-    refused_header(257, b"ustar  \0", "magic");
-    refused_header(257, &[0; 8], "magic");
-    refused_header(263, b"01", "version");
+    assert_header_refused(157, b"/etc/passwd", "link name");
+    assert_header_refused(257, b"ustar  \0", "magic");
+    assert_header_refused(257, &[0; 8], "magic");
+    assert_header_refused(263, b"01", "version");
 }
 
 // spec: RL-2 (T-3)
@@ -105,18 +105,18 @@ fn only_plain_names() {
         &[b'a'; 65],
     ];
     for bad in names {
-        refused_header(0, bad, "name");
+        assert_header_refused(0, bad, "name");
     }
     // Bytes after the first NUL matter, because another reader may not stop there.
-    refused_header(0, b"a\0gent", "name");
-    refused_header(0, b"agent\0/../x", "name");
-    refused_header(345, b"../..", "prefix");
-    refused_header(500, b"x", "rest of the header");
+    assert_header_refused(0, b"a\0gent", "name");
+    assert_header_refused(0, b"agent\0/../x", "name");
+    assert_header_refused(345, b"../..", "prefix");
+    assert_header_refused(500, b"x", "rest of the header");
     let longest = "a".repeat(64);
-    assert_eq!(files(&archive(&[file(&longest, b"")])).unwrap()[0].0.as_str(), longest);
-    let twice = |a: &str, b: &str| files(&archive(&[file(a, b"x"), file(b, b"y")]));
-    assert_eq!(twice("agent", "agent"), Err(ArchiveError::Twice { block: 2 }));
-    assert_eq!(twice("agent", "Agent"), Err(ArchiveError::Twice { block: 2 }));
+    assert_eq!(read_files(&archive(&[file(&longest, b"")])).unwrap()[0].0.as_str(), longest);
+    let twice = |a: &str, b: &str| read_files(&archive(&[file(a, b"x"), file(b, b"y")]));
+    assert_eq!(twice("agent", "agent"), Err(ArchiveError::DuplicateName { block: 2 }));
+    assert_eq!(twice("agent", "Agent"), Err(ArchiveError::DuplicateName { block: 2 }));
     assert!(twice("agent", "agent2").is_ok());
 }
 
@@ -137,38 +137,38 @@ fn only_plain_numbers() {
         b"000000000005",
         b"00000000005 ",
     ] {
-        refused_header(124, bad, "size");
+        assert_header_refused(124, bad, "size");
     }
-    refused_header(100, b"0006755\0", "mode");
-    refused_header(100, b"0004755\0", "mode");
-    refused_header(100, b"0000777\0", "mode");
-    refused_header(100, b"    644\0", "mode");
-    refused_header(108, b"0001750\0", "uid");
-    refused_header(116, b"0001750\0", "gid");
-    refused_header(136, b"14000000000\0", "mtime");
-    refused_header(265, b"root", "user name");
-    refused_header(297, b"root", "group name");
-    refused_header(329, b"0000001\0", "device");
+    assert_header_refused(100, b"0006755\0", "mode");
+    assert_header_refused(100, b"0004755\0", "mode");
+    assert_header_refused(100, b"0000777\0", "mode");
+    assert_header_refused(100, b"    644\0", "mode");
+    assert_header_refused(108, b"0001750\0", "uid");
+    assert_header_refused(116, b"0001750\0", "gid");
+    assert_header_refused(136, b"14000000000\0", "mtime");
+    assert_header_refused(265, b"root", "user name");
+    assert_header_refused(297, b"root", "group name");
+    assert_header_refused(329, b"0000001\0", "device");
     for bad in [b"000000\0 ", b"010223\0 ", b"0010222\0"] {
-        refused_header(148, bad, "checksum");
+        assert_header_refused(148, bad, "checksum");
     }
-    assert!(files(&archive(&[patched(100, b"0000755\0")])).is_ok());
-    assert!(files(&archive(&[patched(100, b"0000644\0")])).is_ok());
-    assert_eq!(header(&name("a"), 1 << 33, MODE_FILE), None);
-    assert_eq!(header(&name("a"), 1 << 63, MODE_FILE), None);
-    assert_eq!(header(&name("a"), 0, 1 << 21), None);
-    assert!(header(&name("a"), (1 << 33) - 1, (1 << 21) - 1).is_some());
+    assert!(read_files(&archive(&[patched_file(100, b"0000755\0")])).is_ok());
+    assert!(read_files(&archive(&[patched_file(100, b"0000644\0")])).is_ok());
+    assert_eq!(build_header(&name("a"), 1 << 33, MODE_FILE), None);
+    assert_eq!(build_header(&name("a"), 1 << 63, MODE_FILE), None);
+    assert_eq!(build_header(&name("a"), 0, 1 << 21), None);
+    assert!(build_header(&name("a"), (1 << 33) - 1, (1 << 21) - 1).is_some());
 }
 
 // spec: RL-3 (T-5)
 #[test]
-fn an_archive_ends_once_and_whole() {
+fn archive_must_end_with_exactly_two_zero_blocks() {
     let whole = archive(&[file("a", &[1; 700]), file("b", b"")]);
-    assert!(files(&whole).is_ok());
+    assert!(read_files(&whole).is_ok());
     for cut in 0..whole.len() {
-        assert!(files(&whole[..cut]).is_err(), "cut at {cut}");
+        assert!(read_files(&whole[..cut]).is_err(), "cut at {cut}");
     }
-    let more = |tail: &[u8]| files(&[&whole[..], tail].concat());
+    let more = |tail: &[u8]| read_files(&[&whole[..], tail].concat());
     assert_eq!(more(&[0; BLOCK]), Err(ArchiveError::End { block: 6 }));
     assert_eq!(more(&[1; BLOCK]), Err(ArchiveError::End { block: 6 }));
     assert_eq!(more(b"x"), Err(ArchiveError::End { block: 6 }));
@@ -177,27 +177,29 @@ fn an_archive_ends_once_and_whole() {
     let mut one_zero = file("a", b"x");
     one_zero.extend_from_slice(&[0; BLOCK]);
     one_zero.extend(archive(&[file("b", b"y")]));
-    assert_eq!(files(&one_zero), Err(ArchiveError::End { block: 3 }));
-    assert_eq!(files(&[0; 2 * BLOCK]), Err(ArchiveError::Empty));
-    assert_eq!(files(&[]), Err(ArchiveError::End { block: 0 }));
+    assert_eq!(read_files(&one_zero), Err(ArchiveError::End { block: 3 }));
+    assert_eq!(read_files(&[0; 2 * BLOCK]), Err(ArchiveError::Empty));
+    assert_eq!(read_files(&[]), Err(ArchiveError::End { block: 0 }));
     let mut hidden = whole.clone();
     hidden[3 * BLOCK - 1] = 1;
-    assert_eq!(files(&hidden), Err(ArchiveError::Padding { block: 2 }));
+    assert_eq!(read_files(&hidden), Err(ArchiveError::Padding { block: 2 }));
 }
 
 // spec: RL-4 (T-6)
 #[test]
 fn counts_and_sizes_are_bounded() {
     let named = |count: usize| (0..count).map(|n| file(&format!("f{n}"), b"")).collect::<Vec<_>>();
-    assert_eq!(files(&archive(&named(512))).map(|files| files.len()), Ok(512));
-    assert_eq!(files(&archive(&named(513))), Err(ArchiveError::TooMuch { block: 512, what: "512 files" }));
+    assert_eq!(read_files(&archive(&named(512))).map(|files| files.len()), Ok(512));
+    assert_eq!(read_files(&archive(&named(513))), Err(ArchiveError::LimitExceeded { block: 512, what: "512 files" }));
 
     let claim = |reader: &mut ArchiveReader, name_: &str, size: u64| {
-        reader.block(&header(&name(name_), size, MODE_FILE).unwrap()).map(|step| matches!(step, ReleaseStep::File(_)))
+        reader
+            .read_block(&build_header(&name(name_), size, MODE_FILE).unwrap())
+            .map(|step| matches!(step, ReleaseStep::File(_)))
     };
     let mut reader = ArchiveReader::default();
     let one = claim(&mut reader, "a", RELEASE_FILE_MAX + 1);
-    assert!(matches!(one, Err(ArchiveError::TooMuch { block: 0, .. })), "{one:?}");
+    assert!(matches!(one, Err(ArchiveError::LimitExceeded { block: 0, .. })), "{one:?}");
     let mut reader = ArchiveReader::default();
     for n in 0..2 {
         assert_eq!(claim(&mut reader, &format!("f{n}"), RELEASE_FILE_MAX), Ok(true));
@@ -205,7 +207,7 @@ fn counts_and_sizes_are_bounded() {
         reader.state = ReleaseState::Header;
     }
     let error = claim(&mut reader, "more", 1).unwrap_err();
-    assert!(matches!(error, ArchiveError::TooMuch { .. }), "{error}");
+    assert!(matches!(error, ArchiveError::LimitExceeded { .. }), "{error}");
 }
 
 // spec: RL-5 (T-7)
@@ -231,5 +233,5 @@ fn the_release_id_names_every_file_and_its_content() {
     assert_eq!(list(&[]), Err(ArchiveError::Empty));
     let many = |count: usize| (0..count).map(|n| entry(&format!("f{n}"), "")).collect::<Vec<_>>();
     assert!(list(&many(512)).is_ok());
-    assert_eq!(list(&many(513)), Err(ArchiveError::TooMuch { block: 0, what: "512 files" }));
+    assert_eq!(list(&many(513)), Err(ArchiveError::LimitExceeded { block: 0, what: "512 files" }));
 }

@@ -8,8 +8,8 @@ fn seed(byte: u8) -> Zeroizing<[u8; 32]> {
     Zeroizing::new([byte; 32])
 }
 
-fn sealed(node: &TestNode) -> Sealed {
-    Sealed::seal(SECRET, node.key.public(), &node.node_id, &node.csr_sha256(), &seed(5)).unwrap()
+fn sealed(node: &TestNode) -> SealedSecret {
+    SealedSecret::seal(SECRET, node.key.public(), &node.node_id, &node.csr_sha256(), &seed(5)).unwrap()
 }
 
 // spec: SE-1
@@ -30,16 +30,16 @@ fn only_the_node_itself_opens_it() {
 
 // spec: SE-2
 #[test]
-fn what_was_changed_on_its_way_does_not_open() {
+fn tampered_secret_does_not_open() {
     let node = TestNode::new(7);
     let good = sealed(&node);
-    let opens = |sealed: &Sealed| sealed.open(&node.key, &node.node_id, &node.csr_sha256()).is_ok();
+    let opens = |sealed: &SealedSecret| sealed.open(&node.key, &node.node_id, &node.csr_sha256()).is_ok();
     assert!(opens(&good));
     for at in 0..good.ciphertext.len() {
         let mut bad = good.clone();
         bad.ciphertext[at] ^= 1;
         assert!(!opens(&bad), "byte {at}");
-        let cut = Sealed { ciphertext: good.ciphertext[..at].to_vec(), ..good.clone() };
+        let cut = SealedSecret { ciphertext: good.ciphertext[..at].to_vec(), ..good.clone() };
         assert!(!opens(&cut), "cut at {at}");
     }
     for at in 0..ENC_LEN {
@@ -51,9 +51,9 @@ fn what_was_changed_on_its_way_does_not_open() {
 
 // spec: SE-3
 #[test]
-fn only_its_one_form_is_read() {
+fn only_the_canonical_form_is_parsed() {
     let text = json::to_string(&sealed(&TestNode::new(7))).unwrap();
-    let read = |text: &str| json::from_str::<Sealed>(text, 4096, 4).is_ok();
+    let read = |text: &str| json::from_str::<SealedSecret>(text, 4096, 4).is_ok();
     assert!(read(&text));
     let enc = STANDARD.encode([4; ENC_LEN]);
     for bad in [
@@ -71,39 +71,39 @@ fn only_its_one_form_is_read() {
     for length in [0, SECRET_MAX + 1] {
         let node = TestNode::new(7);
         let secret = vec![0; length];
-        let refused = Sealed::seal(&secret, node.key.public(), &node.node_id, &node.csr_sha256(), &seed(1));
+        let refused = SealedSecret::seal(&secret, node.key.public(), &node.node_id, &node.csr_sha256(), &seed(1));
         assert_eq!(refused, Err(SealedError::Length));
     }
 }
 
 #[test]
-fn nothing_of_it_is_shown() {
+fn debug_output_shows_only_the_length() {
     assert_eq!(format!("{:?}", sealed(&TestNode::new(7))), "Sealed(59 bytes)");
 }
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Known {
+struct KnownAnswer {
     node_key_pem: String,
     node_id: NodeId,
     csr_sha256: Digest,
     ephemeral_hex: Digest,
     secret: String,
-    sealed: Sealed,
+    sealed: SealedSecret,
 }
 
 /// The vector comes from an independent implementation (RFC 9180 in Python, using HMAC, ECDH and AES-GCM from
 /// `cryptography` 48), so that it would expose a bug in our code or the library.
 // spec: SE-4
 #[test]
-fn the_known_answer() {
-    let known: Known =
+fn known_answer_vector_matches() {
+    let known: KnownAnswer =
         json::from_str(include_str!("../../../../tests/vectors/sealed-v1/reader.json").trim_end(), 4096, 4).unwrap();
-    let key = NodeKey::from_pem(&known.node_key_pem).unwrap();
+    let key = PrivateKey::from_pem(&known.node_key_pem).unwrap();
     assert_eq!(key.public().fingerprint().node_id(), known.node_id);
     let ephemeral = Zeroizing::new(*known.ephemeral_hex.as_bytes());
-    let made =
-        Sealed::seal(known.secret.as_bytes(), key.public(), &known.node_id, &known.csr_sha256, &ephemeral).unwrap();
+    let made = SealedSecret::seal(known.secret.as_bytes(), key.public(), &known.node_id, &known.csr_sha256, &ephemeral)
+        .unwrap();
     assert_eq!(made, known.sealed);
     let opened = known.sealed.open(&key, &known.node_id, &known.csr_sha256).unwrap();
     assert_eq!(opened.as_slice(), known.secret.as_bytes());

@@ -3,10 +3,10 @@
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::quickstart::Quickstart;
 
-use super::{AUDIT, agrees, check, install, listed, offer};
+use super::{AUDIT, assert_installs_as_counted, check, install, join_members, publish_packages};
 use crate::fleet::{eventually, sh};
 use crate::kills::{AGENT, CONTROLLER, kill, restart_fast};
-use crate::owner::{ends, on_both_suites};
+use crate::owner::{assert_ends, on_both_suites};
 
 /// Kills both in turn, from the moment that the job starts until just after it has ended.
 fn install_under_fire(fleet: &Quickstart, version: u32, millis: u64, killed: &mut Vec<&str>) -> String {
@@ -27,17 +27,23 @@ fn hundred_kills(fleet: &mut Quickstart) {
     let (server, mut killed, mut version) = (&fleet.servers["web-1"], Vec::new(), 2);
     restart_fast(fleet);
     let kills = rounds(10, 100);
-    offer(server, &format!("have slow; POSTINST='sleep {}' sample slow 2", rounds(6, 60)));
+    publish_packages(server, &format!("have slow; POSTINST='sleep {}' sample slow 2", rounds(6, 60)));
     let summary = check(fleet);
-    agrees(fleet, &summary, &install_under_fire(fleet, version, 2000, &mut killed), "Setting up slow");
+    assert_installs_as_counted(
+        fleet,
+        &summary,
+        &install_under_fire(fleet, version, 2000, &mut killed),
+        "Setting up slow",
+    );
     // Short runs put the other kills into planning, unpacking and reporting.
     while killed.len() < kills || version == 2 {
         version += 1;
         assert!(version < 50, "only {} kills", killed.len());
-        offer(server, &format!("sample slow {version}"));
-        let result = ends(fleet, &install_under_fire(fleet, version, 300, &mut killed), "done 0", "Setting up slow");
+        publish_packages(server, &format!("sample slow {version}"));
+        let result =
+            assert_ends(fleet, &install_under_fire(fleet, version, 300, &mut killed), "done 0", "Setting up slow");
         assert_eq!(
-            listed(&result["updates"]["upgraded"]["first"], &["from", "to"]),
+            join_members(&result["updates"]["upgraded"]["first"], &["from", "to"]),
             format!("{} {version}", version - 1)
         );
         sh(server, AUDIT);

@@ -2,15 +2,15 @@
 
 use lucia_qualification::packages::Suite;
 
-use super::offer;
+use super::publish_packages;
 use crate::fleet::{after_the_readme, ok, sh};
 
 // spec: UP-21
 #[test]
-fn a_rollout_stops_after_the_wave_in_which_a_node_breaks() {
+fn rollout_stops_after_the_wave_with_a_failure() {
     after_the_readme("update-waves", Suite::Trixie, 10, |_, fleet| {
         for server in fleet.servers.values() {
-            offer(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
+            publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
         }
         let nodes: String = fleet.servers.keys().map(|name| format!(" --node {name}")).collect();
         let line = format!(

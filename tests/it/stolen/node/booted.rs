@@ -3,8 +3,8 @@
 use std::fs::File;
 
 use lucia_proto::base::ids::RequestId;
-use lucia_proto::node::asks::{AskAnswer, AskKind, AskRefusal};
 use lucia_proto::node::logs::LogPage;
+use lucia_proto::node::queries::{QueryAnswer, QueryKind, QueryRefusal};
 use lucia_proto::orders::Exec;
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::node::Node;
@@ -22,13 +22,13 @@ const FIND: &str = "find / /run /tmp -xdev \\( -path /var/log -o -path /run/log 
 const UNITS: &str = "journalctl --sync; journalctl --field UNIT | grep 'lucia.*service' | sort";
 
 struct BootedMachine<'a> {
-    machine: Machine<'a>,
+    machine: JailedMachine<'a>,
     node: Node,
 }
 
 impl<'a> BootedMachine<'a> {
     /// Moves a machine that has joined into a container, and its thief onto that one's loopback.
-    fn boot(mut machine: Machine<'a>, lab: &Lab, suite: Suite) -> Self {
+    fn boot(mut machine: JailedMachine<'a>, lab: &Lab, suite: Suite) -> Self {
         let mut spec = lab.spec(machine.node.hostname.as_str(), 1, suite).unwrap();
         fs::copy(machine.jail.path("etc/machine-id"), spec.upper.join("root/etc/machine-id")).unwrap();
         spec.extra_bind.push((machine.jail.root().to_owned(), "/mnt".into()));
@@ -59,9 +59,12 @@ impl<'a> BootedMachine<'a> {
         mut plan: impl FnMut(&Heartbeat) -> Value + Send + 'static,
     ) -> Option<OrderCode> {
         let ((sender, outcomes), id, mut offered) = (std::sync::mpsc::channel(), order.id(), false);
-        self.machine.thief.play(move |beat| {
-            let outcome =
-                beat.orders.iter().flat_map(|orders| &orders.outcomes).find(|outcome| offered && outcome.intent == id);
+        self.machine.thief.set_plan(move |beat| {
+            let outcome = beat
+                .orders
+                .iter()
+                .flat_map(|orders| &orders.outcomes)
+                .find(|outcome| offered && outcome.order_id == id);
             let _ = outcome.map(|outcome| sender.send(outcome.refused));
             offered = true;
             plan(beat)
@@ -70,7 +73,7 @@ impl<'a> BootedMachine<'a> {
         until(|| outcomes.try_recv().ok()).unwrap_or_else(|| panic!("{}", self.sh("journalctl -n 30")))
     }
 
-    fn ask(&self, kind: &str, body: &Value) -> AskAnswer {
+    fn query(&self, kind: &str, body: &Value) -> QueryAnswer {
         let thief = &self.machine.thief;
         let id = RequestId::from_random((thief.results().len() as u128).to_be_bytes());
         thief.answer_requests(json!({"wake": true, "asks": [{"id": id, "kind": kind, "body": body.to_string()}]}));
@@ -81,15 +84,17 @@ impl<'a> BootedMachine<'a> {
     /// Every deceit with every kind that runs or stops something.
     fn refuses_orders(&self, done: &SignedOrder, old: &SignedRoster) {
         for (serial, kind) in
-            (30..).zip(kinds(Actor::Node).filter(|kind| kind.is_job() || *kind == OrderKind::ExecStop))
+            (30..).zip(executed_kinds(Actor::Node).filter(|kind| kind.is_job() || *kind == OrderKind::ExecStop))
         {
-            for (act, want) in Deceit::ALL.iter().filter_map(|act| Some((*act, act.want(Actor::Node, kind)?))) {
-                if act == Deceit::NoTime {
+            for (act, want) in
+                Attack::ALL.iter().filter_map(|act| Some((*act, act.expected_outcome(Actor::Node, kind)?)))
+            {
+                if act == Attack::NoTime {
                     self.sh("systemctl stop lucia-node-agent");
                 }
                 let order = self.machine.aim(kind, done, serial).order(act);
                 let refused = self.outcome(&order, self.machine.plan(act, &order, old));
-                assert_eq!(refused.map_or(Want::Nothing, Want::Refused), want, "{kind:?} {act:?}");
+                assert_eq!(refused.map_or(Expected::Nothing, Expected::Refused), want, "{kind:?} {act:?}");
             }
         }
     }
@@ -108,79 +113,82 @@ impl<'a> BootedMachine<'a> {
             "container:ope",
             "container:open/../closed",
         ] {
-            let answer = self.ask("logs", &json!({"source": source, "lines": 9}));
-            assert_eq!((answer.refused, answer.body), (Some(AskRefusal::Forbidden), None), "{source}");
+            let answer = self.query("logs", &json!({"source": source, "lines": 9}));
+            assert_eq!((answer.refused, answer.body), (Some(QueryRefusal::Forbidden), None), "{source}");
         }
         let cursor = self.sh("journalctl -u closed -o export | sed -n '1s/__CURSOR=//p'");
-        let answer = self.ask("logs", &json!({"source": "open.service", "lines": 99, "position": cursor.trim()}));
+        let answer = self.query("logs", &json!({"source": "open.service", "lines": 99, "position": cursor.trim()}));
         let lines = format!("{:?}", serde_json::from_str::<LogPage>(&answer.body.unwrap()).unwrap().lines());
         assert!(lines.contains("public") && !lines.contains("secret"), "{lines}");
     }
 
-    fn refuses_asks(&self, done: &SignedOrder) {
+    fn refuses_queries(&self, done: &SignedOrder) {
         for (kind, body, refused) in [
             ("exec-status", json!({"order": done.id()}), None),
-            ("exec-status", json!({"order": "../node.key"}), Some(AskRefusal::Malformed)),
-            ("exec-status", json!({"order": done.id(), "command": "id"}), Some(AskRefusal::Malformed)),
-            ("exec", json!({"interpreter": "sh", "script": "aWQ=", "timeoutSeconds": 1}), Some(AskRefusal::Unknown)),
-            ("install-updates", json!({"scope": "all", "heldToo": true}), Some(AskRefusal::Unknown)),
-            ("check-updates", json!({"packages": ["-oDPkg::Pre-Invoke::=id"]}), Some(AskRefusal::Malformed)),
+            ("exec-status", json!({"order": "../node.key"}), Some(QueryRefusal::Malformed)),
+            ("exec-status", json!({"order": done.id(), "command": "id"}), Some(QueryRefusal::Malformed)),
+            ("exec", json!({"interpreter": "sh", "script": "aWQ=", "timeoutSeconds": 1}), Some(QueryRefusal::Unknown)),
+            ("install-updates", json!({"scope": "all", "heldToo": true}), Some(QueryRefusal::Unknown)),
+            ("check-updates", json!({"packages": ["-oDPkg::Pre-Invoke::=id"]}), Some(QueryRefusal::Malformed)),
             ("services", json!({}), None),
-            ("services", json!({"unit": "*"}), Some(AskRefusal::Malformed)),
+            ("services", json!({"unit": "*"}), Some(QueryRefusal::Malformed)),
             ("containers", json!({}), None),
-            ("containers", json!({"path": "/containers/a/kill"}), Some(AskRefusal::Malformed)),
+            ("containers", json!({"path": "/containers/a/kill"}), Some(QueryRefusal::Malformed)),
             ("logs", json!({"source": "ssh.service", "lines": 9}), None),
-            ("logs", json!({"source": "ssh.service", "lines": 5001}), Some(AskRefusal::Malformed)),
-            ("restart", json!({"anyway": true}), Some(AskRefusal::Unknown)),
+            ("logs", json!({"source": "ssh.service", "lines": 5001}), Some(QueryRefusal::Malformed)),
+            ("restart", json!({"anyway": true}), Some(QueryRefusal::Unknown)),
         ] {
-            let answer = self.ask(kind, &body);
+            let answer = self.query(kind, &body);
             assert_eq!((answer.refused, answer.body.is_some()), (refused, refused.is_none()), "{kind} {body}");
         }
     }
 }
 
-fn story(suite: Suite) {
+fn run_suite(suite: Suite) {
     let name = format!("stolen-{suite:?}");
-    let Some(story) = Story::begin(&name) else { return };
-    if let Err(missing) = packages::possible(&story.bin) {
+    let Some(story) = StolenFleet::begin(&name) else { return };
+    if let Err(missing) = packages::check_prerequisites(&story.bin) {
         return skip(&name, &missing.to_string());
     }
-    let machine = Machine::lay(&story, 7);
+    let machine = JailedMachine::create(&story, 7);
     machine.join();
     let old = story.disk.roster(WITH_CAROL).unwrap();
     story.remove_carol();
     let new = story.disk.roster(WITHOUT_CAROL).unwrap();
-    let lab =
-        Lab::new(&story.bin.join("lucia-qualification"), &story.at("lab"), &packages::repository(&story.bin).unwrap())
-            .unwrap();
+    let lab = Lab::new(
+        &story.bin.join("lucia-qualification"),
+        &story.path("lab"),
+        &packages::repository(&story.bin).unwrap(),
+    )
+    .unwrap();
     let booted = BootedMachine::boot(machine, &lab, suite);
     let machine = &booted.machine;
 
     // The control: what alice signed does leave a file and a unit.
     let Body::Exec(exec) = body(OrderKind::Exec, &machine.node, story.now, SSH_KEY) else { unreachable!() };
     let done = machine.order_of(&Body::Exec(Exec { timeout_seconds: 30, ..exec }), 3);
-    assert_eq!(booted.outcome(&done, machine.carried(Some(&done), Some(&new))), None);
+    assert_eq!(booted.outcome(&done, machine.honest_relay(Some(&done), Some(&new))), None);
     until(|| machine.thief.results().iter().any(|body| !body.results.is_empty()).then_some(())).unwrap();
     until(|| booted.sh("ls /var/lib/lucia/agent/jobs; find /run -name 'lucia-exec*'").is_empty().then_some(()))
         .unwrap();
-    booted.outcome(&done, machine.carried(Some(&done), None));
+    booted.outcome(&done, machine.honest_relay(Some(&done), None));
     let files = booted.sh(FIND);
     assert!(files.contains("/etc/ran 4 "));
 
     booted.refuses_orders(&done, &old);
-    booted.refuses_asks(&done);
+    booted.refuses_queries(&done);
     let after = booted.sh(FIND);
     assert!(after == files, "{:?}", after.lines().zip(files.lines()).find(|(after, before)| after != before));
     booted.shows_only_listed_logs();
-    for kind in AskKind::ALL {
+    for kind in QueryKind::ALL {
         let body = match kind {
-            AskKind::ExecStatus => json!({"order": done.id()}),
-            AskKind::Logs => json!({"source": "open.service", "lines": 9}),
-            AskKind::CheckUpdates | AskKind::Services | AskKind::Containers => json!({}),
+            QueryKind::ExecStatus => json!({"order": done.id()}),
+            QueryKind::Logs => json!({"source": "open.service", "lines": 9}),
+            QueryKind::CheckUpdates | QueryKind::Services | QueryKind::Containers => json!({}),
         };
         booted.sh(&format!("lucia-node-agent policy forbid {}", kind.as_str()));
-        let answer = booted.ask(kind.as_str(), &body);
-        assert_eq!((answer.refused, answer.body), (Some(AskRefusal::Forbidden), None), "{kind:?}");
+        let answer = booted.query(kind.as_str(), &body);
+        assert_eq!((answer.refused, answer.body), (Some(QueryRefusal::Forbidden), None), "{kind:?}");
     }
     assert_eq!(booted.sh(UNITS), format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().code()));
 }
@@ -190,7 +198,7 @@ fn story(suite: Suite) {
 fn a_hostile_controller_leaves_no_file_and_no_unit() {
     std::thread::scope(|scope| {
         for suite in rounds(vec![Suite::Trixie], vec![Suite::Bookworm, Suite::Trixie]) {
-            scope.spawn(move || story(suite));
+            scope.spawn(move || run_suite(suite));
         }
     });
 }

@@ -1,13 +1,13 @@
 //! A server that already runs: `join` and `leave`, as `cli::join` and `cli::leave` put them together.
 
-use lucia_agent::client::config::Trust;
-use lucia_agent::host::chain;
+use lucia_agent::client::config::TrustConfig;
+use lucia_agent::host::error_chain;
 use lucia_agent::host::root::AGENT_BINARY;
-use lucia_agent::host::state::State;
-use lucia_agent::join::admission::Joining;
+use lucia_agent::host::state::StateDir;
+use lucia_agent::join::admission::JoinRun;
 use lucia_agent::join::plan::{JoinChoices, JoinPlan};
 use lucia_agent::join::{leave, trust};
-use lucia_agent::orders::remove_identity::is_under_way;
+use lucia_agent::orders::remove_identity::is_in_progress;
 
 use super::{Failed, Machine, Session, put};
 use crate::world::World;
@@ -33,23 +33,23 @@ impl Machine {
     pub(crate) async fn join_once(&self) -> Result<(), Failed> {
         let root = &self.installed;
         let plan = JoinPlan::new(root, &JoinChoices::default(), None).unwrap();
-        trust::save(root, &Trust::load(&self.installer).unwrap()).map_err(|error| chain(&*error))?;
+        trust::save(root, &TrustConfig::load(&self.installer).unwrap()).map_err(|error| error_chain(&*error))?;
         let Session { state, trust, key, mut client, .. } = self.session()?;
-        let joining = Joining { root, state: &state, client: &mut client, trusted: &trust.root, plan: &plan };
+        let joining = JoinRun { root, state: &state, client: &mut client, trusted: &trust.root, plan: &plan };
         tokio::select! {
-            () = self.world.approving(key.public().fingerprint(), plan.joined.name.as_str(), None) => unreachable!("an operator never ends"),
-            joined = tokio::time::timeout(super::INSTALL, joining.run(|_| {})) => joined.unwrap().map(drop).map_err(|error| chain(&*error)),
+            () = self.world.keep_approving(key.public().fingerprint(), plan.joined.name.as_str(), None) => unreachable!("an operator never ends"),
+            joined = tokio::time::timeout(super::INSTALL_TIMEOUT, joining.run(|_| {})) => joined.unwrap().map(drop).map_err(|error| error_chain(&*error)),
         }
     }
 
     /// One run of `leave`.
     pub(crate) async fn leave_once(&mut self) -> Result<(), Failed> {
         self.kill();
-        if !is_under_way(&self.installed) && self.file("node.key").is_some() {
+        if !is_in_progress(&self.installed) && self.file("node.key").is_some() {
             let Session { state, mut client, .. } = self.session()?;
-            leave::announce(&mut client, &state).await.map_err(|error| chain(&*error))?;
+            leave::announce(&mut client, &state).await.map_err(|error| error_chain(&*error))?;
         }
-        let state = State::hold(&self.installed, "leave").map_err(|error| chain(&error))?;
-        leave::wipe(&self.installed, &state, &self.init).await.map_err(|error| chain(&*error))
+        let state = StateDir::lock(&self.installed, "leave").map_err(|error| error_chain(&error))?;
+        leave::wipe(&self.installed, &state, &self.init).await.map_err(|error| error_chain(&*error))
     }
 }

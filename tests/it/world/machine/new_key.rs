@@ -1,11 +1,11 @@
 //! `rekey` on an installed machine, and the follow-up steps that it prints.
 
 use lucia_agent::host::boot::machine_id;
-use lucia_agent::host::chain;
+use lucia_agent::host::error_chain;
 use lucia_agent::host::failed::Failed as AnyFailed;
-use lucia_agent::host::state::State;
+use lucia_agent::host::state::StateDir;
 use lucia_agent::identity::rekey;
-use lucia_agent::install::stage::{granted, reporting};
+use lucia_agent::install::stage::{current_grant, with_progress_reports};
 use lucia_proto::base::ids::NodeId;
 
 use super::{Failed, Machine, Session, put};
@@ -14,22 +14,22 @@ impl Machine {
     /// Runs `rekey` and its follow-up steps, giving a new identity under a new name, approved by the operator.
     pub(crate) async fn rekey(&mut self, hostname: &str) {
         self.new_key().await;
-        self.come_back(hostname, None).await;
+        self.rejoin(hostname, None).await;
     }
 
     /// `rekey` alone.
     pub(crate) async fn new_key(&mut self) {
         self.kill();
         let again = async || {
-            let mut state = State::hold(&self.installed, "rekey").map_err(|error| chain(&error))?;
-            rekey::rekey(&mut state).map(drop).map_err(|error| chain(&*error))
+            let mut state = StateDir::lock(&self.installed, "rekey").map_err(|error| error_chain(&error))?;
+            rekey::rekey(&mut state).map(drop).map_err(|error| error_chain(&*error))
         };
         self.until_done(again).await;
     }
 
     /// Runs `discover`, which generates a key if an owner removed the old one, and the steps that follow. No disk may
     /// be erased, and nothing is staged.
-    pub(crate) async fn come_back(&mut self, hostname: &str, replaces: Option<&NodeId>) {
+    pub(crate) async fn rejoin(&mut self, hostname: &str, replaces: Option<&NodeId>) {
         self.kill();
         (self.rekeyed, self.hostname) = (true, hostname.to_owned());
         put(self.installed.path(), "etc/hostname", format!("{hostname}\n").as_bytes());
@@ -41,18 +41,18 @@ impl Machine {
             self.until_done(async || self.finish_rekey().await).await;
         };
         tokio::select! {
-            () = world.approving(fingerprint, hostname, replaces) => unreachable!("an operator never ends"),
+            () = world.keep_approving(fingerprint, hostname, replaces) => unreachable!("an operator never ends"),
             () = finished => {}
         }
     }
 
     async fn finish_rekey(&self) -> Result<(), Failed> {
         let Session { boot, state, key, mut client, .. } = self.session()?;
-        let grant = granted(&state, &boot).map_err(|error| chain(&error))?;
-        let machine_id = machine_id(&self.installed).map_err(|error| chain(&*error))?;
-        let facts = rekey::finished(&state, &key, &grant, &machine_id).map_err(|error| chain(&error))?;
-        let kept = || facts.write(&state).map(|()| facts.clone()).map_err(|error| AnyFailed::from(error).into());
-        reporting(&mut client, kept).await.map(drop).map_err(|error| chain(&error))
+        let grant = current_grant(&state, &boot).map_err(|error| error_chain(&error))?;
+        let machine_id = machine_id(&self.installed).map_err(|error| error_chain(&*error))?;
+        let facts = rekey::facts_after_rekey(&state, &key, &grant, &machine_id).map_err(|error| error_chain(&error))?;
+        let write_facts = || facts.write(&state).map(|()| facts.clone()).map_err(|error| AnyFailed::from(error).into());
+        with_progress_reports(&mut client, write_facts).await.map(drop).map_err(|error| error_chain(&error))
     }
 
     /// Has the agent generate its key, as the first command does.

@@ -34,15 +34,15 @@ pub enum StepError {
     /// The request timed out.
     #[error("step-ca at {to} timed out after {} s; check that it is healthy", limit.as_secs())]
     Slow { limit: Duration, to: String },
-    /// It refused: 4xx. `said` is safe to show.
+    /// It refused: 4xx. `message` is safe to show.
     #[error(
-        "step-ca refused with {status}: {said}; check the provisioner's name and key, and that its \
+        "step-ca refused with {status}: {message}; check the provisioner's name and key, and that its \
          maxTLSCertDuration is at least 168h"
     )]
-    Refused { status: u16, said: String },
-    /// It failed: 5xx. `said` is safe to show.
-    #[error("step-ca failed with {status}: {said}; see its log")]
-    Failed { status: u16, said: String },
+    Refused { status: u16, message: String },
+    /// It failed: 5xx. `message` is safe to show.
+    #[error("step-ca failed with {status}: {message}; see its log")]
+    Failed { status: u16, message: String },
     /// The response is not one that step-ca sends.
     #[error("the server at {to} is not step-ca: {what}")]
     Strange { to: String, what: String },

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::pki::key::{NodeKey, NodePublicKey};
+use lucia_proto::pki::key::{NodePublicKey, PrivateKey};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use zeroize::{Zeroize as _, Zeroizing};
@@ -36,7 +36,7 @@ impl Drop for Jwk {
 /// The provisioner's private key and its key id in step-ca.
 #[derive(Debug)]
 pub(super) struct ProvisionerKey {
-    key: NodeKey,
+    key: PrivateKey,
     id: String,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Claims<'a> {
 }
 
 #[derive(Serialize)]
-struct WholeJwk<'a> {
+struct TokenPayload<'a> {
     #[serde(flatten)]
     claims: &'a Claims<'a>,
     jti: String,
@@ -77,8 +77,8 @@ impl ProvisionerKey {
         }
         let secret = Zeroizing::new(URL_SAFE_NO_PAD.decode(&jwk.d).ok()?);
         let secret = Zeroizing::new(<[u8; 32]>::try_from(secret.as_slice()).ok()?);
-        let key = NodeKey::from_random(&secret)?;
-        let (x, y) = point(key.public());
+        let key = PrivateKey::from_random(&secret)?;
+        let (x, y) = coordinates(key.public());
         if (jwk.x.as_str(), jwk.y.as_str()) != (x.as_str(), y.as_str()) {
             return None;
         }
@@ -91,7 +91,7 @@ impl ProvisionerKey {
         let header = Header { alg: "ES256", kid: &self.id, typ: "JWT" };
         let jti = jti.iter().map(|byte| format!("{byte:02x}")).collect();
         let (iat, exp) = (now.secs(), now.plus(LIFETIME).secs());
-        let whole = WholeJwk { claims, jti, iat, nbf: iat, exp };
+        let whole = TokenPayload { claims, jti, iat, nbf: iat, exp };
         let part = |json: serde_json::Result<Vec<u8>>| json.ok().map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
         let text = format!("{}.{}", part(serde_json::to_vec(&header))?, part(serde_json::to_vec(&whole))?);
         let signature = STANDARD.decode(self.key.sign(text.as_bytes()).to_text()).ok()?;
@@ -100,7 +100,7 @@ impl ProvisionerKey {
 }
 
 /// Returns the coordinates in JWK encoding.
-fn point(key: &NodePublicKey) -> (String, String) {
+fn coordinates(key: &NodePublicKey) -> (String, String) {
     let part = |from: usize| URL_SAFE_NO_PAD.encode(key.der().get(from..from + 32).unwrap_or_default());
     (part(X_AT), part(Y_AT))
 }
@@ -122,7 +122,7 @@ mod tests {
 
     // spec: WK-70
     #[test]
-    fn a_token_is_what_the_provisioner_wants() {
+    fn token_has_the_claims_the_provisioner_expects() {
         let key = ProvisionerKey::read(KEY).unwrap();
         assert_eq!(key.id, "oKIywvGUpTVTyxMQ3bwIIeQUudfr_CkLMjCE19ECD-U", "RFC 7638 of that key");
         let sans = ["n1".to_owned()];

@@ -1,7 +1,7 @@
 //! step-ca as the issuing CA: calls `/1.0/sign` with a one-time token from a JWK provisioner.
 //!
 //! The fleet's root is step-ca's root, and its TLS certificate must chain to it. Each request uses its own connection
-//! and has a timeout. Responses are untrusted: [`super::issue`] and [`super::server_leaf`] check them fully before use.
+//! and has a timeout. Responses are untrusted: [`super::issue`] and `verify_server_leaf` check them fully before use.
 
 mod error;
 mod jwk;
@@ -18,13 +18,13 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use lucia_daemon::reach::{Reach, Unreached};
-use lucia_daemon::tls::{self, Failure};
+use lucia_daemon::dial::{ConnectError, Dialer};
+use lucia_daemon::tls::{self, TlsFailure};
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::LEAF_LIFETIME;
 use lucia_proto::base::pem;
-use lucia_proto::base::text::shown;
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::certificate::LeafRules;
 use lucia_proto::pki::chain::Root;
@@ -38,30 +38,30 @@ use tokio_rustls::TlsConnector;
 
 pub use error::StepError;
 
-use super::contract::{Ca, CaError, Issued, Issuing, PemChain, Trust};
-use super::issuing::server_leaf;
+use super::contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
+use super::issuing::verify_server_leaf;
 use super::server::ServerCsr;
 use crate::config::StepCaConfig;
-use crate::files::{FileError, text};
-use crate::remote::within;
+use crate::files::{FileError, read_text};
+use crate::remote::block_on_with_timeout;
 use jwk::{Claims, ProvisionerKey};
 
 /// The provisioner's key, in `ca` of the worker's own directory.
 pub const KEY_FILE: &str = "provisioner.jwk";
 const SIGN: &str = "/1.0/sign";
 const HEALTH: &str = "/health";
-const LIMITS: Limits = Limits { connect: Duration::from_secs(4), whole: Duration::from_secs(8) };
+const LIMITS: Timeouts = Timeouts { connect: Duration::from_secs(4), total: Duration::from_secs(8) };
 /// Maximum response size; a chain is a few kB.
 const ANSWER_MAX: usize = 128 * 1024;
 /// Maximum length kept of step-ca's error message.
-const SAID_MAX: usize = 256;
+const ERROR_MESSAGE_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
-struct Limits {
+struct Timeouts {
     /// For TCP and TLS setup.
     connect: Duration,
     /// For the whole request.
-    whole: Duration,
+    total: Duration,
 }
 
 /// A step-ca client.
@@ -71,14 +71,14 @@ pub struct StepCa {
     tls: Arc<ClientConfig>,
     key: ProvisionerKey,
     root: Digest,
-    issuing: Issuing,
-    limits: Limits,
+    issuing: IssuingCert,
+    limits: Timeouts,
 }
 
 /// The request, with step-ca's member names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct StepQuestion<'a> {
+struct SignRequest<'a> {
     csr: &'a str,
     ott: &'a str,
     /// Relative to step-ca's clock, in seconds, so that the clocks need not agree.
@@ -88,7 +88,7 @@ struct StepQuestion<'a> {
 /// The response; other members are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct StepAnswer {
+struct SignResponse {
     crt: String,
     ca: String,
     #[serde(default)]
@@ -96,7 +96,7 @@ struct StepAnswer {
 }
 
 #[derive(Deserialize)]
-struct StepRefusal {
+struct ErrorResponse {
     message: String,
 }
 
@@ -105,8 +105,8 @@ impl StepCa {
     ///
     /// # Errors
     /// The provisioner's key or the root cannot be used.
-    pub fn open(site: StepCaConfig, dir: &PrivateDir, root: &Root, issuing: Issuing) -> Result<Self, StepError> {
-        let jwk = text(dir, KEY_FILE).map_err(|error| match error {
+    pub fn open(site: StepCaConfig, dir: &PrivateDir, root: &Root, issuing: IssuingCert) -> Result<Self, StepError> {
+        let jwk = read_text(dir, KEY_FILE).map_err(|error| match error {
             FileError::Missing { path } => StepError::Key { path },
             error => StepError::KeyFile(error),
         })?;
@@ -117,7 +117,7 @@ impl StepCa {
             EndpointName::Dns(name) => ServerName::try_from(name.as_str().to_owned())
                 .map_err(|_| StepError::Strange { to: site.authority(), what: "invalid TLS server name".to_owned() })?,
         };
-        let tls = tls::trusting_for_http(root).map(Arc::new).map_err(StepError::Tls)?;
+        let tls = tls::http_client_config(root).map(Arc::new).map_err(StepError::Tls)?;
         Ok(Self { site, name, tls, key, root: root.sha256(), issuing, limits: LIMITS })
     }
 
@@ -135,29 +135,31 @@ impl StepCa {
         let audience = format!("https://{}{SIGN}", self.site.authority());
         let (iss, aud) = (self.site.provisioner.as_str(), audience.as_str());
         let claims = Claims { iss, aud, sub: subject, sans: names, sha: &self.root };
-        let ott = self.key.token(&claims, jti, now).ok_or_else(|| self.strange("cannot create a token for it"))?;
+        let ott =
+            self.key.token(&claims, jti, now).ok_or_else(|| self.protocol_error("cannot create a token for it"))?;
         let lasts = lifetime.min(self.issuing.not_after.since(now)).as_secs();
-        let question = StepQuestion { csr, ott: &ott, not_after: format!("{lasts}s") };
-        let body = serde_json::to_vec(&question).map_err(|_| self.strange("cannot build a request for it"))?;
-        let (status, body) = self.ask(Request::post(SIGN), body)?;
-        Ok(self.read(status, &body)?)
+        let question = SignRequest { csr, ott: &ott, not_after: format!("{lasts}s") };
+        let body = serde_json::to_vec(&question).map_err(|_| self.protocol_error("cannot build a request for it"))?;
+        let (status, body) = self.send(Request::post(SIGN), body)?;
+        Ok(self.parse_response(status, &body)?)
     }
 
-    fn ask(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
-        let answer = within(self.limits.whole, self.exchange(request, body)).map_err(StepError::Runtime)?;
-        answer.unwrap_or_else(|| Err(self.slow(self.limits.whole)))
+    fn send(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
+        let answer =
+            block_on_with_timeout(self.limits.total, self.exchange(request, body)).map_err(StepError::Runtime)?;
+        answer.unwrap_or_else(|| Err(self.timeout_error(self.limits.total)))
     }
 
-    fn strange(&self, what: impl Into<String>) -> StepError {
+    fn protocol_error(&self, what: impl Into<String>) -> StepError {
         StepError::Strange { to: self.site.authority(), what: what.into() }
     }
 
-    fn slow(&self, limit: Duration) -> StepError {
+    fn timeout_error(&self, limit: Duration) -> StepError {
         StepError::Slow { limit, to: self.site.authority() }
     }
 
     async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
-        let strange = |error: &dyn std::error::Error| self.strange(crate::chain(error));
+        let strange = |error: &dyn std::error::Error| self.protocol_error(crate::error_chain(error));
         let connected = self.connect().await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(connected)).await.map_err(|e| strange(&e))?;
         // The task ends with the runtime; its errors surface in the response.
@@ -171,7 +173,7 @@ impl StepCa {
         let status = answer.status();
         let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                return self.strange(format!("its response exceeds {} kB", ANSWER_MAX / 1024));
+                return self.protocol_error(format!("its response exceeds {} kB", ANSWER_MAX / 1024));
             }
             strange(error.as_ref())
         })?;
@@ -183,37 +185,39 @@ impl StepCa {
         let host = self.site.host.to_string();
         let tls = TlsConnector::from(Arc::clone(&self.tls));
         let connect = async |_, tcp| tls.connect(self.name.clone(), tcp).await;
-        let connected = Reach::new(host, self.site.port).connect(self.limits.connect, connect).await;
+        let connected = Dialer::new(host, self.site.port).connect(self.limits.connect, connect).await;
         connected.map_err(|failure| match failure {
-            Unreached::Late => self.slow(self.limits.connect),
-            Unreached::Name(source) | Unreached::Closed { source, .. } => StepError::Unreachable { to, source },
-            Unreached::Unusable { error: source, .. } => match tls::failure(&source) {
-                Failure::Certificate | Failure::Time => StepError::Stranger { to, source },
-                Failure::Protocol | Failure::Connection => StepError::Unreachable { to, source },
+            ConnectError::TimedOut => self.timeout_error(self.limits.connect),
+            ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => {
+                StepError::Unreachable { to, source }
+            }
+            ConnectError::Unusable { error: source, .. } => match tls::classify_error(&source) {
+                TlsFailure::Certificate | TlsFailure::Time => StepError::Stranger { to, source },
+                TlsFailure::Protocol | TlsFailure::Connection => StepError::Unreachable { to, source },
             },
         })
     }
 
     /// Parses a response into a chain or the matching error.
-    fn read(&self, status: StatusCode, body: &[u8]) -> Result<PemChain, StepError> {
-        let said = || {
+    fn parse_response(&self, status: StatusCode, body: &[u8]) -> Result<PemChain, StepError> {
+        let error_message = || {
             let message =
-                serde_json::from_slice::<StepRefusal>(body).map(|refusal| refusal.message).unwrap_or_default();
-            let said = if message.is_empty() { "no reason given".to_owned() } else { message };
-            shown(&said.chars().take(SAID_MAX).collect::<String>()).to_string()
+                serde_json::from_slice::<ErrorResponse>(body).map(|refusal| refusal.message).unwrap_or_default();
+            let text = if message.is_empty() { "no reason given".to_owned() } else { message };
+            escape(&text.chars().take(ERROR_MESSAGE_MAX).collect::<String>()).to_string()
         };
         let number = status.as_u16();
         if status.is_client_error() {
-            return Err(StepError::Refused { status: number, said: said() });
+            return Err(StepError::Refused { status: number, message: error_message() });
         }
         if status.is_server_error() {
-            return Err(StepError::Failed { status: number, said: said() });
+            return Err(StepError::Failed { status: number, message: error_message() });
         }
         if status != StatusCode::CREATED {
-            return Err(self.strange(format!("it answered with {number}")));
+            return Err(self.protocol_error(format!("it answered with {number}")));
         }
-        let answer: StepAnswer = serde_json::from_slice(body)
-            .map_err(|error| self.strange(format!("its response is not a certificate: {error}")))?;
+        let answer: SignResponse = serde_json::from_slice(body)
+            .map_err(|error| self.protocol_error(format!("its response is not a certificate: {error}")))?;
         Ok(match answer.cert_chain.split_first() {
             Some((leaf, issuers)) => PemChain { leaf: leaf.clone(), issuers: issuers.concat() },
             None => PemChain { leaf: answer.crt, issuers: answer.ca },
@@ -230,19 +234,19 @@ impl Ca for StepCa {
     fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
         let names: Vec<String> = csr.names().iter().map(ToString::to_string).collect();
         let chain = self.sign(csr.pem(), &csr.names().first().to_string(), &names, lifetime, now)?;
-        server_leaf(&chain, csr, &self.issuing, lifetime, now)
+        verify_server_leaf(&chain, csr, &self.issuing, lifetime, now)
     }
 
-    fn issuing(&self) -> &Issuing {
+    fn issuing(&self) -> &IssuingCert {
         &self.issuing
     }
 
     fn health(&self) -> Result<String, CaError> {
         let to = self.site.authority();
-        let (status, _) = self.ask(Request::get(HEALTH), Vec::new())?;
+        let (status, _) = self.send(Request::get(HEALTH), Vec::new())?;
         if status != StatusCode::OK {
-            let said = format!("{HEALTH} does not report it healthy");
-            return Err(StepError::Failed { status: status.as_u16(), said }.into());
+            let message = format!("{HEALTH} does not report it healthy");
+            return Err(StepError::Failed { status: status.as_u16(), message }.into());
         }
         Ok(format!("step-ca at {to}, reachable"))
     }

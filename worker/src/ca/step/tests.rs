@@ -14,14 +14,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
-use crate::ca::{Embedded, Issued, issue};
+use crate::ca::{EmbeddedCa, Issued, issue};
 use crate::fixture::Scratch;
 
 /// RFC 7515, appendix A.3.
 const KEY: &str = r#"{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
     "y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","d":"jpsQnnGQmL-YBIffH1136cspYG6-0iY7X1fCE9-E9LI"}"#;
 
-enum Says {
+enum Reply {
     /// Responds with these raw bytes.
     Bytes(Vec<u8>),
     /// Reads the request and never responds.
@@ -30,7 +30,7 @@ enum Says {
     Plain,
 }
 
-struct StandIn {
+struct FakeServer {
     port: u16,
     thread: JoinHandle<Vec<String>>,
 }
@@ -39,12 +39,12 @@ fn addresses(texts: &[&str]) -> EndpointNames {
     EndpointNames::new(texts.iter().map(|text| text.parse().unwrap()).collect()).unwrap()
 }
 
-impl StandIn {
+impl FakeServer {
     /// Serves one connection per script entry and returns the requests.
-    fn new(ca: &TestCa, name: &str, now: UnixTime, script: Vec<Says>) -> Self {
+    fn new(ca: &TestCa, name: &str, now: UnixTime, script: Vec<Reply>) -> Self {
         let names = addresses(&[name]);
-        let request = csr::endpoint_check(&csr::endpoint_build(&names, &key(9)), &names).unwrap();
-        let embedded = Embedded::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
+        let request = csr::check_endpoint(&csr::build_endpoint(&names, &key(9)), &names).unwrap();
+        let embedded = EmbeddedCa::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
         let pem = embedded.sign_server(&request.into(), LEAF_LIFETIME, now).unwrap().pem;
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
         let server_key = PrivateKeyDer::from_pem_slice(key(9).to_pem().unwrap().as_bytes()).unwrap();
@@ -59,16 +59,16 @@ impl StandIn {
         let port = listener.local_addr().unwrap().port();
         let thread = std::thread::spawn(move || {
             let mut questions = Vec::new();
-            for says in script {
+            for reply in script {
                 let (mut tcp, _) = listener.accept().unwrap();
-                if let Says::Plain = says {
+                if let Reply::Plain = reply {
                     let _ = tcp.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
                     continue;
                 }
                 let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(&tls)).unwrap(), tcp);
-                let Some(question) = question(&mut stream) else { continue };
+                let Some(question) = read_request(&mut stream) else { continue };
                 questions.push(question);
-                if let Says::Bytes(bytes) = says {
+                if let Reply::Bytes(bytes) = reply {
                     let _ = stream.write_all(&bytes);
                     stream.conn.send_close_notify();
                     let _ = stream.flush();
@@ -84,7 +84,7 @@ impl StandIn {
 }
 
 /// Reads a request and returns its body, or `None` if the client disconnected during TLS.
-fn question(stream: &mut impl std::io::Read) -> Option<String> {
+fn read_request(stream: &mut impl std::io::Read) -> Option<String> {
     let mut read = Vec::new();
     let mut buffer = [0; 4096];
     loop {
@@ -101,11 +101,11 @@ fn question(stream: &mut impl std::io::Read) -> Option<String> {
     }
 }
 
-fn http(status: &str, body: &str) -> Says {
-    Says::Bytes(format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes())
+fn http(status: &str, body: &str) -> Reply {
+    Reply::Bytes(format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes())
 }
 
-fn created(chain: &str) -> Says {
+fn created(chain: &str) -> Reply {
     let end = "-----END CERTIFICATE-----\n";
     let parts: Vec<String> = chain.split_inclusive(end).map(str::to_owned).collect();
     let rest = parts.get(1..).unwrap_or_default().concat();
@@ -116,13 +116,13 @@ fn created(chain: &str) -> Says {
     )
 }
 
-struct Site {
+struct StepFixture {
     scratch: Scratch,
     ca: TestCa,
     now: UnixTime,
 }
 
-impl Site {
+impl StepFixture {
     fn new() -> Self {
         let (scratch, now) = (Scratch::new(), lucia_daemon::clock::now());
         Self { scratch, ca: TestCa::new(now), now }
@@ -137,9 +137,9 @@ impl Site {
         dir.replace(&crate::files::file(KEY_FILE), KEY.as_bytes(), 0o600).unwrap();
         let host = "127.0.0.1".parse().unwrap();
         let site = StepCaConfig { host, port, provisioner: "nodes".to_owned() };
-        let issuing = Issuing::read(&self.ca.issuing_pem()).unwrap();
+        let issuing = IssuingCert::read(&self.ca.issuing_pem()).unwrap();
         let mut step = StepCa::open(site, &dir, &self.ca.root(), issuing).unwrap();
-        step.limits = Limits { connect: Duration::from_millis(300), whole: Duration::from_millis(600) };
+        step.limits = Timeouts { connect: Duration::from_millis(300), total: Duration::from_millis(600) };
         step
     }
 
@@ -149,9 +149,9 @@ impl Site {
     }
 
     /// Sends one request per script entry and returns the results.
-    fn ask(&self, node: &TestNode, script: Vec<Says>) -> (Vec<Result<Issued, CaError>>, Vec<String>) {
+    fn run_script(&self, node: &TestNode, script: Vec<Reply>) -> (Vec<Result<Issued, CaError>>, Vec<String>) {
         let count = script.len();
-        let stand_in = StandIn::new(&self.ca, "127.0.0.1", self.now, script);
+        let stand_in = FakeServer::new(&self.ca, "127.0.0.1", self.now, script);
         let step = self.step(stand_in.port);
         let made = (0..count).map(|_| self.issue(&step, node)).collect();
         (made, stand_in.thread.join().unwrap())
@@ -160,12 +160,12 @@ impl Site {
 
 // spec: WK-71
 #[test]
-fn an_honest_answer_is_taken_and_the_question_is_what_step_ca_wants() {
-    let (site, node) = (Site::new(), TestNode::new(1));
-    let (made, asked) = site.ask(&node, vec![created(&site.ca.issue(&node, site.now))]);
+fn valid_response_is_accepted_and_request_is_well_formed() {
+    let (site, node) = (StepFixture::new(), TestNode::new(1));
+    let (made, requests) = site.run_script(&node, vec![created(&site.ca.issue(&node, site.now))]);
     let issued = made.first().unwrap().as_ref().unwrap();
     assert_eq!(issued.pem, site.ca.issue(&node, site.now));
-    let question: serde_json::Value = serde_json::from_str(asked.first().unwrap()).unwrap();
+    let question: serde_json::Value = serde_json::from_str(requests.first().unwrap()).unwrap();
     assert_eq!(question["csr"], node.csr());
     assert_eq!(question["notAfter"], "604800s");
     let claims = question["ott"].as_str().unwrap().split('.').nth(1).unwrap();
@@ -178,13 +178,13 @@ fn an_honest_answer_is_taken_and_the_question_is_what_step_ca_wants() {
 
 // spec: WK-72
 #[test]
-fn each_way_of_being_wrong_has_its_own_words() {
-    let (site, node) = (Site::new(), TestNode::new(1));
+fn each_bad_response_has_a_distinct_error() {
+    let (site, node) = (StepFixture::new(), TestNode::new(1));
     let (ca, now) = (&site.ca, site.now);
     let from = now.minus(Duration::from_secs(300));
     let leaf = |cn: &str, dns: &str, hours: u64| {
         let to = from.plus(Duration::from_secs(hours * 3600));
-        created(&ca.finish(&CertificateSpec::leaf(TestCa::ISSUING, cn, dns, node.key.public(), from, to)))
+        created(&ca.sign_chain(&CertificateSpec::leaf(TestCa::ISSUING, cn, dns, node.key.public(), from, to)))
     };
     let id = node.node_id.as_str();
     let other = TestNode::new(2);
@@ -203,12 +203,12 @@ fn each_way_of_being_wrong_has_its_own_words() {
         (
             "a 403",
             http("403 Forbidden", r#"{"status":403,"message":"The request was forbidden"}"#),
-            "Refused { status: 403, said: \"The request was forbidden\" }",
+            "Refused { status: 403, message: \"The request was forbidden\" }",
         ),
         (
             "a 401",
             http("401 Unauthorized", r#"{"status":401,"message":"The request lacked\u0007"}"#),
-            "Refused { status: 401, said: \"The request lacked\\\\u{7}\" }",
+            "Refused { status: 401, message: \"The request lacked\\\\u{7}\" }",
         ),
         ("a 500", http("500 Internal Server Error", "{}"), "Failed { status: 500"),
         ("a 503", http("503 Service Unavailable", "<html>"), "Failed { status: 503"),
@@ -217,9 +217,9 @@ fn each_way_of_being_wrong_has_its_own_words() {
         ("no chain", http("201 Created", "{}"), "Strange {"),
         ("no JSON", http("201 Created", "<html>"), "Strange {"),
         ("too much", http("201 Created", &"x".repeat(200_000)), "Strange {"),
-        ("no HTTP", Says::Bytes(b"SSH-2.0-OpenSSH\r\n".to_vec()), "Strange {"),
-        ("no TLS", Says::Plain, "Unreachable {"),
-        ("slow", Says::Nothing, "Slow {"),
+        ("no HTTP", Reply::Bytes(b"SSH-2.0-OpenSSH\r\n".to_vec()), "Strange {"),
+        ("no TLS", Reply::Plain, "Unreachable {"),
+        ("slow", Reply::Nothing, "Slow {"),
         ("another key", created(&ca.issue(&other, now)), "WrongKey"),
         ("another node", leaf("n1", "n1", 168), "WrongName { field: \"subject\""),
         ("another name", leaf(id, "n2", 168), "WrongName { field: \"subjectAltName\""),
@@ -234,14 +234,14 @@ fn each_way_of_being_wrong_has_its_own_words() {
         ),
     ];
     let (names, wanted): (Vec<_>, Vec<_>) = cases.iter().map(|(name, _, want)| (*name, *want)).unzip();
-    let (made, _) = site.ask(&node, cases.into_iter().map(|(_, says, _)| says).collect());
+    let (made, _) = site.run_script(&node, cases.into_iter().map(|(_, reply, _)| reply).collect());
     let mut texts = BTreeMap::new();
     for ((name, want), made) in names.into_iter().zip(wanted).zip(made) {
         let why = made.expect_err(name);
         let found = format!("{why:?}");
         let found = found.strip_prefix("Step(").unwrap_or(&found);
         assert!(found.starts_with(want), "{name}: wanted {want:?}: {found}");
-        let text = crate::chain(&why);
+        let text = crate::error_chain(&why);
         assert_eq!(texts.insert(text, name), None, "{name} has the words of another one");
     }
 }
@@ -249,10 +249,10 @@ fn each_way_of_being_wrong_has_its_own_words() {
 // spec: WK-72 C-9
 #[test]
 fn no_hostile_leaf_is_taken_over_the_wire() {
-    let (site, node) = (Site::new(), TestNode::new(1));
+    let (site, node) = (StepFixture::new(), TestNode::new(1));
     let hostile = hostile_leaves(&site.ca, &node, site.now);
     let answers = hostile.iter().map(|case| created(&case.pem)).collect();
-    let (made, _) = site.ask(&node, answers);
+    let (made, _) = site.run_script(&node, answers);
     for (case, made) in hostile.iter().zip(made) {
         assert!(made.is_err(), "{}", case.name);
     }
@@ -260,11 +260,11 @@ fn no_hostile_leaf_is_taken_over_the_wire() {
 
 // spec: WK-73
 #[test]
-fn only_the_named_server_of_this_fleet_is_asked() {
-    let (site, node) = (Site::new(), TestNode::new(1));
+fn only_the_named_fleet_server_receives_requests() {
+    let (site, node) = (StepFixture::new(), TestNode::new(1));
     let answer = || vec![created(&site.ca.issue(&node, site.now))];
     for (ca, name) in [(&TestCa::with_keys(site.now, 210), "127.0.0.1"), (&site.ca, "127.0.0.2")] {
-        let stand_in = StandIn::new(ca, name, site.now, answer());
+        let stand_in = FakeServer::new(ca, name, site.now, answer());
         let refused = site.issue(&site.step(stand_in.port), &node).unwrap_err();
         assert!(matches!(&refused, CaError::Step(StepError::Stranger { .. })), "{refused:?}");
         assert!(stand_in.thread.join().unwrap().is_empty(), "it never saw the token");
@@ -276,8 +276,8 @@ fn only_the_named_server_of_this_fleet_is_asked() {
 
 // spec: WK-70
 #[test]
-fn a_key_file_that_is_invalid_or_open_to_others_stops_the_start() {
-    let site = Site::new();
+fn invalid_or_exposed_key_file_prevents_start() {
+    let site = StepFixture::new();
     let open = |text: Option<&str>, mode: u32| {
         let (dir, name) = (site.dir(), crate::files::file(KEY_FILE));
         match text {
@@ -285,7 +285,7 @@ fn a_key_file_that_is_invalid_or_open_to_others_stops_the_start() {
             None => assert!(dir.remove(&name).unwrap()),
         }
         let site_of = StepCaConfig { host: "127.0.0.1".parse().unwrap(), port: 1, provisioner: "nodes".to_owned() };
-        let issuing = Issuing::read(&site.ca.issuing_pem()).unwrap();
+        let issuing = IssuingCert::read(&site.ca.issuing_pem()).unwrap();
         StepCa::open(site_of, &dir, &site.ca.root(), issuing).map(|_| ())
     };
     open(Some(KEY), 0o600).unwrap();
@@ -294,19 +294,19 @@ fn a_key_file_that_is_invalid_or_open_to_others_stops_the_start() {
         (Some(KEY), 0o640, "provisioner.jwk"),
         (None, 0o600, "step crypto jwe decrypt"),
     ] {
-        let shown = crate::chain(&open(text, mode).unwrap_err());
+        let shown = crate::error_chain(&open(text, mode).unwrap_err());
         assert!(shown.contains(want), "{shown}");
     }
 }
 
 // spec: WK-74
 #[test]
-fn a_server_gets_its_names_and_no_other_leaf_is_taken() {
-    let (site, names) = (Site::new(), addresses(&["192.0.2.7"]));
-    let request: ServerCsr = csr::endpoint_check(&csr::endpoint_build(&names, &key(9)), &names).unwrap().into();
+fn server_certificate_must_match_the_request() {
+    let (site, names) = (StepFixture::new(), addresses(&["192.0.2.7"]));
+    let request: ServerCsr = csr::check_endpoint(&csr::build_endpoint(&names, &key(9)), &names).unwrap().into();
     let other = addresses(&["192.0.2.8"]);
-    let other: ServerCsr = csr::endpoint_check(&csr::endpoint_build(&other, &key(9)), &other).unwrap().into();
-    let embedded = |ca: &TestCa| Embedded::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
+    let other: ServerCsr = csr::check_endpoint(&csr::build_endpoint(&other, &key(9)), &other).unwrap().into();
+    let embedded = |ca: &TestCa| EmbeddedCa::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
     let signed = |ca: &TestCa, csr: &ServerCsr, lifetime| {
         created(&embedded(ca).sign_server(csr, lifetime, site.now).unwrap().pem)
     };
@@ -318,12 +318,12 @@ fn a_server_gets_its_names_and_no_other_leaf_is_taken() {
         signed(&TestCa::with_keys(site.now, 210), &request, LEAF_LIFETIME),
         created(&site.ca.issue(&node, site.now)),
     ];
-    let stand_in = StandIn::new(&site.ca, "127.0.0.1", site.now, script);
+    let stand_in = FakeServer::new(&site.ca, "127.0.0.1", site.now, script);
     let step = site.step(stand_in.port);
     let ask = || step.sign_server(&request, LEAF_LIFETIME, site.now);
     assert!(ask().unwrap().not_after > site.now);
     for want in ["subjectAltName", "validity", "ca/issuing.pem", "subjectPublicKey"] {
-        let shown = crate::chain(&ask().unwrap_err());
+        let shown = crate::error_chain(&ask().unwrap_err());
         assert!(shown.contains(want), "{want}: {shown}");
     }
     stand_in.thread.join().unwrap();

@@ -11,11 +11,11 @@ use zeroize::Zeroizing;
 
 use crate::config::Config;
 use crate::files::{SMALL_FILE_MAX, file};
-use crate::home::HomeError;
+use crate::state_dir::StateDirError;
 
 pub(super) const ROOT_KEY: &str = "root.key";
 /// A directory that only we can write to.
-pub(super) const OURS: DirRules = DirRules { mode: 0o755, owner: Owner::Us, group: None };
+pub(super) const OWN_DIR_RULES: DirRules = DirRules { mode: 0o755, owner: Owner::Us, group: None };
 
 pub(super) type Secret = Zeroizing<Vec<u8>>;
 
@@ -35,18 +35,18 @@ impl SiteHost {
         self.config.state_dir.join("ledger.jsonl").metadata().is_ok_and(|ledger| ledger.len() > 0)
     }
 
-    pub(super) fn ca(&self) -> Result<PrivateDir, Exit> {
+    pub(super) fn ca_dir(&self) -> Result<PrivateDir, Exit> {
         let rules = DirRules { owner: Owner::Uid(self.worker_uid), ..DirRules::private() };
         Ok(PrivateDir::open(&self.config.state_dir, rules)?.subdir(&file("ca"), rules)?)
     }
 
     pub(super) fn ca_file(&self, name: &str) -> Result<Option<Secret>, Exit> {
-        read_secret(&self.ca()?, name, Owner::Uid(self.worker_uid))
+        read_secret(&self.ca_dir()?, name, Owner::Uid(self.worker_uid))
     }
 
     pub(super) fn root(&self) -> Result<Root, Exit> {
         let pem = self.ca_file("root.pem")?.unwrap_or_default();
-        Root::from_pem(&String::from_utf8_lossy(&pem)).map_err(|error| HomeError::Root(error).into())
+        Root::from_pem(&String::from_utf8_lossy(&pem)).map_err(|error| StateDirError::Root(error).into())
     }
 }
 
@@ -55,6 +55,10 @@ pub(super) fn read_secret(dir: &PrivateDir, name: &str, owner: Owner) -> Result<
 }
 
 /// Opens a directory of ours, and creates it with `mode` if it is missing. An existing one keeps its mode.
-pub(super) fn directory(path: &Path, mode: u32) -> Result<PrivateDir, Exit> {
-    Ok(if path.exists() { PrivateDir::open(path, OURS) } else { PrivateDir::create(path, DirRules { mode, ..OURS }) }?)
+pub(super) fn open_or_create_dir(path: &Path, mode: u32) -> Result<PrivateDir, Exit> {
+    Ok(if path.exists() {
+        PrivateDir::open(path, OWN_DIR_RULES)
+    } else {
+        PrivateDir::create(path, DirRules { mode, ..OWN_DIR_RULES })
+    }?)
 }

@@ -14,7 +14,7 @@ use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
-use super::host::{OURS, ROOT_KEY, SiteHost, read_secret};
+use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
 use super::steps::{CONTROLLER, SetupStep, WORKER, run, socket_rules};
 use crate::config::{Config, NameOrId, Settings, default_file_for, endpoint_names};
 
@@ -60,7 +60,7 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
     let (worker, name) = worker_settings(args, settings, &mut steps)?;
     let is_installed = run(CONTROLLER, &[&"--version"]).is_ok();
     if !is_installed && !matches!(worker.controller_user, NameOrId::Id(_)) {
-        return Err(Exit::refused(
+        return Err(Exit::failed(
             "lucia-controller is not installed. Run apt install lucia-controller, or add --controller-uid UID if it runs \
              in a container.",
         ));
@@ -72,14 +72,14 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
     let names = worker.endpoint_names.clone();
     let config = worker.resolve().map_err(Exit::config)?;
     let state = fs::metadata(&config.state_dir).map_err(|error| {
-        Exit::refused(format!("cannot use {}: {error}. Run systemd-tmpfiles --create.", config.state_dir.display()))
+        Exit::failed(format!("cannot use {}: {error}. Run systemd-tmpfiles --create.", config.state_dir.display()))
     })?;
     if args.controller_uid == Some(state.uid()) {
         return Err(Exit::usage("--controller-uid is the worker's own user, who can read the CA. Choose another."));
     }
     let controller = match has_controller {
         true => controller_settings(&controller_file, CONTROLLER_TEMPLATE, &names, &mut steps)?,
-        false => container(&config, state.uid(), &names, &mut steps)?,
+        false => plan_container(&config, state.uid(), &names, &mut steps)?,
     };
     let host = SiteHost {
         settings: settings.to_owned(),
@@ -94,9 +94,9 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
         refuse_unfinished_ca(&host.config.state_dir)?;
         steps.push(SetupStep::Init(host.config.state_dir.clone()));
     }
-    steps.extend(root_certificate(&host)?);
+    steps.extend(plan_root_certificate(&host)?);
     if let Some(dir) = &args.root_key_to {
-        steps.extend(root_key(&host, &std::path::absolute(dir)?)?);
+        steps.extend(plan_root_key_move(&host, &std::path::absolute(dir)?)?);
     }
     steps.push(SetupStep::Check(WORKER, settings.to_owned()));
     if has_controller {
@@ -112,7 +112,7 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
     if !state_dir.join("ca").exists() {
         return Ok(());
     }
-    Err(Exit::refused(format!(
+    Err(Exit::failed(format!(
         "{0} has a CA, but its ledger is missing or empty. If this site has ever run, restore the directory from a \
          backup. If its first setup was interrupted, run this and then setup again:\n  \
          mv {0}/* \"$(mktemp -d {0}.unfinished.XXXX)\"",
@@ -120,17 +120,17 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
     )))
 }
 
-fn existing(path: &Path) -> Result<Option<String>, Exit> {
+fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Exit::refused(format!("cannot read {}: {error}", path.display()))),
+        Err(error) => Err(Exit::failed(format!("cannot read {}: {error}", path.display()))),
     }
 }
 
-fn disagrees(path: &Path, line: &str) -> Exit {
+fn settings_mismatch(path: &Path, line: &str) -> Exit {
     let path = path.display();
-    Exit::said(
+    Exit::new(
         CONFIG,
         format!("{path} has different settings, and setup never edits a file. To continue, set this in it: {line}"),
     )
@@ -138,7 +138,7 @@ fn disagrees(path: &Path, line: &str) -> Exit {
 
 fn worker_settings(args: &SetupArgs, path: &Path, steps: &mut Vec<SetupStep>) -> Result<(Settings, DnsName), Exit> {
     let no_name = || Exit::usage("--name is required: the DNS name at which owners and servers reach this host");
-    let text = match existing(path)? {
+    let text = match read_if_exists(path)? {
         Some(text) => text,
         None => {
             let mut text = default_file_for(&[args.name.as_ref().ok_or_else(no_name)?.to_string()]);
@@ -153,17 +153,17 @@ fn worker_settings(args: &SetupArgs, path: &Path, steps: &mut Vec<SetupStep>) ->
     let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| dns_name(name).ok()).collect();
     let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
     if !names.contains(name) {
-        return Err(disagrees(path, &format!("endpoint-names = [\"{name}\"]")));
+        return Err(settings_mismatch(path, &format!("endpoint-names = [\"{name}\"]")));
     }
     if let Some(uid) = args.controller_uid.filter(|uid| settings.controller_user != NameOrId::Id(*uid)) {
-        return Err(disagrees(path, &format!("controller-user = {uid}")));
+        return Err(settings_mismatch(path, &format!("controller-user = {uid}")));
     }
     Ok((settings, name.clone()))
 }
 
 /// What the controller's package would provide, and the Compose file. The host's ids are given as numbers, since the
 /// container does not know their names.
-fn container(
+fn plan_container(
     config: &Config,
     worker_uid: u32,
     names: &[String],
@@ -195,15 +195,15 @@ fn controller_settings(
     steps: &mut Vec<SetupStep>,
 ) -> Result<ControllerSettings, Exit> {
     let line = format!("names = {names:?}");
-    let text = existing(path)?.unwrap_or_else(|| {
+    let text = read_if_exists(path)?.unwrap_or_else(|| {
         let text = with_line(template, "names =", &line);
         steps.push(SetupStep::Write(path.to_owned(), text.clone()));
         text
     });
     let settings: ControllerSettings =
-        toml::from_str(&text).map_err(|error| Exit::said(CONFIG, format!("correct {}: {error}", path.display())))?;
+        toml::from_str(&text).map_err(|error| Exit::new(CONFIG, format!("correct {}: {error}", path.display())))?;
     if endpoint_names(&settings.names).ok() != endpoint_names(names).ok() {
-        return Err(disagrees(path, &line));
+        return Err(settings_mismatch(path, &line));
     }
     Ok(settings)
 }
@@ -212,12 +212,14 @@ fn with_line(template: &str, start: &str, new: &str) -> String {
     template.lines().flat_map(|line| [if line.starts_with(start) { new } else { line }, "\n"]).collect()
 }
 
-fn root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
-    let Some(pem) = existing(&host.root_file)? else { return Ok(Some(SetupStep::CopyRoot(host.root_file.clone()))) };
+fn plan_root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
+    let Some(pem) = read_if_exists(&host.root_file)? else {
+        return Ok(Some(SetupStep::CopyRoot(host.root_file.clone())));
+    };
     if host.has_fleet() && Root::from_pem(&pem).ok() == Some(host.root()?) {
         return Ok(None);
     }
-    Err(Exit::refused(format!(
+    Err(Exit::failed(format!(
         "{} belongs to a fleet whose CA is not in {}. To keep that fleet, restore the directory from a backup; otherwise \
          move the file away.",
         host.root_file.display(),
@@ -225,23 +227,23 @@ fn root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
     )))
 }
 
-fn root_key(host: &SiteHost, dir: &Path) -> Result<Option<SetupStep>, Exit> {
+fn plan_root_key_move(host: &SiteHost, dir: &Path) -> Result<Option<SetupStep>, Exit> {
     let key = if host.has_fleet() { host.ca_file(ROOT_KEY)? } else { None };
     if host.has_fleet() && key.is_none() {
         return Ok(None);
     }
-    let refused = |why: &str| Exit::refused(format!("cannot move the root key to {}: {why}", dir.display()));
+    let refused = |why: &str| Exit::failed(format!("cannot move the root key to {}: {why}", dir.display()));
     let nearest = dir.canonicalize().or_else(|_| dir.parent().unwrap_or(dir).canonicalize());
     let nearest = nearest.map_err(|error| refused(&format!("{error}. Is the drive mounted?")))?;
     if nearest.starts_with(host.config.state_dir.canonicalize()?) {
         return Err(refused("that is inside the worker's own directory. Choose another drive."));
     }
     if dir.exists() {
-        let opened = PrivateDir::open(dir, OURS).map_err(|_| {
+        let opened = PrivateDir::open(dir, OWN_DIR_RULES).map_err(|_| {
             refused("it must be a directory that only root can write to. Name a new directory inside it.")
         })?;
-        let held = read_secret(&opened, ROOT_KEY, Owner::Us)?;
-        if held.is_some() && held != key {
+        let stored_key = read_secret(&opened, ROOT_KEY, Owner::Us)?;
+        if stored_key.is_some() && stored_key != key {
             return Err(refused("it holds another root.key. Choose another directory."));
         }
     }

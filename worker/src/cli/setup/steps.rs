@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::Exit;
-use lucia_daemon::reach::Reach;
 use lucia_daemon::tls::fetch_root;
 use lucia_durable::{FileName, Owner};
 use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
-use super::host::{ROOT_KEY, SiteHost, directory, read_secret};
+use super::host::{ROOT_KEY, SiteHost, open_or_create_dir, read_secret};
 use crate::files::file;
 
 /// Each names a program and its unit.
@@ -64,9 +64,11 @@ impl SetupStep {
             Self::MoveRootKey(dir) => move_root_key(host, dir),
             Self::Check(program, path) => run(program, &[&"check-config", path]),
             Self::Start(unit) => run("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
-                Exit::refused(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
+                Exit::failed(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
             }),
-            Self::Await => tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ready(host)),
+            Self::Await => {
+                tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(wait_until_ready(host))
+            }
         }
     }
 }
@@ -78,7 +80,7 @@ pub(super) fn run(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(), Exit>
 
 #[expect(clippy::disallowed_methods, reason = "setup is root's command at a terminal; the service starts no program")]
 fn run_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
-    let cannot = |error| Exit::refused(format!("cannot run {program}: {error}"));
+    let cannot = |error| Exit::failed(format!("cannot run {program}: {error}"));
     let mut command = Command::new(if program == WORKER { std::env::current_exe()? } else { program.into() });
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(cannot)?;
@@ -87,13 +89,13 @@ fn run_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Res
     if output.status.success() {
         return Ok(());
     }
-    let said = [output.stdout, output.stderr].concat();
-    Err(Exit::refused(format!("{program} failed:\n{}", String::from_utf8_lossy(&said).trim_end())))
+    let combined = [output.stdout, output.stderr].concat();
+    Err(Exit::failed(format!("{program} failed:\n{}", String::from_utf8_lossy(&combined).trim_end())))
 }
 
 fn write_public(path: &Path, text: &str) -> Result<(), Exit> {
     let name = FileName::new(path.file_name().and_then(OsStr::to_str).unwrap_or_default())?;
-    Ok(directory(path.parent().unwrap_or(path), 0o755)?.create_new(&name, text.as_bytes(), 0o644)?)
+    Ok(open_or_create_dir(path.parent().unwrap_or(path), 0o755)?.create_new(&name, text.as_bytes(), 0o644)?)
 }
 
 /// Creates what the controller's package would, for the container's user.
@@ -118,24 +120,24 @@ pub(super) fn socket_rules() -> String {
 /// The original is deleted only after the copy was synced and read back.
 fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
     let Some(key) = host.ca_file(ROOT_KEY)? else { return Ok(()) };
-    let (dir, name) = (directory(to, 0o700)?, file(ROOT_KEY));
+    let (dir, name) = (open_or_create_dir(to, 0o700)?, file(ROOT_KEY));
     if !dir.exists(&name)? {
         dir.create_new(&name, &key, 0o600)?;
     }
     if read_secret(&dir, ROOT_KEY, Owner::Us)? != Some(key) {
         let copy = dir.path_of(&name);
-        return Err(Exit::refused(format!(
+        return Err(Exit::failed(format!(
             "{} differs from the root key, which was kept. Use another drive.",
             copy.display()
         )));
     }
     // An interrupted run may have left the copy's name unsynced.
     std::fs::File::open(to)?.sync_all()?;
-    host.ca()?.remove(&name)?;
+    host.ca_dir()?.remove(&name)?;
     // An empty mount point looks like a drive. Not an error: a rented server has no drive to plug in.
-    let device = |path: &Path| path.metadata().map(|facts| facts.dev()).ok();
+    let filesystem_id = |path: &Path| path.metadata().map(|facts| facts.dev()).ok();
     let own = ["/", "/root", "/tmp", "/run", "/dev/shm"].map(Path::new);
-    if own.into_iter().chain([host.config.state_dir.as_path()]).any(|path| device(path) == device(to)) {
+    if own.into_iter().chain([host.config.state_dir.as_path()]).any(|path| filesystem_id(path) == filesystem_id(to)) {
         eprintln!(
             "WARNING: {} is on this host, not on a separate drive. Copy it to a safe place now, then delete it here.",
             dir.path_of(&name).display()
@@ -145,15 +147,15 @@ fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
 }
 
 /// Waits until the controller passes the same handshake that `login` and `join` begin with, and the worker is ready.
-async fn ready(host: &SiteHost) -> Result<(), Exit> {
+async fn wait_until_ready(host: &SiteHost) -> Result<(), Exit> {
     let (root, name) = (host.root()?.sha256(), ServerName::try_from(host.name.to_string())?);
     let address = if host.listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { host.listen.ip() };
-    let mut reach = Reach::new(address.to_string(), host.listen.port());
+    let mut reach = Dialer::new(address.to_string(), host.listen.port());
     let deadline = Instant::now() + READY_WITHIN;
     loop {
         let served = reach.connect(HANDSHAKE, async |_, tcp| fetch_root(tcp, name.clone(), root).await).await;
         let served = served.map(drop).map_err(|error| {
-            Exit::refused(format!(
+            Exit::failed(format!(
                 "the controller does not serve this fleet at {address}: {error}. Check that its allowed-networks include \
                  that address, and see: journalctl -u {CONTROLLER}"
             ))

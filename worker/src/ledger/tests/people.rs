@@ -4,12 +4,12 @@ use super::*;
 
 // spec: OA-1
 #[test]
-fn an_order_is_one_line_that_is_whole_and_stands_once() {
+fn order_line_is_atomic_and_unique() {
     let heir = |number, name_of| NodeNames { hostname: names(name_of).hostname, ..names(number) };
     let admit = |order| ordered(2, order, OrderEffect::Admit { replaces: None });
     let replace = |number, of: u8, gone: u8| Entry::Ordered {
         node: heir(number, of),
-        by: OrderedBy { intent: OrderId::of("replace"), signers: vec![owner(7)] },
+        by: OrderedBy { order_id: OrderId::from_head_json("replace"), signers: vec![owner(7)] },
         act: OrderEffect::Admit { replaces: Some(names(gone).node_id) },
     };
     let release = |serial: &str| ordered(1, 9, OrderEffect::Release { serial: serial.to_owned() });
@@ -35,25 +35,25 @@ fn an_order_is_one_line_that_is_whole_and_stands_once() {
         (false, vec![ordered(1, 2, OrderEffect::Note), ordered(1, 2, OrderEffect::Bar)]),
     ] {
         let all: Vec<Entry> = [admitted(1)].into_iter().chain(entries.clone()).collect();
-        assert_eq!(told(&all).is_ok(), good, "{entries:?}");
+        assert_eq!(replay(&all).is_ok(), good, "{entries:?}");
     }
     // An invalid line changes nothing: no name is transferred and no key barred.
     for (known, line) in [(2, replace(2, 1, 1)), (3, replace(2, 1, 3))] {
-        let mut records = told(&[admitted(1), admitted(known)]).unwrap();
+        let mut records = replay(&[admitted(1), admitted(known)]).unwrap();
         let before = records.clone();
         records.apply(NOW, &line).unwrap_err();
         assert_eq!(records, before, "{line:?}");
     }
-    let moved = told(&[admitted(1), issued(1), replace(2, 1, 1)]).unwrap();
+    let moved = replay(&[admitted(1), issued(1), replace(2, 1, 1)]).unwrap();
     assert_eq!(moved.owner_of(&names(1).hostname).unwrap().names, heir(2, 1));
-    assert!(moved.is_barred(&names(1).fingerprint) && !moved.is_barred(&names(2).fingerprint));
-    assert_eq!(moved.ordered_at(&OrderId::of("replace")), Some(NOW));
+    assert!(moved.is_revoked(&names(1).fingerprint) && !moved.is_revoked(&names(2).fingerprint));
+    assert_eq!(moved.ordered_at(&OrderId::from_head_json("replace")), Some(NOW));
     assert!(moved.node(&names(2).node_id).unwrap().acted_since(NOW));
 }
 
 // spec: OA-2
 #[test]
-fn the_rosters_version_only_rises_and_only_who_is_in_it_leaves() {
+fn roster_version_increases_and_only_members_can_leave() {
     let come = |number: u8, version, role| Entry::OwnerApproved {
         owner: owner(number),
         name: name(),
@@ -73,13 +73,13 @@ fn the_rosters_version_only_rises_and_only_who_is_in_it_leaves() {
         (None, vec![come(7, 1, Role::Owner), go(8, 2)]),
         (None, vec![come(7, 1, Role::Owner), go(7, 2), go(7, 3)]),
     ] {
-        assert_eq!(told(&entries).ok().map(|records| records.has_owner()), has_owner, "{entries:?}");
+        assert_eq!(replay(&entries).ok().map(|records| records.has_owner()), has_owner, "{entries:?}");
     }
 }
 
 // spec: OA-43
 #[test]
-fn a_key_is_somebodys_once_and_the_last_one_goes_with_its_owner_alone() {
+fn keys_are_never_reused_and_last_key_is_irrevocable() {
     let print = |number: u8| key(number).public().fingerprint();
     let come = |number: u8, version| Entry::OwnerApproved {
         owner: owner(number),
@@ -119,8 +119,9 @@ fn a_key_is_somebodys_once_and_the_last_one_goes_with_its_owner_alone() {
         (None, vec![come(7, 1), more(7, 9, 2), less(7, 7, 2)]),
         (None, vec![come(7, 2), change(2)]),
     ] {
-        let records = told(&entries).ok();
-        let gone = |records: &Records| [7, 8, 9].into_iter().filter(|n| records.has_left(&print(*n))).collect();
+        let records = replay(&entries).ok();
+        let gone =
+            |records: &Records| [7, 8, 9].into_iter().filter(|n| records.is_owner_key_revoked(&print(*n))).collect();
         assert_eq!(records.as_ref().map(gone), left, "{entries:?}");
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 fn clone_order(owners: &OrderWorld, decision: Decision, start_id: Option<&str>) -> SignedOrder {
     let start_id = start_id.map(|text| text.parse().unwrap());
     let body = CloneDecision { hostname: owners.node.hostname.clone(), decision, start_id };
-    let draft = Draft::new(owners.intent(OrderKind::CloneDecision), &Body::CloneDecision(body)).unwrap();
+    let draft = Draft::new(owners.head(OrderKind::CloneDecision), &Body::CloneDecision(body)).unwrap();
     owners.signed(&draft, vec![owners.alice.sign(&draft)])
 }
 
@@ -16,7 +16,7 @@ fn clone_order(owners: &OrderWorld, decision: Decision, start_id: Option<&str>) 
 // spec: AO-20
 // spec: AO-40
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_is_not_kept_stops_for_good_and_the_kept_one_goes_on() {
+async fn superseded_instance_stops_and_chosen_one_continues() {
     type Decide = fn(&OrderWorld, &Value) -> SignedOrder;
     type Reported = Option<Option<OrderCode>>;
     // An instance that was not kept sends nothing after the order. One that a split stops reports that once, or five
@@ -32,41 +32,41 @@ async fn a_holder_that_is_not_kept_stops_for_good_and_the_kept_one_goes_on() {
         ("none", Some(4), Some(None), |owners, _| clone_order(owners, Decision::Split, None)),
         ("none, and nobody hears it", Some(4), Some(None), |owners, _| clone_order(owners, Decision::Split, None)),
     ];
-    for (name, last, told, make) in cases {
-        let world = World::with_directory(FakeRunner::new(well));
-        let fleet = Fleet::new().shared();
+    for (name, last, expected_outcome, make) in cases {
+        let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+        let fleet = FakeFleet::new().shared();
         fleet.borrow_mut().frozen = true;
         // The start before this one.
-        world.owned(&fleet, 150).await;
-        fleet.borrow_mut().said.clear();
+        world.run_in_fleet(&fleet, 150).await;
+        fleet.borrow_mut().reports.clear();
         let (inner, ordered) = (Rc::clone(&fleet), Cell::new(false));
         let ran = world
             .run(
                 400,
                 with_challenges(move |seen: &SeenCall| {
                     let mut fleet = inner.borrow_mut();
-                    if fleet.said.len() == 2 && !ordered.replace(true) {
+                    if fleet.reports.len() == 2 && !ordered.replace(true) {
                         let order = make(&fleet.owners, &serde_json::from_str(&seen.report).unwrap());
                         fleet.orders.push(order);
                     }
                     let reply = fleet.reply(seen);
                     let is_last = name.ends_with("hears it") && seen.report.contains("\"outcomes\":[{");
-                    if is_last { Reply::Down } else { reply }
+                    if is_last { FakeReply::Down } else { reply }
                 }),
             )
             .await;
-        let stopped = matches!(&ran.ended, Some(Ending::Stopped(why)) if why.contains("rekey"));
+        let stopped = matches!(&ran.ended, Some(ExitReason::Stopped(why)) if why.contains("rekey"));
         assert_eq!((stopped, ran.ended.is_some()), (last.is_some(), last.is_some()), "{name}");
-        let said: Vec<_> = fleet.borrow().said.iter().flat_map(|said| said.outcomes.clone()).collect();
-        assert_eq!(said.first().map(|outcome| outcome.refused), told, "{name}");
+        let outcomes: Vec<_> = fleet.borrow().reports.iter().flat_map(|outcomes| outcomes.outcomes.clone()).collect();
+        assert_eq!(outcomes.first().map(|outcome| outcome.refused), expected_outcome, "{name}");
         if let Some(last) = last {
             // Up to five attempts if there is no reply.
             let most = if name.ends_with("hears it") { last + 4 } else { last };
-            assert!((last..=most).contains(&beats(&ran).len()), "{name}: {}", beats(&ran).len());
-            assert_eq!(ran.status.doing, Doing::Stopped, "{name}");
+            assert!((last..=most).contains(&sent_heartbeats(&ran).len()), "{name}: {}", sent_heartbeats(&ran).len());
+            assert_eq!(ran.status.doing, AgentPhase::Stopped, "{name}");
             assert!(state_has(&world, StateFile::Key) && state_has(&world, StateFile::Certificate), "{name}");
         } else {
-            assert!(beats(&ran).len() > 8, "{name}");
+            assert!(sent_heartbeats(&ran).len() > 8, "{name}");
         }
     }
 }
@@ -76,20 +76,20 @@ async fn a_holder_that_is_not_kept_stops_for_good_and_the_kept_one_goes_on() {
 #[tokio::test(start_paused = true)]
 async fn a_frozen_start_does_not_end_by_itself() {
     for frozen in [true, false] {
-        let world = World::with_certificate(i64::try_from(7 * DAY - 60).unwrap());
-        let answer = world.answer_at();
+        let world = DaemonFixture::with_certificate(i64::try_from(7 * DAY - 60).unwrap());
+        let answer = world.answer_factory();
         let ran = world
             .run(
                 DAY + 2 * HOUR,
                 with_challenges(move |seen| match seen.call {
                     Endpoint::Renew => answer(seen.now),
-                    _ if frozen => Reply::Ok(r#"{"accepted":true,"frozen":true}"#.into()),
-                    _ => accepted(),
+                    _ if frozen => FakeReply::Ok(r#"{"accepted":true,"frozen":true}"#.into()),
+                    _ => accepted_reply(),
                 }),
             )
             .await;
         let starts: std::collections::BTreeSet<_> =
-            beats(&ran).into_iter().map(|beat| beat["startId"].as_str().unwrap().to_owned()).collect();
+            sent_heartbeats(&ran).into_iter().map(|beat| beat["startId"].as_str().unwrap().to_owned()).collect();
         assert_eq!(starts.len(), if frozen { 1 } else { 2 });
     }
 }

@@ -5,24 +5,24 @@ use std::path::PathBuf;
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_people::audit::AuditError;
 use lucia_people::audit::{AuditEntry, verify};
-use lucia_proto::base::acts::Act;
+use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::REFUSED_LINES_PER_MINUTE;
 
-use super::super::bench::{World, code, start};
-use super::{OPERATOR, all, open};
+use super::super::bench::{World, refusal_code, start};
+use super::{OPERATOR, audit_entries, open_window_audited};
 use crate::parts::OpenError;
-use crate::refusal::chain;
+use crate::refusal::error_chain;
 use crate::store::{AuditLogError, verify_audit};
 
 /// A world whose files are full after two or three lines.
-fn short() -> World {
+fn world_with_small_files() -> World {
     let world = World::new();
     world.parts.audit.set_file_max(400);
     world
 }
 
-fn files(world: &World) -> Vec<PathBuf> {
+fn audit_files(world: &World) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(world.file("audit")).unwrap().map(|entry| entry.unwrap().path()).collect();
     // The first one's name is the shortest.
@@ -30,22 +30,22 @@ fn files(world: &World) -> Vec<PathBuf> {
     files
 }
 
-fn lines(world: &World) -> Vec<u8> {
-    files(world).iter().flat_map(|path| std::fs::read(path).unwrap()).collect()
+fn concatenated_log(world: &World) -> Vec<u8> {
+    audit_files(world).iter().flat_map(|path| std::fs::read(path).unwrap()).collect()
 }
 
 // spec: AU-40
 #[test]
-fn a_full_file_is_left_as_it_is_and_the_next_goes_on_with_the_chain() {
-    let world = short();
-    (0..20).for_each(|_| open(&world).unwrap());
-    let there = files(&world);
-    assert!(there.len() > 5, "{there:?}");
-    let first = std::fs::read(&there[0]).unwrap();
+fn rotation_continues_the_chain_in_a_new_file() {
+    let world = world_with_small_files();
+    (0..20).for_each(|_| open_window_audited(&world).unwrap());
+    let paths = audit_files(&world);
+    assert!(paths.len() > 5, "{paths:?}");
+    let first = std::fs::read(&paths[0]).unwrap();
     assert!(first.len() < 800);
-    let whole = verify(&lines(&world), None).unwrap();
+    let whole = verify(&concatenated_log(&world), None).unwrap();
     let report = verify_audit(&world.config).unwrap();
-    assert_eq!((report.chain, report.files, report.torn), (whole, there.len(), 0));
+    assert_eq!((report.chain, report.files, report.torn), (whole, paths.len(), 0));
     assert_eq!((whole.entries, world.parts.audit.size()), (20, (20, report.bytes)));
     let sequences = |world: &World, after, limit| -> Vec<u64> {
         let entries = world.parts.audit.entries(after, limit).unwrap().entries;
@@ -57,69 +57,69 @@ fn a_full_file_is_left_as_it_is_and_the_next_goes_on_with_the_chain() {
         assert_eq!(sequences(&world, after, 500), (after + 1..=20).collect::<Vec<_>>());
         assert_eq!(sequences(&world, after, 3), (after + 1..=20.min(after + 3)).collect::<Vec<_>>());
     }
-    (0..20).for_each(|_| open(&world).unwrap());
-    assert_eq!(std::fs::read(&there[0]).unwrap(), first);
-    assert_eq!(verify(&lines(&world), Some(&whole)).unwrap().entries, 40);
+    (0..20).for_each(|_| open_window_audited(&world).unwrap());
+    assert_eq!(std::fs::read(&paths[0]).unwrap(), first);
+    assert_eq!(verify(&concatenated_log(&world), Some(&whole)).unwrap().entries, 40);
 }
 
 // spec: AU-40
 #[test]
-fn a_crash_at_any_step_of_the_turn_leaves_an_audit_that_is_whole() {
+fn rotation_survives_a_crash_at_every_step() {
     let begin = || {
-        let world = short();
+        let world = world_with_small_files();
         while world.parts.audit.size().1 < 400 {
-            open(&world).unwrap();
+            open_window_audited(&world).unwrap();
         }
-        assert_eq!(files(&world).len(), 1);
+        assert_eq!(audit_files(&world).len(), 1);
         world
     };
     let steps = {
         let world = begin();
         let plan = record(&world.file("audit"));
-        open(&world).unwrap();
-        assert_eq!(files(&world).len(), 2);
+        open_window_audited(&world).unwrap();
+        assert_eq!(audit_files(&world).len(), 2);
         plan.steps()
     };
     assert!(steps.contains(&"append/make") && steps.contains(&"append/dir-sync"), "{steps:?}");
     for at in 0..steps.len() {
         let world = begin();
-        let before = all(&world).len();
+        let before = audit_entries(&world).len();
         let plan = crash_at(&world.file("audit"), at);
-        let answer = open(&world);
+        let answer = open_window_audited(&world);
         drop(plan);
         let world = world.restart();
         world.parts.audit.set_file_max(400);
-        let opened = all(&world).iter().filter(|entry| entry.action == Act::WindowOpened).count();
+        let opened = audit_entries(&world).iter().filter(|entry| entry.action == AuditAction::WindowOpened).count();
         assert!(opened >= before && (answer.is_err() || opened == before + 1), "step {at}");
-        open(&world).unwrap();
-        let chain = verify(&lines(&world), None).unwrap();
+        open_window_audited(&world).unwrap();
+        let chain = verify(&concatenated_log(&world), None).unwrap();
         assert_eq!(chain, verify_audit(&world.config).unwrap().chain, "step {at}");
     }
     // No room for the next file: the entry stays pending.
     let world = begin();
     {
         let _plan = fail_at(&world.file("audit"), "append/make", 0, nix::libc::ENOSPC);
-        assert_eq!(code(open(&world)), Some(Code::PersistenceFailed));
+        assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
     }
-    let before = all(&world).len();
+    let before = audit_entries(&world).len();
     world.parts.tick();
-    assert_eq!((all(&world).len(), files(&world).len()), (before + 1, 2));
+    assert_eq!((audit_entries(&world).len(), audit_files(&world).len()), (before + 1, 2));
 }
 
 // spec: AU-40
 #[test]
-fn a_file_that_is_missing_cut_or_out_of_its_place_stops_the_start() {
-    let world = short();
-    (0..12).for_each(|_| open(&world).unwrap());
-    let files = files(&world);
+fn missing_truncated_or_renamed_file_prevents_startup() {
+    let world = world_with_small_files();
+    (0..12).for_each(|_| open_window_audited(&world).unwrap());
+    let files = audit_files(&world);
     let World { scratch, clock, ca: _, config, parts } = world;
     drop(parts);
     let text = std::fs::read_to_string(&files[1]).unwrap();
     type Is = fn(&AuditLogError) -> bool;
     let refused = |name: &str, is: Is| {
         let Err(OpenError::Audit(refused)) = start(&config, &clock, 9) else { panic!("{name}: another end") };
-        assert!(is(&refused) && chain(&refused).contains("move"), "{name}: {refused:?}");
-        assert_eq!(chain(&refused), chain(&verify_audit(&config).unwrap_err()), "{name}");
+        assert!(is(&refused) && error_chain(&refused).contains("move"), "{name}: {refused:?}");
+        assert_eq!(error_chain(&refused), error_chain(&verify_audit(&config).unwrap_err()), "{name}");
     };
     let gap: Is = |refused| matches!(refused, AuditLogError::Gap { .. });
     let cut: Is = |refused| matches!(refused, AuditLogError::Damaged { source: AuditError::Cut { .. }, .. });
@@ -150,37 +150,37 @@ fn a_file_that_is_missing_cut_or_out_of_its_place_stops_the_start() {
 
 // spec: AU-41
 #[test]
-fn refused_calls_beyond_ten_a_minute_are_counted_in_one_line() {
+fn refusals_beyond_ten_per_minute_share_one_line() {
     let world = World::new();
-    let fleet = super::fleet(&world);
-    super::publish(&world, &fleet);
+    let fleet = super::order_world(&world);
+    super::publish_roster(&world, &fleet);
     let alice = super::alice(&fleet);
-    let drop_one = |by| code(world.parts.orders.drop_draft(&"0000-0000-0000".parse().unwrap(), by));
+    let drop_one = |by| refusal_code(world.parts.orders.drop_draft(&"0000-0000-0000".parse().unwrap(), by));
     for _ in 0..50 {
         assert_eq!(drop_one(&alice), Some(Code::DraftNotFound));
     }
     let of = |action| {
-        let of: Vec<AuditEntry> = all(&world).into_iter().filter(|entry| entry.action == action).collect();
+        let of: Vec<AuditEntry> = audit_entries(&world).into_iter().filter(|entry| entry.action == action).collect();
         of
     };
     let lines = usize::try_from(REFUSED_LINES_PER_MINUTE).unwrap();
-    assert_eq!(of(Act::DraftDropped).len(), lines);
+    assert_eq!(of(AuditAction::DraftDropped).len(), lines);
     // Another caller has their own allowance, and a successful change always gets a line.
     drop_one(&OPERATOR);
-    (0..20).for_each(|_| open(&world).unwrap());
-    assert_eq!((of(Act::DraftDropped).len(), of(Act::WindowOpened).len()), (lines + 1, 20));
+    (0..20).for_each(|_| open_window_audited(&world).unwrap());
+    assert_eq!((of(AuditAction::DraftDropped).len(), of(AuditAction::WindowOpened).len()), (lines + 1, 20));
     world.parts.tick();
-    assert_eq!(of(Act::RefusalsCounted), []);
+    assert_eq!(of(AuditAction::RefusalsCounted), []);
     world.advance(60);
     world.parts.tick();
-    let counted = of(Act::RefusalsCounted);
-    let super::By::Owner { id, name, from, .. } = alice.clone() else { panic!("{alice:?}") };
+    let counted = of(AuditAction::RefusalsCounted);
+    let super::Requester::Owner { id, name, from, .. } = alice.clone() else { panic!("{alice:?}") };
     let actor = super::AuditActor::Owner(id, name);
     assert_eq!((counted.len(), &counted[0].actor, counted[0].from), (1, &actor, Some(from)));
     assert_eq!((counted[0].more, counted[0].refused), (Some(40), Some(Code::DraftNotFound)));
     // The next minute has its own allowance, and no count is lost at shutdown.
     (0..lines + 3).for_each(|_| assert_eq!(drop_one(&alice), Some(Code::DraftNotFound)));
     world.parts.flush();
-    let counted = of(Act::RefusalsCounted);
-    assert_eq!((of(Act::DraftDropped).len(), counted.last().unwrap().more), (2 * lines + 1, Some(3)));
+    let counted = of(AuditAction::RefusalsCounted);
+    assert_eq!((of(AuditAction::DraftDropped).len(), counted.last().unwrap().more), (2 * lines + 1, Some(3)));
 }

@@ -6,11 +6,11 @@ use lucia_people::labels::LabelsForm;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDERS_PER_OWNER_MAX};
 
 use super::*;
-use crate::store::drafts::DraftRow;
+use crate::store::drafts::OrderRow;
 
 // spec: RQ-10
 #[test]
-fn a_jobs_state_follows_what_the_node_reports_and_survives_a_restart() {
+fn job_state_follows_reports_and_survives_restart() {
     use DraftState as Order;
     use NodeStage as Node;
     for (events, stage, state) in [
@@ -32,24 +32,24 @@ fn a_jobs_state_follows_what_the_node_reports_and_survives_a_restart() {
         ("owner-leaves", Node::Refused, Order::Refused),
         ("accept owner-leaves succeed", Node::Ended, Order::Done),
     ] {
-        let mut story = Story::new();
+        let mut story = JobFixture::new();
         let order = story.order(OrderKind::Exec);
         for event in events.split_whitespace() {
             match event {
                 "accept" => assert_eq!(story.beat(&[(order, None)]), None),
                 "refuse" => assert_eq!(story.beat(&[(order, Some(OrderCode::KindForbidden))]), None),
                 "start" => story
-                    .report(&story.node, &ResultsBody { running: [order].into_iter().collect(), ..empty() })
+                    .report(&story.node, &ResultsBody { running: [order].into_iter().collect(), ..empty_results() })
                     .unwrap(),
-                "succeed" | "fail" => story.end(order, u8::from(event == "fail"), ""),
+                "succeed" | "fail" => story.report_end(order, u8::from(event == "fail"), ""),
                 "remove" => story.world.parts.enrollment.remove(story.node.id(), OPERATOR).unwrap(),
                 "owner-leaves" => {
                     story.fleet.change_roster(|roster| drop(roster.owners.remove(0)));
-                    publish(&story.world, &story.fleet);
+                    publish_roster(&story.world, &story.fleet);
                 }
-                days => story.later(days.trim_end_matches("-days").parse::<u64>().unwrap() * DAY),
+                days => story.advance_and_tick(days.trim_end_matches("-days").parse::<u64>().unwrap() * DAY),
             }
-            story.later(1);
+            story.advance_and_tick(1);
         }
         let progress = story.progress(order);
         assert_eq!((progress.stage, story.state(order)), (stage, state), "{events}");
@@ -70,27 +70,27 @@ fn a_jobs_state_follows_what_the_node_reports_and_survives_a_restart() {
 // spec: RQ-10
 #[test]
 fn an_order_is_open_until_its_last_node_has_ended() {
-    let story = Story::new();
-    let other = story.other();
-    let order = ordered(&story.world, &story.fleet, &story.draft(OrderKind::Exec, &[&story.node, &other]));
-    story.end(order, 3, "");
-    assert!(!story.state(order).is_over());
+    let story = JobFixture::new();
+    let other = story.second_node();
+    let order = issue_order(&story.world, &story.fleet, &story.draft(OrderKind::Exec, &[&story.node, &other]));
+    story.report_end(order, 3, "");
+    assert!(!story.state(order).is_finished());
     let refusal = story.world.parts.orders.drop_draft(&order.code(), ROOT).unwrap_err();
     assert!(refusal.message.ends_with(&format!("luciactl orders stop {}", order.code())));
-    story.report(&other, &story.ended(order, 0, "")).unwrap();
+    story.report(&other, &story.result_body(order, 0, "")).unwrap();
     assert_eq!(story.state(order), DraftState::Failed);
 }
 
 // spec: PR-20
 #[test]
-fn a_body_counts_only_beside_its_own_signed_hash() {
-    let story = Story::new();
-    let (other, order) = (story.other(), story.order(OrderKind::Exec));
-    let send = |call| code(story.world.parts.jobs.report(story.node.id(), call, story.node.from));
-    let signed = |node, purpose| story.call(node, purpose, &story.ended(order, 1, ""));
+fn results_body_must_match_its_signed_hash() {
+    let story = JobFixture::new();
+    let (other, order) = (story.second_node(), story.order(OrderKind::Exec));
+    let send = |call| refusal_code(story.world.parts.jobs.accept_results(story.node.id(), call, story.node.from));
+    let signed = |node, purpose| story.call(node, purpose, &story.result_body(order, 1, ""));
     let good = || signed(&story.node, Purpose::RequestResult);
     for forged in [
-        BodyCall { body: json::to_string(&story.ended(order, 0, "")).unwrap(), ..good() },
+        BodyCall { body: json::to_string(&story.result_body(order, 0, "")).unwrap(), ..good() },
         BodyCall { body: "not even JSON".to_owned(), ..good() },
         BodyCall { certificate_pem: other.certificate.clone(), ..good() },
         signed(&story.node, Purpose::Heartbeat),
@@ -98,47 +98,49 @@ fn a_body_counts_only_beside_its_own_signed_hash() {
         assert_eq!(send(forged), Some(Code::NodeIdentityInvalid));
     }
     assert!(send(signed(&other, Purpose::RequestResult)).is_some());
-    assert_eq!(story.files("results"), 0);
+    assert_eq!(story.file_count("results"), 0);
     let call = good();
     assert_eq!((send(call.clone()), send(call)), (None, Some(Code::ChallengeRefused)));
 }
 
 // spec: RQ-11
 #[test]
-fn only_the_first_result_of_a_signed_job_that_names_the_node_causes_a_write() {
-    let story = Story::new();
-    let (other, draft) = (story.other(), story.draft(OrderKind::Exec, &[&story.node]));
+fn only_the_first_awaited_result_is_written() {
+    let story = JobFixture::new();
+    let (other, draft) = (story.second_node(), story.draft(OrderKind::Exec, &[&story.node]));
     story.world.parts.orders.add_draft(draft.clone(), ROOT).unwrap();
-    let foreign = ordered(&story.world, &story.fleet, &story.draft(OrderKind::Exec, &[&other]));
+    let foreign = issue_order(&story.world, &story.fleet, &story.draft(OrderKind::Exec, &[&other]));
     let [no_job, ended, open] = [OrderKind::ExecStop, OrderKind::Exec, OrderKind::Exec].map(|kind| story.order(kind));
     let same_code = format!("{:0<64.12}", open.to_string()).parse().unwrap();
-    story.end(ended, 0, "first");
+    story.report_end(ended, 0, "first");
     let plan = record(story.world.scratch.path());
-    for order in [OrderId::of("{}"), OrderId::of(&draft.intent_json), foreign, no_job, ended, same_code] {
-        let body = ResultsBody { running: [order].into_iter().collect(), ..story.ended(order, 1, "second") };
+    for order in
+        [OrderId::from_head_json("{}"), OrderId::from_head_json(&draft.head_json), foreign, no_job, ended, same_code]
+    {
+        let body = ResultsBody { running: [order].into_iter().collect(), ..story.result_body(order, 1, "second") };
         story.report(&story.node, &body).unwrap();
     }
     assert_eq!((plan.steps(), story.output(ended).unwrap().as_str()), (Vec::new(), "first"));
 }
 
 #[track_caller]
-fn assert_ended_once(story: &Story, order: OrderId) {
-    let [line] = story.lines(Act::JobEnded).try_into().unwrap();
+fn assert_ended_once(story: &JobFixture, order: OrderId) {
+    let [line] = story.audit_lines(AuditAction::JobEnded).try_into().unwrap();
     let (job, output) = (line.job.unwrap(), story.output(order).unwrap());
-    assert_eq!((line.intent, job.end, job.output_sha256), (Some(order), JobEnd::Done, Digest::of(output.as_bytes())));
+    assert_eq!((line.order_id, job.end, job.output_sha256), (Some(order), JobEnd::Done, Digest::of(output.as_bytes())));
     assert_eq!(job.script_sha256, Some(Digest::of(b"uptime\n")));
     assert_eq!(job.exit_code, story.progress(order).summary.unwrap().exit_code);
-    assert_eq!(story.files("results"), 1);
+    assert_eq!(story.file_count("results"), 1);
 }
 
 // spec: RQ-12
 #[test]
-fn a_crash_at_any_step_of_a_result_loses_no_end_and_doubles_no_line() {
+fn result_is_recorded_exactly_once_despite_crashes() {
     for nth in 0.. {
-        let story = Story::new();
+        let story = JobFixture::new();
         let order = story.order(OrderKind::Exec);
         let plan = crash_at(story.world.scratch.path(), nth);
-        let is_acknowledged = story.report(&story.node, &story.ended(order, 0, "first")).is_ok();
+        let is_acknowledged = story.report(&story.node, &story.result_body(order, 0, "first")).is_ok();
         assert_eq!(is_acknowledged, plan.crashed().is_none());
         drop(plan);
         let story = story.restart();
@@ -147,7 +149,7 @@ fn a_crash_at_any_step_of_a_result_loses_no_end_and_doubles_no_line() {
             return assert_ended_once(&story, order);
         }
         // Even if the node changes its story, file, line and order agree.
-        story.end(order, 1, "second");
+        story.report_end(order, 1, "second");
         assert_ended_once(&story, order);
     }
 }
@@ -158,103 +160,106 @@ fn a_result_is_not_acknowledged_while_the_disk_is_full() {
     for (dir, step, nth) in
         [("orders", "replace/write", 0), ("audit", "append/write", 0), ("orders", "replace/write", 1)]
     {
-        let story = Story::new();
+        let story = JobFixture::new();
         let order = story.order(OrderKind::Exec);
         let plan = fail_at(&story.world.file(dir), step, nth, nix::libc::ENOSPC);
-        assert_eq!(code(story.report(&story.node, &story.ended(order, 0, "x"))), Some(Code::PersistenceFailed));
+        assert_eq!(
+            refusal_code(story.report(&story.node, &story.result_body(order, 0, "x"))),
+            Some(Code::PersistenceFailed)
+        );
         drop(plan);
-        story.end(order, 0, "x");
+        story.report_end(order, 0, "x");
         assert_ended_once(&story, order);
     }
 }
 
 // spec: RQ-13
 #[test]
-fn the_oldest_results_go_first_by_size_and_by_age_and_their_ends_stay() {
-    let story = Story::with("[results]\nmax-mib = 1\nkeep-days = 2");
+fn oldest_results_are_pruned_by_size_and_age() {
+    let story = JobFixture::with("[results]\nmax-mib = 1\nkeep-days = 2");
     let orders = [OrderKind::Exec; 25].map(|kind| story.order(kind));
-    orders.iter().for_each(|order| story.end(*order, 0, &"x".repeat(40_000)));
+    orders.iter().for_each(|order| story.report_end(*order, 0, &"x".repeat(40_000)));
     let mut story = story.restart();
-    story.later(2 * DAY - 60);
+    story.advance_and_tick(2 * DAY - 60);
     // Each takes 44 KiB, so 23 fit.
     for (nth, order) in orders.into_iter().enumerate() {
         assert_eq!((story.output(order).is_ok(), story.progress(order).has_result), (nth >= 2, nth >= 2), "{nth}");
     }
-    story.later(61);
-    assert_eq!((story.files("results"), story.world.parts.readings().jobs.result_bytes), (0, 0));
+    story.advance_and_tick(61);
+    assert_eq!((story.file_count("results"), story.world.parts.readings().jobs.result_bytes), (0, 0));
     assert_eq!((story.output(orders[24]), story.state(orders[24])), (Err(Code::ResultNotFound), DraftState::Done));
 }
 
 // spec: RQ-14
 #[test]
-fn results_and_labels_go_with_their_node_and_do_not_pass_to_its_replacement() {
-    let story = Story::new();
+fn replacement_inherits_no_results_or_labels() {
+    let story = JobFixture::new();
     let (world, old, order) = (&story.world, &story.node, story.order(OrderKind::Exec));
-    story.end(order, 0, "secret");
+    story.report_end(order, 0, "secret");
     world.parts.labels.change(old.id(), &LabelsForm { set: "role=db".parse().unwrap(), remove: Vec::new() }).unwrap();
     world.parts.tick();
-    assert_eq!((story.files("results"), story.files("labels")), (1, 1));
+    assert_eq!((story.file_count("results"), story.file_count("labels")), (1, 1));
     let mut new = Machine::new(9);
     new.node.hostname = old.node.hostname.clone();
     new.discover(world).unwrap();
     let form = ApproveForm { replaces: Some(old.id().clone()), ..new.form() };
     world.parts.enrollment.approve(new.id(), &form, OPERATOR).unwrap();
     for node in [old, &new] {
-        assert_eq!(code(world.parts.jobs.result(&order.code(), node.id())), Some(Code::ResultNotFound));
+        assert_eq!(refusal_code(world.parts.jobs.result(&order.code(), node.id())), Some(Code::ResultNotFound));
     }
     assert_eq!(world.parts.labels.all().nodes, []);
     world.parts.tick();
-    assert_eq!((story.files("results"), story.files("labels")), (0, 0));
+    assert_eq!((story.file_count("results"), story.file_count("labels")), (0, 0));
 }
 
 // spec: RQ-15
 #[test]
-fn a_job_that_left_the_list_keeps_its_results_and_takes_late_ones() {
-    let mut story = Story::new();
+fn archived_job_retains_results_and_accepts_late_ones() {
+    let mut story = JobFixture::new();
     let [running, ended, silent, dropped] = [OrderKind::Exec; 4].map(|kind| story.order(kind));
     story.beat(&[(running, None)]);
-    story.end(ended, 0, "kept");
-    story.later(2 * DAY);
+    story.report_end(ended, 0, "kept");
+    story.advance_and_tick(2 * DAY);
     story.world.parts.orders.drop_draft(&dropped.code(), ROOT).unwrap();
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
-    let files = crate::store::drafts::DraftFiles::new(dir.into());
+    let files = crate::store::drafts::OrderFiles::new(dir.into());
     for revision in 3..DRAFTS_MAX as u64 {
         let draft = story
             .fleet
             .draft(OrderKind::SshKey, |head| head.terms = Terms::State { subject: "alice".parse().unwrap(), revision });
         files
             .write(
-                &OrderId::of(&draft.intent_json),
-                &DraftRow::new(draft, "filler".parse().unwrap(), story.world.now()),
+                &OrderId::from_head_json(&draft.head_json),
+                &OrderRow::new(draft, "filler".parse().unwrap(), story.world.now()),
             )
             .unwrap();
     }
     let story = story.restart();
-    let add = |()| code(story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, &[&story.node]), ROOT));
+    let add = |()| refusal_code(story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, &[&story.node]), ROOT));
     assert_eq!([(); 2].map(add), [None; 2]);
     assert_eq!(
-        [running, ended, silent].map(|order| story.world.parts.orders.kinds().contains_key(&order)),
+        [running, ended, silent].map(|order| story.world.parts.orders.kinds_by_order().contains_key(&order)),
         [true, false, false]
     );
     assert_eq!([(); 2].map(add), [None, Some(Code::RegistryFull)]);
     assert_eq!(story.state(running), DraftState::Running);
-    story.end(running, 0, "kept");
-    story.end(silent, 0, "kept");
-    story.end(dropped, 0, "kept");
+    story.report_end(running, 0, "kept");
+    story.report_end(silent, 0, "kept");
+    story.report_end(dropped, 0, "kept");
     let mut story = story.restart();
-    story.later(27 * DAY);
+    story.advance_and_tick(27 * DAY);
     for order in [running, ended, silent, dropped] {
         assert_eq!((story.output(order).unwrap().as_str(), story.state(order)), ("kept", DraftState::Done));
     }
-    assert_eq!(story.files("results"), 8);
-    story.later(4 * DAY);
-    assert_eq!((story.files("results"), story.output(ended)), (0, Err(Code::DraftNotFound)));
+    assert_eq!(story.file_count("results"), 8);
+    story.advance_and_tick(4 * DAY);
+    assert_eq!((story.file_count("results"), story.output(ended)), (0, Err(Code::DraftNotFound)));
 }
 
 // spec: RQ-16
 #[test]
 fn only_the_new_kinds_are_written_in_the_new_format() {
-    let story = Story::new();
+    let story = JobFixture::new();
     for (kind, format) in [(OrderKind::ReleaseLapse, 1), (OrderKind::Exec, 2), (OrderKind::ExecStop, 2)] {
         let text = std::fs::read_to_string(story.world.file(&format!("orders/{}.json", story.order(kind)))).unwrap();
         assert!(
@@ -266,44 +271,46 @@ fn only_the_new_kinds_are_written_in_the_new_format() {
 
 // spec: RQ-18
 #[test]
-fn jobs_that_wait_for_a_node_leave_room_for_a_stop() {
-    let story = Story::new();
+fn pending_jobs_leave_room_for_a_stop() {
+    let story = JobFixture::new();
     let first = story.order(OrderKind::Exec);
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
-    let files = crate::store::drafts::DraftFiles::new(dir.into());
+    let files = crate::store::drafts::OrderFiles::new(dir.into());
     let mut row = files.load().unwrap().remove(0);
     for nth in 1..ORDERS_PER_OWNER_MAX as u64 {
         let not_after = story.world.now().plus(std::time::Duration::from_secs(3600 + nth));
         row.draft = story
             .fleet
             .draft(OrderKind::Exec, |head| head.terms = Terms::Once { not_after, nonce: Nonce::from_bytes(&[1; 32]) });
-        files.write(&OrderId::of(&row.draft.intent_json), &row).unwrap();
+        files.write(&OrderId::from_head_json(&row.draft.head_json), &row).unwrap();
     }
     let mut story = story.restart();
-    let add = |story: &Story, kind| code(story.world.parts.orders.add_draft(story.draft(kind, &[&story.node]), ROOT));
+    let add = |story: &JobFixture, kind| {
+        refusal_code(story.world.parts.orders.add_draft(story.draft(kind, &[&story.node]), ROOT))
+    };
     assert_eq!(
         [OrderKind::Exec, OrderKind::ExecStop, OrderKind::RemoveIdentity].map(|kind| add(&story, kind)),
         [Some(Code::RegistryFull), None, None]
     );
     story.beat(&[(first, None)]);
-    story.later(1);
+    story.advance_and_tick(1);
     assert_eq!(add(&story, OrderKind::Exec), None, "an accepted job does not count");
 }
 
 // spec: RQ-33
 #[test]
-fn a_damaged_result_or_archived_order_does_not_block_the_nodes_results() {
-    let mut story = Story::new();
+fn damaged_files_do_not_block_new_results() {
+    let mut story = JobFixture::new();
     let [archived, repeated] = [OrderKind::Exec; 2].map(|kind| story.order(kind));
-    story.later(2 * DAY);
+    story.advance_and_tick(2 * DAY);
     story.world.parts.orders.drop_draft(&archived.code(), ROOT).unwrap();
     let plan = fail_at(&story.world.file("orders"), "replace/write", 1, nix::libc::ENOSPC);
-    story.report(&story.node, &story.ended(repeated, 0, "x")).unwrap_err();
+    story.report(&story.node, &story.result_body(repeated, 0, "x")).unwrap_err();
     drop(plan);
     for file in std::fs::read_dir(story.world.file("orders/results")).unwrap() {
         std::fs::write(file.unwrap().path(), "{").unwrap();
     }
-    story.end(archived, 0, "x");
-    story.end(repeated, 0, "x");
-    assert_eq!((story.output(repeated).unwrap().as_str(), story.lines(Act::JobEnded).len()), ("x", 1));
+    story.report_end(archived, 0, "x");
+    story.report_end(repeated, 0, "x");
+    assert_eq!((story.output(repeated).unwrap().as_str(), story.audit_lines(AuditAction::JobEnded).len()), ("x", 1));
 }

@@ -7,25 +7,25 @@ use lucia_proto::orders::{Interpreter, Script};
 use super::*;
 use crate::store::doctor;
 
-fn save(story: &Story, name: &str, text: &str) -> Option<Code> {
+fn save(story: &JobFixture, name: &str, text: &str) -> Option<Code> {
     let form = ScriptForm {
         name: name.parse().unwrap(),
         interpreter: Interpreter::Bash,
         script: Script::new(text.as_bytes()).unwrap(),
     };
-    code(story.world.parts.scripts.save(form, ROOT))
+    refusal_code(story.world.parts.scripts.save(form, ROOT))
 }
 
-fn label(story: &Story, set: &str, remove: &[&str]) -> Option<Code> {
+fn label(story: &JobFixture, set: &str, remove: &[&str]) -> Option<Code> {
     let form =
         LabelsForm { set: set.parse().unwrap(), remove: remove.iter().map(|key| key.parse().unwrap()).collect() };
-    code(story.world.parts.labels.change(story.node.id(), &form))
+    refusal_code(story.world.parts.labels.change(story.node.id(), &form))
 }
 
 // spec: RQ-31
 #[test]
 fn labels_are_merged_bounded_and_survive_a_restart() {
-    let mut story = Story::new();
+    let mut story = JobFixture::new();
     let many: String = (0..15).map(|n| format!("k{n}=v ")).collect();
     for (set, remove, refused, labels) in [
         ("role=db rack=a", [].as_slice(), None, "rack=a,role=db"),
@@ -35,15 +35,15 @@ fn labels_are_merged_bounded_and_survive_a_restart() {
     ] {
         assert_eq!(label(&story, set, remove), refused);
         story = story.restart();
-        assert_eq!(story.world.parts.labels.of(story.node.id()).to_string(), labels);
+        assert_eq!(story.world.parts.labels.for_node(story.node.id()).to_string(), labels);
         assert_eq!(story.world.parts.labels.all().nodes.is_empty(), labels.is_empty());
     }
 }
 
 // spec: RQ-32
 #[test]
-fn saved_scripts_are_bounded_replaced_by_name_and_audited_by_hash() {
-    let story = Story::new();
+fn saved_scripts_are_bounded_replaceable_and_audited() {
+    let story = JobFixture::new();
     (0..SCRIPTS_MAX).for_each(|n| assert_eq!(save(&story, &format!("s{n}"), "id"), None));
     let longest = "#".repeat(16_384);
     assert_eq!((save(&story, "more", "id"), save(&story, "s0", &longest)), (Some(Code::RegistryFull), None));
@@ -51,27 +51,30 @@ fn saved_scripts_are_bounded_replaced_by_name_and_audited_by_hash() {
     let scripts = &story.world.parts.scripts;
     assert_eq!(scripts.get(&name).unwrap().script.as_str(), longest);
     scripts.delete(&name, ROOT).unwrap();
-    for act in [Act::ScriptSaved, Act::ScriptRemoved] {
-        assert_eq!(story.lines(act).pop().unwrap().script.unwrap().sha256, Digest::of(longest.as_bytes()));
+    for act in [AuditAction::ScriptSaved, AuditAction::ScriptRemoved] {
+        assert_eq!(story.audit_lines(act).pop().unwrap().script.unwrap().sha256, Digest::of(longest.as_bytes()));
     }
-    assert_eq!([code(scripts.get(&name)), code(scripts.delete(&name, ROOT))], [Some(Code::ScriptNotFound); 2]);
-    assert_eq!(story.files("scripts"), SCRIPTS_MAX - 1);
+    assert_eq!(
+        [refusal_code(scripts.get(&name)), refusal_code(scripts.delete(&name, ROOT))],
+        [Some(Code::ScriptNotFound); 2]
+    );
+    assert_eq!(story.file_count("scripts"), SCRIPTS_MAX - 1);
 }
 
 // spec: RQ-33
 #[test]
 fn doctor_names_the_damaged_files_that_stop_the_start() {
     for (dir, starts) in [("labels", false), ("scripts", false), ("results", true)] {
-        let story = Story::new();
+        let story = JobFixture::new();
         assert_eq!((save(&story, "id", "id"), label(&story, "role=db", &[])), (None, None));
-        story.end(story.order(OrderKind::Exec), 0, "");
+        story.report_end(story.order(OrderKind::Exec), 0, "");
         let path = std::fs::read_dir(story.world.file("orders").join(dir)).unwrap().next().unwrap().unwrap().path();
         std::fs::write(&path, "{").unwrap();
         let World { config, clock, parts, scratch: _scratch, .. } = story.world;
         drop(parts);
         let report = doctor(&config).unwrap();
         assert_eq!(
-            (report.healthy, report.cures.concat().contains(path.to_str().unwrap())),
+            (report.healthy, report.hints.concat().contains(path.to_str().unwrap())),
             (starts, !starts),
             "{dir}"
         );

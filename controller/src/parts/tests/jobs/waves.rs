@@ -9,32 +9,33 @@ use super::*;
 
 const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1 };
 
-impl Story {
-    fn nodes(&self, count: u8) -> Vec<Machine> {
+impl JobFixture {
+    fn add_nodes(&self, count: u8) -> Vec<Machine> {
         let nodes: Vec<_> = (10..10 + count).map(|number| self.world.node(number)).collect();
-        self.offered(&nodes);
+        self.nodes_offered_an_order(&nodes);
         self.world.parts.flush();
         nodes
     }
 
     /// Ticks, and returns which of these nodes then get an order with a heartbeat.
-    fn offered(&self, nodes: &[Machine]) -> Vec<usize> {
+    fn nodes_offered_an_order(&self, nodes: &[Machine]) -> Vec<usize> {
         self.world.parts.tick();
         self.world.advance(1);
-        let gets =
-            |node| self.beat_as(node, 1, &holding(&self.fleet)).orders.is_some_and(|reply| reply.intent.is_some());
+        let gets = |node| {
+            self.beat_as(node, 1, &up_to_date_report(&self.fleet)).orders.is_some_and(|reply| reply.order.is_some())
+        };
         (0..nodes.len()).filter(|at| gets(&nodes[*at])).collect()
     }
 
     /// The same after a round of heartbeats.
     fn next_wave(&self, nodes: &[Machine]) -> Vec<usize> {
-        self.offered(nodes);
-        self.offered(nodes)
+        self.nodes_offered_an_order(nodes);
+        self.nodes_offered_an_order(nodes)
     }
 
     /// Drafts waves of one node, then a quarter each.
-    fn plan(&self, nodes: &[Machine], rules: WaveRules) -> Result<Vec<OrderId>, Refusal> {
-        let by = By::Owner {
+    fn draft_rollout(&self, nodes: &[Machine], rules: WaveRules) -> Result<Vec<OrderId>, Refusal> {
+        let by = Requester::Owner {
             id: self.fleet.alice.id.clone(),
             name: "alice".parse().unwrap(),
             from: self.node.from,
@@ -49,7 +50,7 @@ impl Story {
             then: "25%".into(),
             rules,
         };
-        let code = self.world.parts.orders.make_rollout(&form, &by)?;
+        let code = self.world.parts.orders.rollout_from_form(&form, &by)?;
         Ok(self.world.parts.jobs.rollout(&code)?.waves.iter().map(|wave| wave.order).collect())
     }
 
@@ -58,32 +59,32 @@ impl Story {
         orders.sign(&code, self.fleet.alice.sign(&orders.draft(&code)?.draft), ROOT).map(drop)
     }
 
-    fn roll(&self, nodes: &[Machine], rules: WaveRules) -> Vec<OrderId> {
-        let waves = self.plan(nodes, rules).unwrap();
+    fn start_rollout(&self, nodes: &[Machine], rules: WaveRules) -> Vec<OrderId> {
+        let waves = self.draft_rollout(nodes, rules).unwrap();
         waves.iter().try_for_each(|wave| self.sign(wave)).unwrap();
         waves
     }
 
     fn finish(&self, nodes: &[Machine], order: OrderId, exit_code: u8) {
-        nodes.iter().for_each(|node| self.report(node, &self.ended(order, exit_code, "")).unwrap());
+        nodes.iter().for_each(|node| self.report(node, &self.result_body(order, exit_code, "")).unwrap());
     }
 
     #[track_caller]
     fn assert_wave(&self, order: OrderId, state: WaveState, mentions: &str) {
         let wave = self.world.parts.jobs.progress(&order.code()).unwrap().wave.unwrap();
         assert!(wave.state == state && wave.why.as_ref().unwrap().contains(mentions), "{wave:?}");
-        assert_eq!(self.world.parts.orders.line(&order.code()).unwrap().wave, Some(wave));
+        assert_eq!(self.world.parts.orders.draft_line(&order.code()).unwrap().wave, Some(wave));
     }
 }
 
 // spec: WV-2, WV-3
 #[test]
-fn ten_nodes_are_updated_wave_by_wave_until_one_breaks() {
-    let story = Story::new();
-    let nodes = story.nodes(10);
-    let waves = story.plan(&nodes, WaveRules { pause_seconds: 900, ..AT_ONCE }).unwrap();
+fn rollout_advances_by_wave_until_a_failure() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(10);
+    let waves = story.draft_rollout(&nodes, WaveRules { pause_seconds: 900, ..AT_ONCE }).unwrap();
     waves[..3].iter().try_for_each(|wave| story.sign(wave)).unwrap();
-    assert!(story.offered(&nodes).is_empty());
+    assert!(story.nodes_offered_an_order(&nodes).is_empty());
     story.assert_wave(waves[0], WaveState::Waiting, "luciactl sign");
     story.sign(&waves[3]).unwrap();
     // A result from a wave that has not started counts for nothing.
@@ -101,7 +102,7 @@ fn ten_nodes_are_updated_wave_by_wave_until_one_breaks() {
 
     story.finish(&nodes[1..3], waves[1], 0);
     story.finish(&nodes[3..4], waves[1], 100);
-    story.offered(&nodes);
+    story.nodes_offered_an_order(&nodes);
     story.world.advance(900);
     let story = story.restart();
     assert!(story.next_wave(&nodes).is_empty());
@@ -109,21 +110,21 @@ fn ten_nodes_are_updated_wave_by_wave_until_one_breaks() {
     let view = story.world.parts.jobs.rollout(&waves[2].code()).unwrap();
     let tallies: Vec<_> = view.waves.iter().map(|wave| wave.tally()).collect();
     assert_eq!(tallies, ["1 done", "2 done, 1 failed", "3 skipped", "3 skipped"]);
-    assert_eq!((view.code, story.lines(Act::RolloutStopped).len()), (waves[0].code(), 1));
+    assert_eq!((view.code, story.audit_lines(AuditAction::RolloutStopped).len()), (waves[0].code(), 1));
 }
 
 // spec: WV-2, WV-3, PG-572
 #[test]
-fn failures_add_up_over_waves_and_a_success_needs_a_heartbeat_after_it() {
-    let story = Story::new();
-    let nodes = story.nodes(4);
-    let waves = story.roll(&nodes, WaveRules { stop_after: 2, ..AT_ONCE });
+fn failures_accumulate_and_success_needs_a_heartbeat() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(4);
+    let waves = story.start_rollout(&nodes, WaveRules { stop_after: 2, ..AT_ONCE });
     story.finish(&nodes[..1], waves[0], 0);
     assert!(story.next_wave(&nodes[1..]).is_empty());
     assert_eq!(story.next_wave(&nodes), [1]);
     let refuse = |at: usize, why| {
-        let outcomes = vec![NodeOutcome { intent: waves[at], refused: Some(why) }];
-        story.beat_as(&nodes[at], 1, &OrdersReport { outcomes, ..holding(&story.fleet) });
+        let outcomes = vec![NodeOutcome { order_id: waves[at], refused: Some(why) }];
+        story.beat_as(&nodes[at], 1, &OrdersReport { outcomes, ..up_to_date_report(&story.fleet) });
     };
     refuse(1, OrderCode::KindForbidden);
     assert!(story.next_wave(&nodes[1..]).is_empty(), "the first node died during the second wave");
@@ -139,22 +140,22 @@ fn failures_add_up_over_waves_and_a_success_needs_a_heartbeat_after_it() {
 
 // spec: WV-4
 #[test]
-fn a_rollout_can_be_dropped_or_canceled_and_expires_behind_an_offline_node() {
-    let story = Story::new();
-    let (nodes, orders) = (story.nodes(3), &story.world.parts.orders);
-    orders.drop_draft(&story.plan(&nodes, AT_ONCE).unwrap()[1].code(), ROOT).unwrap();
+fn rollout_can_be_dropped_canceled_or_expire() {
+    let story = JobFixture::new();
+    let (nodes, orders) = (story.add_nodes(3), &story.world.parts.orders);
+    orders.drop_draft(&story.draft_rollout(&nodes, AT_ONCE).unwrap()[1].code(), ROOT).unwrap();
     assert!(orders.drafts(None).unwrap().drafts.is_empty());
 
-    let waves = story.roll(&nodes, AT_ONCE);
-    assert_eq!(code(orders.drop_draft(&waves[1].code(), ROOT)), Some(Code::IntentRefused));
-    let cancel = || code(orders.cancel_rollout(&waves[0].code(), ROOT));
-    assert_eq!([cancel(), cancel()], [None, Some(Code::IntentRefused)]);
-    assert_eq!(story.offered(&nodes), [0]);
+    let waves = story.start_rollout(&nodes, AT_ONCE);
+    assert_eq!(refusal_code(orders.drop_draft(&waves[1].code(), ROOT)), Some(Code::OrderRefused));
+    let cancel = || refusal_code(orders.cancel_rollout(&waves[0].code(), ROOT));
+    assert_eq!([cancel(), cancel()], [None, Some(Code::OrderRefused)]);
+    assert_eq!(story.nodes_offered_an_order(&nodes), [0]);
     story.finish(&nodes[..1], waves[0], 0);
     assert!(story.next_wave(&nodes).is_empty());
     story.assert_wave(waves[2], WaveState::Stopped, "canceled");
 
-    let waves = story.roll(&nodes, AT_ONCE);
+    let waves = story.start_rollout(&nodes, AT_ONCE);
     for (seconds, state, why) in [(DAY - 60, WaveState::Waiting, "offline"), (60, WaveState::Stopped, "expired")] {
         story.world.advance(seconds);
         assert!(story.next_wave(&nodes[1..]).is_empty());
@@ -165,12 +166,12 @@ fn a_rollout_can_be_dropped_or_canceled_and_expires_behind_an_offline_node() {
 // spec: WV-1
 #[test]
 fn a_plan_that_cannot_work_is_refused_whole() {
-    let story = Story::new();
-    let (orders, other) = (&story.world.parts.orders, story.other());
+    let story = JobFixture::new();
+    let (orders, other) = (&story.world.parts.orders, story.second_node());
     let draft = |nodes: &[&Machine]| story.draft(OrderKind::InstallUpdates, nodes);
     let (one, two, invalid) = (draft(&[&story.node]), draft(&[&other]), Code::InvalidOnboardingRequest);
     let add = |second: &Draft, rules| {
-        code(orders.add_rollout(RolloutDrafts { drafts: vec![one.clone(), second.clone()], rules }, ROOT))
+        refusal_code(orders.add_rollout(RolloutDrafts { drafts: vec![one.clone(), second.clone()], rules }, ROOT))
     };
     orders.add_draft(two.clone(), ROOT).unwrap();
     for (second, rules, expected) in [
@@ -190,25 +191,26 @@ fn a_plan_that_cannot_work_is_refused_whole() {
 
 // spec: WV-5
 #[test]
-fn no_crash_hands_out_a_wave_early_or_loses_one() {
-    let mut story = Story::new();
-    let nodes = story.nodes(2);
+fn crash_never_starts_early_or_loses_a_wave() {
+    let mut story = JobFixture::new();
+    let nodes = story.add_nodes(2);
     for nth in 0.. {
         let armed = crash_at(&story.world.file("orders"), nth);
-        let _ = story.plan(&nodes, AT_ONCE).and_then(|waves| waves.iter().try_for_each(|wave| story.sign(wave)));
+        let _ =
+            story.draft_rollout(&nodes, AT_ONCE).and_then(|waves| waves.iter().try_for_each(|wave| story.sign(wave)));
         if armed.crashed().is_none() {
             return assert!(nth > 40, "only {nth} steps");
         }
         drop(armed);
         story = story.restart();
         let mut open = story.world.parts.orders.drafts(None).unwrap().drafts;
-        open.retain(|line| !line.state.is_over());
+        open.retain(|line| !line.state.is_finished());
         open.sort_by_key(|line| line.wave.as_ref().unwrap().number);
-        open.iter().for_each(|line| story.sign(&line.intent).unwrap());
+        open.iter().for_each(|line| story.sign(&line.order_id).unwrap());
         for (at, line) in open.iter().enumerate().filter(|_| open.len() == 2) {
             assert_eq!(story.next_wave(&nodes), [at], "step {nth}");
-            story.finish(&nodes[at..=at], line.intent, 0);
+            story.finish(&nodes[at..=at], line.order_id, 0);
         }
-        assert!(story.offered(&nodes).is_empty(), "step {nth}");
+        assert!(story.nodes_offered_an_order(&nodes).is_empty(), "step {nth}");
     }
 }

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use serde_json::Value;
 
-use super::{DEPTH, MAX, Outer, bytes, from_slice, from_str, outer, to_string, value};
+use super::{DEPTH, MAX, Outer, from_slice, from_str, parse_bytes, parse_outer, parse_value, to_string};
 
 /// Compares values, ignoring the last digit of doubles, which serde_json can get wrong and the standard library gets
 /// right.
-fn alike(a: &Value, b: &Value) -> bool {
+fn approx_eq(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.0 == b.0 && alike(a.1, b.1))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.0 == b.0 && approx_eq(a.1, b.1))
         }
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| alike(a, b)),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| approx_eq(a, b)),
         (Value::Number(a), Value::Number(b)) if a.is_f64() && b.is_f64() => {
             let (a, b) = (a.as_f64().unwrap(), b.as_f64().unwrap());
             (a - b).abs() <= a.abs() * 1e-15 + f64::MIN_POSITIVE
@@ -24,7 +24,7 @@ fn alike(a: &Value, b: &Value) -> bool {
 }
 
 fn serde_json_agrees(text: &[u8], ours: &Value) -> bool {
-    serde_json::from_slice::<Value>(text).is_ok_and(|theirs| alike(&theirs, ours))
+    serde_json::from_slice::<Value>(text).is_ok_and(|theirs| approx_eq(&theirs, ours))
 }
 
 /// Generates text that is usually JSON.
@@ -55,16 +55,16 @@ proptest! {
 
     // spec: JS-9
     #[test]
-    fn what_we_accept_serde_json_reads_alike(text in jsonish()) {
-        if let Ok(ours) = value(&text) {
+    fn accepted_input_agrees_with_serde_json(text in jsonish()) {
+        if let Ok(ours) = parse_value(&text) {
             prop_assert!(serde_json_agrees(text.as_bytes(), &ours), "{ours}");
         }
-        let _ = outer(&text);
+        let _ = parse_outer(&text);
     }
 
     // spec: JS-9
     #[test]
-    fn what_serde_json_writes_we_read(numbers in prop::collection::btree_map("[a-z]{1,3}", any::<f64>(), 0..40)) {
+    fn serde_json_output_is_accepted(numbers in prop::collection::btree_map("[a-z]{1,3}", any::<f64>(), 0..40)) {
         let sound: BTreeMap<_, _> = numbers.into_iter().filter(|(_, n)| n.is_finite()).map(|(k, n)| (k, n + 0.0)).collect();
         let text = to_string(&sound).unwrap();
         prop_assert_eq!(from_str::<BTreeMap<String, f64>>(&text, MAX, DEPTH), Ok(sound));
@@ -73,8 +73,8 @@ proptest! {
     // spec: JS-9
     #[test]
     fn no_bytes_make_it_panic(raw in prop::collection::vec(any::<u8>(), 0..200), text in "\\PC{0,100}") {
-        let _ = bytes(&raw);
-        let _ = value(&format!("{{\"a\":{text}}}"));
+        let _ = parse_bytes(&raw);
+        let _ = parse_value(&format!("{{\"a\":{text}}}"));
     }
 
     // spec: JS-9
@@ -83,11 +83,11 @@ proptest! {
         let mut changed = text.into_bytes();
         let at = at.index(changed.len());
         changed[at] = byte;
-        if let Ok(ours) = bytes(&changed) {
+        if let Ok(ours) = parse_bytes(&changed) {
             prop_assert!(serde_json_agrees(&changed, &ours), "{ours}");
         }
         let _ = from_slice::<Outer>(&changed, MAX, DEPTH);
         changed.truncate(at);
-        prop_assert!(bytes(&changed).is_err());
+        prop_assert!(parse_bytes(&changed).is_err());
     }
 }

@@ -1,0 +1,126 @@
+//! A read-only client for the Docker engine's socket. It sends only GET requests, and the only text from the controller
+//! that reaches a path is a validated container name.
+
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use lucia_proto::base::names::ContainerName;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::net::UnixStream;
+
+use crate::host::failed::{Failed, OrFailed as _};
+use crate::host::root::Root;
+
+/// Enough for a list of several thousand containers.
+const JSON_MAX: usize = 8 << 20;
+
+/// A running engine.
+#[derive(Clone, Copy, Debug)]
+pub struct DockerClient<'a>(&'a Root);
+
+/// The parts of `GET /containers/{name}/json` that are used; field names are the engine's.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Container {
+    pub id: ContainerName,
+    name: String,
+    pub restart_count: u32,
+    pub state: ContainerStatus,
+    pub config: ContainerConfig,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ContainerStatus {
+    pub status: String,
+    pub health: Option<Box<Self>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ContainerConfig {
+    pub image: String,
+    pub tty: bool,
+    pub labels: Option<ComposeLabels>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct ComposeLabels {
+    #[serde(rename = "com.docker.compose.project")]
+    pub project: Option<String>,
+}
+
+impl<'a> DockerClient<'a> {
+    /// Returns the machine's engine. One that root has stopped counts as absent, because connecting would make systemd
+    /// start it.
+    #[must_use]
+    pub fn if_running(root: &'a Root) -> Option<Self> {
+        (root.join("run/docker.pid").exists() && root.join("run/docker.sock").exists()).then_some(Self(root))
+    }
+
+    /// Returns the sorted names of all containers.
+    pub async fn container_names(self) -> Result<Vec<ContainerName>, Failed> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct ListedContainer {
+            names: Vec<String>,
+        }
+        let listed: Vec<ListedContainer> = self.get_json("/containers/json?all=1").await?.unwrap_or_default();
+        let names = listed.iter().flat_map(|one| &one.names);
+        let mut names: Vec<_> = names.filter_map(|name| name.strip_prefix('/')?.parse().ok()).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Returns the container with exactly this name. The engine would also match `db` as a prefix of another
+    /// container's id.
+    pub async fn inspect_container(self, name: &ContainerName) -> Result<Option<Container>, Failed> {
+        let found: Option<Container> = self.get_json(&format!("/containers/{name}/json")).await?;
+        Ok(found.filter(|container| container.name.strip_prefix('/') == Some(name.as_str())))
+    }
+
+    /// Streams a container's log with timestamps: the last `tail` entries, starting at `since` (nanoseconds).
+    pub async fn stream_log(self, container: &Container, tail: Option<usize>, since: u64) -> Result<Incoming, Failed> {
+        let (tail, seconds, nanos) = (
+            tail.map_or_else(|| "all".to_owned(), |tail| tail.to_string()),
+            since / 1_000_000_000,
+            since % 1_000_000_000,
+        );
+        let path = format!(
+            "/containers/{}/logs?stdout=1&stderr=1&timestamps=1&tail={tail}&since={seconds}.{nanos:09}",
+            container.id
+        );
+        self.get(&path).await?.ok_or_else(|| Failed::new("the container has been removed"))
+    }
+
+    async fn get_json<T: DeserializeOwned>(self, path: &str) -> Result<Option<T>, Failed> {
+        let Some(body) = self.get(path).await? else { return Ok(None) };
+        serde_json::from_slice(&collect_body(body).await?).or_failed("cannot read Docker's answer")
+    }
+
+    async fn get(self, path: &str) -> Result<Option<Incoming>, Failed> {
+        let stream = UnixStream::connect(self.0.join("run/docker.sock")).await.or_failed("cannot reach Docker")?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let response =
+            sender.send_request(Request::get(path).header("host", "docker").body(Empty::<Bytes>::new())?).await?;
+        match response.status() {
+            StatusCode::OK => Ok(Some(response.into_body())),
+            StatusCode::NOT_FOUND => Ok(None),
+            status => {
+                let error: serde_json::Value =
+                    serde_json::from_slice(&collect_body(response.into_body()).await?).unwrap_or_default();
+                Err(Failed::new(format!(
+                    "Docker refused: {}",
+                    error.get("message").and_then(|text| text.as_str()).unwrap_or_else(|| status.as_str())
+                )))
+            }
+        }
+    }
+}
+
+async fn collect_body(body: Incoming) -> Result<Bytes, Failed> {
+    Ok(Limited::new(body, JSON_MAX).collect().await.or_failed("cannot read Docker's answer")?.to_bytes())
+}

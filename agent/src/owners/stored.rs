@@ -1,0 +1,90 @@
+//! `roster.json`: the newest roster, and a mark that identifies it.
+
+use lucia_proto::base::digest::Digest;
+use lucia_proto::orders::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::pki::bundle::VerifiedBundle;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::host::state::{StateDir, StateError, StateFile};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct StoredRoster {
+    /// Kept even when the roster itself is no longer trusted; [`roster::accept`] decides whether it still counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mark: Option<TakenRoster>,
+    /// Always true: otherwise the previous agent version would accept unsigned SSH keys.
+    owned: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    roster: Option<SignedRoster>,
+}
+
+/// The node's current roster.
+#[derive(Debug, Default)]
+pub struct CurrentRoster {
+    stored: StoredRoster,
+    /// The roster, if a worker in the bundle signed it.
+    verified: Option<VerifiedRoster>,
+}
+
+impl CurrentRoster {
+    /// Loads the roster, if the file exists. An unreadable file still shows that the node had a roster, and therefore a
+    /// record of orders, so a missing record was lost.
+    #[must_use]
+    pub fn load(state: &StateDir) -> Option<Self> {
+        let file = StateFile::Roster;
+        let stored = state.read_json(file).unwrap_or_else(|error| {
+            let why = crate::host::error_chain(&error);
+            tracing::warn!("cannot use {}; the next roster will replace it: {why}", file.as_str());
+            Some(StoredRoster::default())
+        });
+        stored.map(|stored| Self { stored, verified: None })
+    }
+
+    /// Serializes the file's contents.
+    ///
+    /// # Errors
+    /// [`StateError::Malformed`].
+    pub fn to_json(&self) -> Result<Zeroizing<String>, StateError> {
+        StateFile::Roster.to_json(&self.stored)
+    }
+
+    /// Returns the roster, if it is currently trusted.
+    #[must_use]
+    pub const fn roster(&self) -> Option<&VerifiedRoster> {
+        self.verified.as_ref()
+    }
+
+    /// Returns the roster's version, or 0 if there has never been one.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.stored.mark.map_or(0, |taken| taken.mark().version)
+    }
+
+    /// Verifies the stored roster against a bundle. If its worker is no longer listed, the roster is not trusted, but
+    /// its mark is kept.
+    pub fn verify(&mut self, bundle: &VerifiedBundle, fleet: &Digest) {
+        let warn = |error: &RosterError| tracing::warn!("rejected the saved roster: {error}");
+        self.verified = self.stored.roster.as_ref().and_then(|signed| {
+            let checked = signed.verify(bundle, fleet);
+            let checked = checked.and_then(|verified| roster::accept(self.stored.mark.as_ref(), verified, bundle));
+            checked.inspect_err(warn).ok()
+        });
+    }
+
+    /// Returns the state after accepting `new`, which was verified with `bundle`, or `None` if it is already the
+    /// current roster.
+    ///
+    /// # Errors
+    /// If `new` is older, or is a different roster with the same version.
+    pub fn with_roster(&self, new: VerifiedRoster, bundle: &VerifiedBundle) -> Result<Option<Self>, RosterError> {
+        let new = roster::accept(self.stored.mark.as_ref(), new, bundle)?;
+        if self.verified.as_ref() == Some(&new) {
+            return Ok(None);
+        }
+        let stored =
+            StoredRoster { mark: Some(new.high_water_mark()), owned: true, roster: Some(new.signed().clone()) };
+        Ok(Some(Self { stored, verified: Some(new) }))
+    }
+}

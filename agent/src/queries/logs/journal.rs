@@ -1,0 +1,94 @@
+//! A unit's journal, from journalctl's export format. The position is the cursor of the last entry.
+
+use lucia_proto::base::names::UnitName;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::logs::{LogPage, LogPosition, Logs};
+
+use super::page::{LogEntry, PageBuilder};
+use crate::host::failed::Failed;
+use crate::systemd::Program;
+use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalRange};
+
+/// The position in a log that has no entries yet.
+const EMPTY: &str = "empty";
+
+pub(super) fn journalctl_program(unit: &UnitName, query: &Logs) -> Program {
+    let range = match &query.position {
+        None => JournalRange::Last(query.lines.get(), query.until),
+        Some(position) if position.as_str() == EMPTY => JournalRange::Since(query.since.unwrap_or(UnixTime::EPOCH)),
+        Some(cursor) => JournalRange::From(cursor.clone()),
+    };
+    Program::ReadJournal(unit.clone(), range)
+}
+
+#[derive(Default)]
+struct JournalEntry<'a> {
+    cursor: &'a str,
+    at: u64,
+    message: LogEntry,
+}
+
+/// Parses an export; the last entry may be truncated. A value is a line of text or length-prefixed binary.
+fn parse_entries(mut export: &[u8]) -> Vec<JournalEntry<'_>> {
+    let mut entries = Vec::<JournalEntry<'_>>::new();
+    while !export.is_empty() {
+        let (line, rest) = split_at_byte(export, b'\n');
+        let ((name, mut value), mut next) = (split_at_byte(line, b'='), rest);
+        if line == b"MESSAGE"
+            && let Some((length, rest)) = rest.split_first_chunk()
+        {
+            (value, next) =
+                rest.split_at(usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX).min(rest.len()));
+        }
+        export = next;
+        let text = || str::from_utf8(value).unwrap_or_default();
+        match (name, entries.last_mut()) {
+            (b"__CURSOR", _) => entries.push(JournalEntry { cursor: text(), ..JournalEntry::default() }),
+            (b"__REALTIME_TIMESTAMP", Some(entry)) => entry.at = text().parse::<u64>().unwrap_or(0) / 1_000_000,
+            (b"MESSAGE", Some(entry)) => entry.message.extend(value),
+            _ => {}
+        }
+    }
+    entries
+}
+
+fn split_at_byte(bytes: &[u8], at: u8) -> (&[u8], &[u8]) {
+    let mut parts = bytes.splitn(2, |byte| *byte == at);
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+}
+
+pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failed> {
+    let (mut entries, mut page) = (parse_entries(export), PageBuilder::new(query));
+    if entries.is_empty() && !export.is_empty() {
+        return Err(Failed::new(format!(
+            "journalctl failed: {}",
+            String::from_utf8_lossy(split_at_byte(export, b'\n').0)
+        )));
+    }
+    let is_cut = export.len() >= JOURNAL_BYTES_MAX;
+    // A truncated entry is sent whole in the next answer, unless it is too large for any answer.
+    if is_cut && entries.last().is_some_and(|last| last.message.length < JOURNAL_BYTES_MAX / 4) {
+        entries.pop();
+    }
+    let before = query.position.as_ref().map(LogPosition::as_str);
+    match before {
+        None => entries.reverse(),
+        Some(cursor) if !cursor.starts_with("s=") => {}
+        Some(cursor) if entries.first().is_some_and(|first| first.cursor == cursor) => drop(entries.remove(0)),
+        Some(_) => page.restarted = !entries.is_empty(),
+    }
+    let taken = entries.iter().take_while(|entry| page.push(entry.at, &entry.message)).count();
+    page.more |= is_cut && taken == entries.len();
+    match entries.iter().take(taken).next_back() {
+        Some(last) if last.message.length >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),
+        Some(last) => page.finish(last.cursor),
+        None => page.finish(before.unwrap_or(EMPTY)),
+    }
+}
+
+/// Returns a cursor with the next sequence number, so that the next read does not start at the same huge entry.
+fn cursor_after(cursor: &str) -> String {
+    let part = |key| cursor.split(';').find_map(|part| part.strip_prefix(key)).unwrap_or_default();
+    let next = |key| u64::from_str_radix(part(key), 16).unwrap_or(0).saturating_add(1);
+    format!("i={:x};s={};t={:x}", next("i="), part("s="), next("t="))
+}

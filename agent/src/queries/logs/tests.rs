@@ -1,0 +1,161 @@
+use lucia_proto::node::queries::{QueryBody, QueryKind};
+use serde_json::{Value, json};
+
+use super::container::LogReader;
+use super::*;
+
+fn parse_query(members: &Value) -> Option<Logs> {
+    let mut body = json!({"source": "a.service", "lines": 5000});
+    body.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
+    let Ok(QueryBody::Logs(query)) = QueryBody::parse(QueryKind::Logs, &body.to_string()) else { return None };
+    Some(query)
+}
+
+fn texts(page: &LogPage) -> Vec<String> {
+    page.lines().into_iter().map(|line| line.text).collect()
+}
+
+/// Builds one answer from a log of (stream, nanosecond, text), delivered in odd-sized chunks.
+fn container_page(members: &Value, id: &str, tty: bool, log: &[(u8, u32, String)]) -> LogPage {
+    let (query, mut bytes) = (parse_query(members).unwrap(), Vec::new());
+    let mut reader = LogReader::new(&query, id, tty);
+    // The engine sends everything after the first entry that is recent enough.
+    let second = "2026-12-25T10:00:00Z".parse::<lucia_proto::base::time::UnixTime>().unwrap().secs();
+    let since = reader.since(&query).saturating_sub(second * 1_000_000_000);
+    for (stream, nanos, text) in log.iter().skip_while(|(_, nanos, _)| u64::from(*nanos) < since) {
+        let entry = format!("2026-12-25T10:00:00.{nanos:09}Z {text}");
+        let head = [[*stream, 0, 0, 0], u32::try_from(entry.len()).unwrap().to_be_bytes()].concat();
+        bytes.extend(head.into_iter().filter(|_| !tty).chain(entry.bytes()));
+    }
+    bytes.chunks(4999).for_each(|chunk| reader.feed(chunk).unwrap());
+    reader.finish(true).unwrap()
+}
+
+// spec: LG-1
+#[test]
+fn logs_query_has_bounds_and_fixed_arguments() {
+    for source in [
+        "container:-f",
+        "container:;id",
+        "container:a/../b",
+        "container:a?x",
+        "*.service",
+        "-.slice",
+        "system.slice",
+        "a",
+    ] {
+        assert_eq!(parse_query(&json!({"source": source})), None, "{source}");
+    }
+    for members in [
+        json!({"lines": -1}),
+        json!({"lines": 0}),
+        json!({"lines": 5001}),
+        json!({"position": "a --root=/"}),
+        json!({"tail": 1}),
+    ] {
+        assert_eq!(parse_query(&members), None, "{members}");
+    }
+    for (members, range) in [
+        (json!({"lines": 1}), "--reverse --lines=1"),
+        (json!({"until": "1970-01-01T00:00:09Z"}), "--reverse --lines=5000 --until=@9.999999"),
+        (json!({"position": "s=1;i=2"}), "--cursor=s=1;i=2"),
+        (json!({"position": "empty"}), "--since=@0"),
+    ] {
+        let run =
+            journal::journalctl_program(&"a.service".parse().unwrap(), &parse_query(&members).unwrap()).invocation();
+        assert_eq!(
+            run.arguments.join(" "),
+            format!("--quiet --output=export --output-fields=MESSAGE --unit=a.service {range}")
+        );
+    }
+}
+
+// spec: LG-2
+#[test]
+fn following_a_container_yields_each_line_once_whatever_its_time() {
+    let times = [1, 2].into_iter().chain([5; 50]).chain([4, 5, 9, 7, 8, 9, 10]);
+    let log: Vec<_> = times.enumerate().map(|(number, nanos)| (1, nanos, format!("{number}\n"))).collect();
+    for (tty, lines, known) in [(false, 1, 1), (true, 7, 20), (false, 53, 1), (false, 2, 56)] {
+        let mut last = container_page(&json!({"lines": 1}), "a", tty, &log[..known]);
+        let mut seen = texts(&last);
+        for _ in 0..log.len() {
+            last = container_page(&json!({"lines": lines, "position": last.position}), "a", tty, &log);
+            seen.extend(texts(&last));
+            assert_eq!((last.restarted, last.more), (false, known - 1 + seen.len() < log.len()));
+        }
+        assert_eq!(seen, (known - 1..log.len()).map(|number| number.to_string()).collect::<Vec<_>>());
+    }
+    let next = json!({"position": container_page(&json!({}), "a", false, &log[..2]).position});
+    for (id, log) in [("recreated", &log[..]), ("a", &log[10..])] {
+        let page = container_page(&next, id, false, log);
+        assert_eq!((page.restarted, page.lines().len()), (true, log.len()));
+    }
+}
+
+// spec: LG-3
+#[test]
+fn split_lines_are_joined_and_pages_are_bounded() {
+    let part = |nanos| (1, nanos, "x".repeat(16_384));
+    for tty in [false, true] {
+        let log =
+            [vec![part(1), (1, 1, "y\r\n".into())], vec![part(2); 5], vec![(1, 2, "\n".into()), part(3)]].concat();
+        let expected = ["x".repeat(16_384) + "y", "x".repeat(65_536) + " [16384 bytes left out]"];
+        assert!(texts(&container_page(&json!({}), "a", tty, &log)) == expected, "{tty}");
+    }
+    assert_eq!(
+        texts(&container_page(
+            &json!({}),
+            "a",
+            false,
+            &[(1, 1, "a".into()), (2, 2, "e\n".into()), (1, 1, "b\n".into())]
+        )),
+        ["e", "ab"]
+    );
+    for (width, expected) in [(4, (5000, false)), (98, (982, true))] {
+        let page = container_page(
+            &json!({}),
+            "a",
+            false,
+            &(0..6000).map(|number| (1, number, format!("{number:width$}\n"))).collect::<Vec<_>>(),
+        );
+        assert_eq!((page.lines().len(), page.more), expected);
+        assert!(texts(&page).pop().unwrap().ends_with("5999"));
+    }
+}
+
+// spec: LG-5
+#[test]
+fn split_line_survives_interleaving_with_the_other_stream() {
+    let log =
+        [(1, 1, "start "), (2, 500_000_000, "a\n"), (2, 900_000_000, "b\n"), (1, 1, "end\n"), (2, 999_000_000, "c\n")]
+            .map(|(stream, nanos, text)| (stream, nanos, text.to_owned()));
+    for (lines, lengths) in [(9, [3, 3, 4, 4, 5]), (1, [5; 5])] {
+        let mut last = container_page(&json!({}), "a", false, &log[..2]);
+        let mut seen = texts(&last);
+        for length in lengths {
+            last = container_page(&json!({"lines": lines, "position": last.position}), "a", false, &log[..length]);
+            seen.extend(texts(&last));
+        }
+        assert_eq!(seen, ["a", "b", "start end", "c"]);
+        assert_eq!(last.position.as_str().matches(';').count(), 2, "the next read need not go back");
+    }
+}
+
+// spec: LG-4
+#[test]
+fn a_journal_message_cannot_pose_as_another_entry() {
+    let export = b"__CURSOR=s=1\n__REALTIME_TIMESTAMP=1000000\nMESSAGE=one\n\n\
+        __CURSOR=s=2\n__REALTIME_TIMESTAMP=2000000\nMESSAGE\n\x0f\0\0\0\0\0\0\0\xff\x1b\n__CURSOR=s=9\n\n";
+    for (members, lines, position, restarted) in [
+        (json!({"position": "s=1"}), r"\xff\u{1b}|__CURSOR=s=9", "s=2", false),
+        (json!({"position": "s=0", "lines": 1}), "one", "s=1", true),
+        (json!({"position": "empty", "until": "1970-01-01T00:00:01Z"}), "one", "s=1", false),
+        (json!({"position": "empty", "since": "1970-01-01T00:00:03Z"}), "", "s=2", false),
+    ] {
+        let page = journal::build_page(&parse_query(&members).unwrap(), export).unwrap();
+        assert_eq!(
+            (texts(&page).join("|").as_str(), page.position.as_str(), page.restarted),
+            (lines, position, restarted)
+        );
+    }
+}

@@ -1,0 +1,84 @@
+//! Asks: reads that no owner signs. The node answers only those that its policy allows.
+
+mod containers;
+mod exec_status;
+mod logs;
+mod services;
+pub mod updates;
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use lucia_proto::base::json;
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::queries::{Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal};
+use tokio::time::timeout;
+
+use crate::host::error_chain;
+use crate::host::failed::Failed;
+use crate::host::root::Root;
+use crate::owners::OrderInbox;
+use crate::systemd::Runner;
+
+/// Shorter than the controller's timeout.
+const READ_LIMIT: Duration = Duration::from_secs(8);
+/// An answer must fit into one `results` call, where it is escaped twice more.
+const ANSWER_BYTES_MAX: usize = 132 * 1024;
+
+/// The sources used to answer asks.
+pub struct QuerySources<'a, R> {
+    /// The file system root.
+    pub root: &'a Root,
+    /// Runs programs.
+    pub runner: &'a R,
+    /// The policy, and the queue of jobs.
+    pub inbox: &'a RefCell<OrderInbox>,
+    /// The updates loop.
+    pub updates: &'a updates::SharedUpdates,
+}
+
+impl<R: Runner> QuerySources<'_, R> {
+    /// The table of reads.
+    async fn run_query(&self, body: QueryBody) -> Result<String, Failed> {
+        let answer = match body {
+            QueryBody::ExecStatus(query) => {
+                json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow()))
+            }
+            QueryBody::CheckUpdates(_) => json::to_string(&updates::request_check(self.root, self.updates)?),
+            QueryBody::Services(query) => json::to_string(&services::list_units(&query).await?),
+            QueryBody::Containers(_) => json::to_string(&containers::list_containers(self.root).await?),
+            QueryBody::Logs(query) => json::to_string(&logs::read_page(&query, self.root, self.runner).await?),
+        }?;
+        let fits = json::to_string(&json::to_string(&answer)?)?.len() <= ANSWER_BYTES_MAX;
+        if fits { Ok(answer) } else { Err(Failed::new("the answer is too large to send")) }
+    }
+
+    /// Answers an ask, or explains why it cannot be answered.
+    pub async fn answer(&self, query: Query, frozen: bool) -> QueryAnswer {
+        let allowed = if frozen { Err(QueryRefusal::Frozen) } else { self.authorize(&query) };
+        let (refused, message, body) = match allowed {
+            Err(refusal) => (Some(refusal), None, None),
+            Ok(body) => match timeout(READ_LIMIT, Box::pin(self.run_query(body))).await {
+                Ok(Ok(answer)) => (None, None, Some(answer)),
+                Ok(Err(error)) => (Some(QueryRefusal::Failed), Message::truncated(&error_chain(&*error)), None),
+                Err(_) => (
+                    Some(QueryRefusal::Failed),
+                    Message::truncated("the read timed out; try again, or ask for less"),
+                    None,
+                ),
+            },
+        };
+        QueryAnswer { id: query.id, refused, message, body }
+    }
+
+    fn authorize(&self, query: &Query) -> Result<QueryBody, QueryRefusal> {
+        let kind = QueryKind::from_name(query.kind.as_str()).ok_or(QueryRefusal::Unknown)?;
+        let (policy, body) = (self.inbox.borrow().policy(), QueryBody::parse(kind, &query.body));
+        let is_listed = matches!(&body, Ok(QueryBody::Logs(logs)) if policy.logs.contains(&logs.source));
+        if policy.queries.contains(&kind) || is_listed {
+            body.map_err(|_| QueryRefusal::Malformed)
+        } else {
+            Err(QueryRefusal::Forbidden)
+        }
+    }
+}

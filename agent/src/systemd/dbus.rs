@@ -1,0 +1,371 @@
+//! PID 1 over D-Bus (org.freedesktop.systemd1(5)): runs transient units and waits for their exit and output, and
+//! controls services.
+//!
+//! Each request opens its own connection: requests are rare, and a restart of the bus then does not matter. The unit is
+//! referenced (`AddRef`) until its exit status has been read. systemd then forgets it, failed or not, so that failures
+//! cannot fill its memory (B-32).
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::time::Duration;
+
+use lucia_proto::base::bounded::{Counted, Text};
+use lucia_proto::base::names::UnitName;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::services::{LISTED_MAX, UnitList, UnitState};
+use lucia_proto::orders::{OrderKind, ServiceName};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
+use tokio::time::timeout;
+use zbus::export::futures_core::Stream as _;
+use zbus::proxy::SignalStream;
+use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
+use zbus::{Connection, Proxy, connection};
+
+use super::job::{Job, Properties, base_properties, micros};
+use super::program::{ENVIRONMENT, Invocation};
+use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
+use crate::host::failed::Failed;
+use crate::host::random::{self, NoRandomness};
+
+/// The system bus, regardless of the environment.
+const BUS: &str = "unix:path=/run/dbus/system_bus_socket";
+const SYSTEMD: &str = "org.freedesktop.systemd1";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
+const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const SERVICE: &str = "org.freedesktop.systemd1.Service";
+const UNIT: &str = "org.freedesktop.systemd1.Unit";
+const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
+/// Timeout for calls that PID 1 answers immediately.
+const CALL_LIMIT: Duration = Duration::from_secs(25);
+/// Extra time, beyond a program's own limit, for PID 1 to report its exit.
+const GRACE: Duration = Duration::from_secs(10);
+/// Timeout for a service restart; systemd's own start timeout is 90 s.
+const JOB_LIMIT: Duration = Duration::from_secs(120);
+/// How long the pipe is read after the program exits, since leftover processes may still hold it open.
+const DRAIN_LIMIT: Duration = Duration::from_secs(1);
+/// `CLD_EXITED` (waitid(2)): the program exited normally.
+const EXITED: i32 = 1;
+
+/// This machine's PID 1.
+#[derive(Clone, Copy, Debug)]
+pub struct Systemd;
+
+/// The manager, and the signal by which it reports finished jobs.
+struct Manager {
+    bus: SystemBus,
+    removed: SignalStream<'static>,
+}
+
+/// A connection for plain calls, which subscribes to nothing.
+struct SystemBus(Connection);
+
+impl SystemBus {
+    async fn connect() -> zbus::Result<Self> {
+        connection::Builder::address(BUS)?.build().await.map(Self)
+    }
+
+    async fn call<R: DeserializeOwned + Type>(&self, method: &str, body: &(impl Serialize + Type)) -> zbus::Result<R> {
+        self.0.call_method(Some(SYSTEMD), MANAGER_PATH, Some(MANAGER), method, body).await?.body().deserialize()
+    }
+
+    async fn get_property<R>(&self, path: &str, interface: &str, name: &str) -> zbus::Result<R>
+    where
+        R: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+    {
+        let reply = self.0.call_method(Some(SYSTEMD), path, Some(PROPERTIES), "Get", &(interface, name)).await?;
+        Ok(reply.body().deserialize::<OwnedValue>()?.try_into()?)
+    }
+
+    async fn start_transient(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
+        self.call("StartTransientUnit", &(name, "fail", properties, Vec::<(&str, Properties)>::new())).await
+    }
+
+    /// Loading also succeeds for a unit that does not exist, which is then `inactive`.
+    async fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath> {
+        self.call("LoadUnit", &(name,)).await
+    }
+}
+
+/// Runs a short exchange with PID 1.
+async fn with_bus<T>(doing: &'static str, talk: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>) -> Result<T, Failed> {
+    let talked = timeout(CALL_LIMIT, async { talk(SystemBus::connect().await?).await }).await;
+    talked.map_err(|_| timeout_error(doing, CALL_LIMIT))?.map_err(bus_error(doing))
+}
+
+/// A service's state, as systemd reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceState {
+    /// Its real name, if it was looked up by an alias.
+    pub id: String,
+    /// `loaded`, `not-found`, `masked`, ...
+    pub load: String,
+    /// `active`, `inactive`, `failed`, ...
+    pub active: String,
+    /// `enabled`, `disabled`, `static`, ...
+    pub file: String,
+}
+
+impl Systemd {
+    /// Looks up a service.
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable.
+    pub async fn service_state(name: &ServiceName) -> Result<ServiceState, Failed> {
+        with_bus("look up a service", async |bus| {
+            let unit = bus.load_unit(name.as_str()).await?;
+            let get = |name| bus.get_property(&unit, UNIT, name);
+            let (id, load) = (get("Id").await?, get("LoadState").await?);
+            Ok(ServiceState { id, load, active: get("ActiveState").await?, file: get("UnitFileState").await? })
+        })
+        .await
+    }
+
+    /// Returns the named unit if it exists. Without a name, returns the failed units and then the services that are
+    /// running or trying to.
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable.
+    pub async fn list_units(name: Option<&UnitName>) -> Result<UnitList, Failed> {
+        with_bus("list units", async |bus| {
+            let mut listed: Vec<ListedUnit> = match name {
+                Some(name) => bus.call("ListUnitsByNames", &(vec![name.as_str()],)).await?,
+                None => bus.call("ListUnitsFiltered", &(vec!["failed", "running", "activating", "reloading"],)).await?,
+            };
+            listed.retain(|(unit, _, load, active, ..)| {
+                active == "failed" || if name.is_some() { load != "not-found" } else { unit.ends_with(".service") }
+            });
+            listed.sort_by_cached_key(|(unit, _, _, active, ..)| (active != "failed", unit.clone()));
+            let (Counted::<_, LISTED_MAX> { count, first }, mut units) = (listed.into_iter().collect(), Vec::new());
+            for (name, _, _, active, sub, _, path, ..) in first.iter() {
+                let (Some(name), Some(active), Some(sub)) =
+                    (Text::truncated(name), Text::truncated(active), Text::truncated(sub))
+                else {
+                    continue;
+                };
+                let changed: u64 = bus.get_property(path, UNIT, "StateChangeTimestamp").await?;
+                let since = (changed > 0).then(|| UnixTime::from_secs(changed / 1_000_000));
+                // Only services have these, and systemd writes "unknown" as the largest number.
+                let restarts = bus.get_property(path, SERVICE, "NRestarts").await.ok();
+                let memory_bytes =
+                    bus.get_property(path, SERVICE, "MemoryCurrent").await.ok().filter(|bytes| *bytes != u64::MAX);
+                units.push(UnitState { name, active, sub, since, restarts, memory_bytes });
+            }
+            Ok(UnitList { units: Counted { count, first: units.into_iter().collect() } })
+        })
+        .await
+    }
+
+    /// Begins a reboot.
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable or refuses.
+    pub async fn reboot() -> Result<(), Failed> {
+        let target = ("reboot.target", "replace-irreversibly");
+        with_bus("reboot", async |bus| bus.call::<OwnedObjectPath>("StartUnit", &target).await.map(drop)).await
+    }
+}
+
+impl JobRunner for Systemd {
+    async fn job_units(&self) -> Result<JobUnits, Failed> {
+        let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
+        let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
+        with_bus("list job units", async |bus| {
+            let listed: Vec<ListedUnit> = bus.call("ListUnitsByPatterns", &(Vec::<String>::new(), patterns)).await?;
+            let mut live = BTreeMap::new();
+            for (name, _, _, active, _, _, path, queued, ..) in listed {
+                if queued != 0 || !matches!(active.as_str(), "inactive" | "failed") {
+                    let invocation: Vec<u8> = bus.get_property(&path, UNIT, "InvocationID").await?;
+                    live.insert(name, invocation.iter().map(|byte| format!("{byte:02x}")).collect());
+                }
+            }
+            // Query this last: a unit that a shutdown has stopped must not be mistaken for a lost one.
+            let state: String = bus.get_property(MANAGER_PATH, MANAGER, "SystemState").await?;
+            Ok(JobUnits { live, shutting_down: state == "stopping" })
+        })
+        .await
+    }
+
+    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+        let unit = job.unit_name();
+        with_bus("start a job", async |bus| {
+            // A failed unit with this name would block the start. Usually there is no such unit, and that error is
+            // ignored.
+            let _ = bus.call::<()>("ResetFailedUnit", &(unit.as_str(),)).await;
+            bus.start_transient(&unit, job.properties()).await.map(drop)
+        })
+        .await
+    }
+
+    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+        with_bus("stop a job", async |bus| bus.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop))
+            .await
+    }
+}
+
+/// Name, description, load state, active state, sub state, leader, path, and the queued job's id, type and path.
+type ListedUnit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
+
+/// A systemd job's result: `done`, `failed`, `timeout`, ...
+type JobResult = String;
+
+fn bus_error(doing: &'static str) -> impl Fn(zbus::Error) -> Failed {
+    move |error| Failed::with_context(format!("cannot ask systemd over D-Bus to {doing}"), error)
+}
+
+impl Manager {
+    async fn connect(doing: &'static str) -> Result<Self, Failed> {
+        let failed = bus_error(doing);
+        let bus = SystemBus::connect().await.map_err(&failed)?;
+        let proxy = Proxy::new(&bus.0, SYSTEMD, MANAGER_PATH, MANAGER).await.map_err(&failed)?;
+        let removed = proxy.receive_signal("JobRemoved").await.map_err(&failed)?;
+        bus.call::<()>("Subscribe", &()).await.map_err(&failed)?;
+        Ok(Self { bus, removed })
+    }
+
+    /// Waits until `job` finishes. The signal was subscribed to before the job was created.
+    async fn wait_for_job(&mut self, job: &OwnedObjectPath, doing: &'static str) -> Result<JobResult, Failed> {
+        loop {
+            let signal = poll_fn(|cx| Pin::new(&mut self.removed).poll_next(cx)).await;
+            let signal = signal.ok_or_else(|| bus_error(doing)(zbus::Error::InterfaceNotFound))?;
+            let body = signal.body();
+            let parts = body.deserialize::<(u32, ObjectPath<'_>, &str, &str)>().map_err(bus_error(doing))?;
+            if parts.1 == **job {
+                return Ok(parts.3.to_owned());
+            }
+        }
+    }
+}
+
+impl Runner for Systemd {
+    async fn failed_units(&self) -> Option<u32> {
+        with_bus("count failed units", async |bus| bus.get_property(MANAGER_PATH, MANAGER, "NFailedUnits").await)
+            .await
+            .ok()
+    }
+
+    async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
+        let run = program.invocation();
+        let limit = run.limit.saturating_add(GRACE);
+        Ok(timeout(limit, run_unit(&run)).await.map_err(|_| timeout_error(run.label, limit))??)
+    }
+
+    async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failed> {
+        let run = program.invocation();
+        let (sender, receiver) = pipe::pipe()?;
+        let mut properties = invocation_properties(&run, sender.into_blocking_fd()?);
+        // The program ends with the pipe, and following a log must not fill the journal with starts of units.
+        properties.retain(|(name, _)| !matches!(*name, "AddRef" | "SuccessExitStatus"));
+        properties.extend([
+            ("IgnoreSIGPIPE", Value::from(false)),
+            ("SuccessExitStatus", Value::from((Vec::<i32>::new(), vec![nix::libc::SIGPIPE]))),
+            ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
+        ]);
+        let (name, mut bytes) = (unit_name(&run)?, Vec::new());
+        with_bus(run.label, async |bus| bus.start_transient(&name, properties).await).await?;
+        let mut receiver = receiver.take(run.output_max as u64);
+        timeout(run.limit, receiver.read_to_end(&mut bytes))
+            .await
+            .map_err(|_| timeout_error(run.label, run.limit))??;
+        Ok(bytes)
+    }
+
+    async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
+        let (unit, method, doing) = act.dbus_job();
+        let done = async {
+            let mut manager = Manager::connect(doing).await?;
+            let job: OwnedObjectPath = manager.bus.call(method, &(unit, "replace")).await.map_err(bus_error(doing))?;
+            manager.wait_for_job(&job, doing).await
+        };
+        match timeout(JOB_LIMIT, done).await.map_err(|_| timeout_error(doing, JOB_LIMIT))??.as_str() {
+            "done" | "skipped" => Ok(()),
+            result => Err(UnitError::Job { doing, result: result.to_owned() }),
+        }
+    }
+}
+
+fn timeout_error(what: &'static str, limit: Duration) -> Failed {
+    Failed::new(format!("{what} timed out after {} s", limit.as_secs()))
+}
+
+async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failed> {
+    let doing = run.label;
+    let failed = bus_error(doing);
+    let mut manager = Manager::connect(doing).await?;
+    let (sender, mut receiver) = pipe::pipe()?;
+    let output = sender.into_blocking_fd()?;
+    let name = unit_name(run)?;
+    let job = manager.bus.start_transient(&name, invocation_properties(run, output)).await.map_err(&failed)?;
+    let mut captured = Vec::new();
+    // Read while it runs, or a program with a lot of output would block until it is killed.
+    let result = {
+        let over = manager.wait_for_job(&job, doing);
+        tokio::pin!(over);
+        let mut open = true;
+        loop {
+            tokio::select! {
+                result = &mut over => break result?,
+                more = read_some(&mut receiver, &mut captured, run.output_max), if open => open = more,
+            }
+        }
+    };
+    // Drain the pipe, without waiting for an orphan that holds it open.
+    let _ =
+        timeout(DRAIN_LIMIT, async { while read_some(&mut receiver, &mut captured, run.output_max).await {} }).await;
+    let unit: OwnedObjectPath = manager.bus.call("GetUnit", &(name.as_str(),)).await.map_err(&failed)?;
+    let code: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainCode").await.map_err(&failed)?;
+    let status: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainStatus").await.map_err(&failed)?;
+    if result == "timeout" {
+        return Err(timeout_error(doing, run.limit));
+    }
+    Ok(ProgramOutput {
+        code: (code == EXITED).then_some(status),
+        output: String::from_utf8_lossy(&captured).into_owned(),
+    })
+}
+
+/// Reads once, keeping what fits and dropping the rest. Returns false at end of file.
+async fn read_some(from: &mut pipe::Receiver, into: &mut Vec<u8>, max: usize) -> bool {
+    let mut chunk = [0; 4096];
+    let read = from.read(&mut chunk).await.unwrap_or(0);
+    let room = max.saturating_sub(into.len());
+    into.extend(chunk.iter().take(read).take(room));
+    read > 0
+}
+
+/// Returns a unique unit name, so that two agents or two concurrent requests never collide.
+fn unit_name(run: &Invocation) -> Result<String, NoRandomness> {
+    let random = random::bytes::<8>()?;
+    Ok(format!("lucia-{}-{:016x}.service", run.label, u64::from_be_bytes(*random)))
+}
+
+fn invocation_properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
+    let mut properties = base_properties(run.path, &run.arguments, run.sandbox);
+    properties.extend([
+        ("Description", Value::from(format!("Lucia node agent: {}", run.label))),
+        ("Type", Value::from("oneshot")),
+        ("AddRef", Value::from(true)),
+        ("Environment", Value::from(ENVIRONMENT.to_vec())),
+        ("TimeoutStartUSec", micros(run.limit)),
+        // getent's status for "not found", which should not be logged as a unit failure.
+        ("SuccessExitStatus", Value::from((vec![2_i32], Vec::<i32>::new()))),
+        ("KillMode", Value::from("control-group")),
+    ]);
+    properties.extend(run.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
+    if run.needs_run_sshd {
+        properties.extend([
+            ("RuntimeDirectory", Value::from(vec!["sshd".to_owned()])),
+            ("RuntimeDirectoryMode", Value::from(0o755_u32)),
+            ("RuntimeDirectoryPreserve", Value::from("yes")),
+        ]);
+    }
+    // Use one pipe for both: a program's error output is what an operator wants to read.
+    if let Ok(twin) = output.try_clone() {
+        properties.push(("StandardErrorFileDescriptor", Value::from(Fd::from(twin))));
+    }
+    properties.push(("StandardOutputFileDescriptor", Value::from(Fd::from(output))));
+    properties
+}

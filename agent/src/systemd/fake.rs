@@ -1,0 +1,98 @@
+//! A scripted runner for tests. An unscripted call fails the test.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use super::job::Job;
+use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
+use crate::host::failed::Failed;
+
+/// A request to the script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RunnerCall {
+    Run(Program),
+    Service(ServiceAction),
+}
+
+/// The script's response.
+pub(crate) enum ScriptedResult {
+    /// The program exited with this status and output. A service action succeeds if the status is 0.
+    Exit(i32, &'static str),
+    /// Like the previous variant, with output computed at run time.
+    Output(String),
+    /// PID 1 is unreachable.
+    Unreachable,
+}
+
+type RunnerScript = Box<dyn FnMut(&RunnerCall) -> ScriptedResult>;
+
+/// Clones share one runner.
+#[derive(Clone)]
+pub(crate) struct FakeRunner(Rc<RefCell<(RunnerScript, Vec<String>)>>);
+
+impl FakeRunner {
+    pub(crate) fn new(decide: impl FnMut(&RunnerCall) -> ScriptedResult + 'static) -> Self {
+        Self(Rc::new(RefCell::new((Box::new(decide), Vec::new()))))
+    }
+
+    /// Returns a runner that expects no calls.
+    pub(crate) fn expecting_no_calls() -> Self {
+        Self::new(|request| panic!("{request:?} was not scripted"))
+    }
+
+    /// Returns the calls so far: `sshd-check`, `restart sssd.service`, ...
+    pub(crate) fn calls(&self) -> Vec<String> {
+        self.0.borrow().1.clone()
+    }
+
+    /// Returns the calls since this was last called.
+    pub(crate) fn take_calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.borrow_mut().1)
+    }
+
+    fn respond(&self, request: &RunnerCall) -> ScriptedResult {
+        let word = match request {
+            RunnerCall::Run(program) => program.invocation().label,
+            RunnerCall::Service(action) => action.dbus_job().2,
+        };
+        let mut inner = self.0.borrow_mut();
+        inner.1.push(word.to_owned());
+        (inner.0)(request)
+    }
+}
+
+fn unreachable_error(doing: &'static str) -> UnitError {
+    Failed::with_context(doing, zbus::Error::InterfaceNotFound).into()
+}
+
+impl Runner for FakeRunner {
+    async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
+        match self.respond(&RunnerCall::Run(program.clone())) {
+            ScriptedResult::Exit(code, words) => Ok(ProgramOutput { code: Some(code), output: words.to_owned() }),
+            ScriptedResult::Output(words) => Ok(ProgramOutput { code: Some(0), output: words }),
+            ScriptedResult::Unreachable => Err(unreachable_error(program.invocation().label)),
+        }
+    }
+
+    async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
+        match self.respond(&RunnerCall::Service(act)) {
+            ScriptedResult::Exit(0, _) | ScriptedResult::Output(_) => Ok(()),
+            ScriptedResult::Exit(..) => Err(UnitError::Job { doing: act.dbus_job().2, result: "failed".to_owned() }),
+            ScriptedResult::Unreachable => Err(unreachable_error(act.dbus_job().2)),
+        }
+    }
+}
+
+impl JobRunner for FakeRunner {
+    async fn job_units(&self) -> Result<JobUnits, Failed> {
+        Ok(JobUnits::default())
+    }
+
+    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+        panic!("{job:?} was not scripted")
+    }
+
+    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+        panic!("stopping {unit} was not scripted")
+    }
+}

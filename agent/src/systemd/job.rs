@@ -1,0 +1,163 @@
+//! A job's unit: PID 1 runs `lucia-node-agent job ID` in it, so that it outlives the daemon.
+
+use std::time::Duration;
+
+use lucia_proto::orders::{OrderId, OrderKind};
+use zbus::zvariant::Value;
+
+use crate::host::root::{AGENT_BINARY, JOBS};
+
+/// Time from TERM to KILL when PID 1 stops the unit.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// PID 1's timer runs this much longer than the job's own, so that the job can record a timeout.
+const BACKSTOP: Duration = Duration::from_secs(20);
+const CAP_SYS_MODULE: u64 = 1 << 16;
+const CAP_SYS_TIME: u64 = 1 << 25;
+
+/// Properties of a transient unit, as `StartTransientUnit` takes them.
+pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
+
+/// What a unit may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sandbox {
+    /// Read the system and talk to its services.
+    ReadOnly,
+    /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
+    PackageManager,
+    /// Run an owner's script. The limits bound accidents; they do not confine root.
+    Script,
+}
+
+impl Sandbox {
+    pub(super) fn properties(self) -> Properties {
+        match self {
+            Self::ReadOnly => vec![
+                ("NoNewPrivileges", true.into()),
+                ("ProtectSystem", "strict".into()),
+                ("ProtectHome", "read-only".into()),
+                ("PrivateTmp", true.into()),
+                ("PrivateDevices", true.into()),
+                ("TasksMax", 16_u64.into()),
+                ("MemoryMax", (256_u64 << 20).into()),
+            ],
+            Self::PackageManager => {
+                vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]
+            }
+            Self::Script => vec![
+                ("Slice", "lucia-exec.slice".into()),
+                ("MemoryMax", (1_u64 << 30).into()),
+                ("TasksMax", 512_u64.into()),
+                ("CPUWeight", 20_u64.into()),
+                ("IOWeight", 20_u64.into()),
+                ("UMask", 0o077_u32.into()),
+                // Within the cgroup, so that a fork bomb cannot starve the job that must end it. The script runs at 0.
+                ("Nice", (-20_i32).into()),
+                ("MemorySwapMax", 0_u64.into()),
+                ("PrivateTmp", true.into()),
+                ("ProtectKernelLogs", true.into()),
+                ("RestrictRealtime", true.into()),
+                ("LockPersonality", true.into()),
+                ("KeyringMode", "private".into()),
+                ("SystemCallArchitectures", vec!["native"].into()),
+                ("InaccessiblePaths", vec!["-/var/lib/lucia/agent/node.key"].into()),
+                // Not ProtectKernelModules or RestrictSUIDSGID: under them `apt upgrade` leaves a kernel or sudo half installed.
+                ("CapabilityBoundingSet", (!(CAP_SYS_MODULE | CAP_SYS_TIME)).into()),
+            ],
+        }
+    }
+}
+
+/// A job as PID 1 is asked to run it. No text of the order reaches PID 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// The order.
+    pub order: OrderId,
+    /// Its kind.
+    pub kind: OrderKind,
+    /// What it may do and use.
+    pub limits: JobLimits,
+}
+
+/// What a kind of job may do and use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobLimits {
+    /// The unit's sandbox.
+    pub sandbox: Sandbox,
+    /// How long the job may run.
+    pub time: Duration,
+    /// How many jobs of its kind run at once.
+    pub at_once: usize,
+}
+
+impl Job {
+    /// Returns the unit's name, based on the code that people see. Its directory in `/run` has the same name.
+    #[must_use]
+    pub fn unit_name(&self) -> String {
+        format!("lucia-{}-{}.service", self.kind.as_str(), self.order.code())
+    }
+
+    pub(super) fn properties(&self) -> Properties {
+        let mut properties =
+            base_properties(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
+        // PID 1 must never kill dpkg, or a daemon that a package started (F-20).
+        let kills = self.limits.sandbox != Sandbox::PackageManager;
+        let limit = |span| micros(if kills { span } else { Duration::MAX });
+        properties.extend([
+            ("Description", format!("Lucia order {}: {}", self.order.code(), self.kind.title()).into()),
+            ("Type", "exec".into()),
+            ("RuntimeMaxUSec", limit(self.limits.time + BACKSTOP)),
+            ("TimeoutStopUSec", limit(STOP_LIMIT)),
+            // The job must outlive what it records: TERM goes to it alone, and the OOM killer takes only the script.
+            ("KillMode", if kills { "mixed" } else { "process" }.into()),
+            ("SendSIGKILL", kills.into()),
+            ("OOMPolicy", "continue".into()),
+            ("OOMScoreAdjust", (-1000_i32).into()),
+        ]);
+        match self.limits.sandbox {
+            Sandbox::ReadOnly => properties.push(("ReadWritePaths", vec![JOBS].into())),
+            Sandbox::PackageManager => {}
+            Sandbox::Script => properties.extend([
+                ("RuntimeDirectory", vec![self.unit_name()].into()),
+                ("RuntimeDirectoryMode", 0o711_u32.into()),
+            ]),
+        }
+        properties
+    }
+}
+
+/// Returns the properties common to all of the agent's units.
+pub(super) fn base_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
+    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments.iter().cloned()).collect();
+    let mut properties = vec![
+        // A `$` in an argument is never expanded as a variable (B-31).
+        ("ExecStartEx", vec![(path.to_owned(), argv, vec!["no-env-expand".to_owned()])].into()),
+        // Failed units must not pile up in PID 1 (B-32).
+        ("CollectMode", "inactive-or-failed".into()),
+        ("StandardInput", "null".into()),
+        ("LimitCORE", 0_u64.into()),
+    ];
+    properties.extend(sandbox.properties());
+    properties
+}
+
+pub(super) fn micros(span: Duration) -> Value<'static> {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: JB-10
+    #[test]
+    fn job_unit_properties_match_the_snapshot() {
+        let mut text = String::new();
+        for sandbox in [Sandbox::Script, Sandbox::ReadOnly, Sandbox::PackageManager] {
+            let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
+            let job = Job { order: OrderId::from_head_json("{}"), kind: OrderKind::Exec, limits };
+            text += &format!("# {sandbox:?}: {}\n", job.unit_name());
+            text.extend(job.properties().iter().map(|(name, value)| format!("{name} = {value}\n")));
+        }
+        expect_test::expect_file!["job-units.txt"].assert_eq(&text);
+    }
+}

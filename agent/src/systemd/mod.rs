@@ -1,0 +1,114 @@
+//! The programs that the agent has PID 1 run. All of them, with every argument, are listed in one file.
+//!
+//! The agent starts no program itself. It asks PID 1 over D-Bus for a transient unit, which has a bounded environment,
+//! run time and output, and survives a restart of the agent. The agent's own sandbox can therefore be tighter than sshd
+//! or getent need, and no server response ever becomes a program or a flag.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`program`] | the closed lists: programs, and services that are restarted or reloaded |
+//! | [`job`] | the unit of an order's job, and the sandboxes |
+//! | [`dbus`] | the one way to run them: PID 1 |
+
+pub mod dbus;
+#[cfg(test)]
+pub(crate) mod fake;
+pub mod job;
+pub mod program;
+
+use std::collections::BTreeMap;
+
+use thiserror::Error;
+
+use self::job::Job;
+use crate::host::failed::Failed;
+
+pub use self::program::{Program, ServiceAction};
+
+/// A program's exit status and output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProgramOutput {
+    /// The exit status; `None` if it was killed or could not be started.
+    pub code: Option<i32>,
+    /// The start of its output, including standard error, up to the program's byte limit.
+    pub output: String,
+}
+
+impl ProgramOutput {
+    /// Returns whether the program succeeded.
+    #[must_use]
+    pub fn succeeded(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// Returns the last non-empty line, for messages.
+    #[must_use]
+    pub fn last_line(&self) -> &str {
+        self.output.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no output")
+    }
+}
+
+/// A program could not be run, or a service action failed.
+#[derive(Debug, Error)]
+pub enum UnitError {
+    /// PID 1 is unreachable or did not report the result.
+    #[error(transparent)]
+    Failed(#[from] Failed),
+    /// A systemd job for a service failed.
+    #[error("systemd could not {doing}: job result {result:?}")]
+    Job {
+        /// What was attempted.
+        doing: &'static str,
+        /// systemd's result string.
+        result: String,
+    },
+}
+
+/// Runs programs and controls services: PID 1, or a script in tests.
+pub trait Runner {
+    /// Runs a program to completion.
+    ///
+    /// # Errors
+    /// If it could not be run. A program that ran and failed is not an error here.
+    fn run(&self, program: &Program) -> impl Future<Output = Result<ProgramOutput, UnitError>>;
+
+    /// Returns the first bytes of a program's raw output, and stops the program once there are enough.
+    ///
+    /// # Errors
+    /// If it could not be run.
+    fn read_output_head(&self, program: &Program) -> impl Future<Output = Result<Vec<u8>, Failed>> {
+        async { Ok(self.run(program).await?.output.into_bytes()) }
+    }
+
+    /// Restarts or reloads a service and waits until that is done.
+    ///
+    /// # Errors
+    /// If the action fails.
+    fn control_service(&self, act: ServiceAction) -> impl Future<Output = Result<(), UnitError>>;
+
+    /// Counts the units that have failed, or returns `None` if that is unknown.
+    fn failed_units(&self) -> impl Future<Output = Option<u32>> {
+        async { None }
+    }
+}
+
+/// The job units that PID 1 has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobUnits {
+    /// The InvocationID of each unit that has or is about to have a process, by name.
+    pub live: BTreeMap<String, String>,
+    /// Whether the machine is shutting down.
+    pub shutting_down: bool,
+}
+
+/// Starts and stops jobs without waiting for them: PID 1, or a fake in tests. Each call fails if PID 1 is unreachable.
+pub trait JobRunner {
+    /// Lists the units of jobs.
+    fn job_units(&self) -> impl Future<Output = Result<JobUnits, Failed>>;
+
+    /// Starts the unit of a job.
+    fn start_job(&self, job: &Job) -> impl Future<Output = Result<(), Failed>>;
+
+    /// Stops a unit that [`JobRunner::job_units`] listed.
+    fn stop_job(&self, unit: &str) -> impl Future<Output = Result<(), Failed>>;
+}

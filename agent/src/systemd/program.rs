@@ -1,0 +1,243 @@
+//! The fixed lists of programs, each with its full arguments, and of service actions.
+
+use std::iter;
+use std::time::Duration;
+
+use lucia_proto::base::names::{AccountName, UnitName};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::directory::GroupDn;
+use lucia_proto::node::logs::LogPosition;
+
+use super::job::Sandbox;
+use crate::host::root::AGENT_BINARY;
+
+/// The configuration that sshd starts with.
+pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
+const SSSD_STATE: &str = "/var/lib/sss";
+/// The caches of the fleet's domain, and those that sssd rebuilds at each start.
+const SSSD_CACHES: [&str; 7] = [
+    "db/cache_lucia.ldb",
+    "db/timestamps_lucia.ldb",
+    "db/config.ldb",
+    "mc/passwd",
+    "mc/group",
+    "mc/initgroups",
+    "mc/sid",
+];
+/// Maximum names per lookup, since the argument list is limited.
+pub const LOOK_UP_MAX: usize = 64;
+
+/// A program and its variable arguments. Having one proves that every argument was validated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// Checks that sshd would start with its configuration.
+    CheckSshd,
+    /// Prints sshd's effective configuration.
+    ShowSshd,
+    /// Checks that sssd resolves this group.
+    LookUpGroup(GroupDn),
+    /// Looks up these accounts in sssd. Only the first [`LOOK_UP_MAX`] are queried.
+    LookUpAccounts(Vec<AccountName>),
+    /// Deletes what sssd cached of the fleet's directory, which includes password hashes and the reader's password.
+    ClearSssdCache,
+    /// Refreshes old package lists and prints which updates are waiting.
+    CheckUpdates {
+        /// Refresh the lists regardless of their age.
+        refresh: bool,
+    },
+    /// Entries of a unit's journal, in the export format.
+    ReadJournal(UnitName, JournalRange),
+}
+
+/// Which entries of a journal are read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JournalRange {
+    /// This many entries, newest first, back from this time or from the end.
+    Last(usize, Option<UnixTime>),
+    /// Oldest first, from this time on.
+    Since(UnixTime),
+    /// Oldest first, from the entry of this cursor on.
+    From(LogPosition),
+}
+
+/// Room for 5,000 entries with their cursors.
+pub const JOURNAL_BYTES_MAX: usize = 3 << 20;
+
+/// One program as PID 1 is asked to run it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invocation {
+    /// A short label for unit names and messages.
+    pub label: &'static str,
+    /// The program's path.
+    pub path: &'static str,
+    /// Its arguments, without its own name.
+    pub arguments: Vec<String>,
+    /// The time after which it is killed.
+    pub limit: Duration,
+    /// Maximum bytes of output kept.
+    pub output_max: usize,
+    /// Whether it needs `/run/sshd`, which exists only once sshd has run.
+    pub needs_run_sshd: bool,
+    /// The only directory that it may write to.
+    pub writable: Option<&'static str>,
+    /// What else it may do.
+    pub sandbox: Sandbox,
+}
+
+/// The environment added to PID 1's fixed one for every program. It sets one locale and bypasses sssd's memory cache,
+/// which also answers while sssd is down.
+pub const ENVIRONMENT: [&str; 2] = ["LC_ALL=C", "SSS_NSS_USE_MEMCACHE=NO"];
+
+impl Program {
+    /// Returns the complete invocation.
+    #[must_use]
+    pub fn invocation(&self) -> Invocation {
+        let sshd = |word, flag: &str| Invocation {
+            label: word,
+            path: "/usr/sbin/sshd",
+            arguments: [flag, "-f", SSHD_CONFIG].map(str::to_owned).to_vec(),
+            limit: Duration::from_secs(20),
+            output_max: 64 * 1024,
+            needs_run_sshd: true,
+            writable: None,
+            sandbox: Sandbox::ReadOnly,
+        };
+        let getent = |word, names: &[String]| Invocation {
+            label: word,
+            path: "/usr/bin/getent",
+            arguments: ["-s", "sss"].into_iter().map(str::to_owned).chain(names.iter().cloned()).collect(),
+            limit: Duration::from_secs(30),
+            output_max: 64 * 1024,
+            needs_run_sshd: false,
+            writable: None,
+            sandbox: Sandbox::ReadOnly,
+        };
+        match self {
+            Self::CheckSshd => Invocation { output_max: 4096, ..sshd("sshd-check", "-t") },
+            Self::ClearSssdCache => Invocation {
+                label: "sssd-clear",
+                path: "/usr/bin/rm",
+                arguments: iter::once("-f".to_owned())
+                    .chain(SSSD_CACHES.map(|file| format!("{SSSD_STATE}/{file}")))
+                    .collect(),
+                limit: Duration::from_secs(20),
+                output_max: 4096,
+                needs_run_sshd: false,
+                writable: Some(SSSD_STATE),
+                sandbox: Sandbox::ReadOnly,
+            },
+            Self::ReadJournal(unit, range) => {
+                let fixed = ["--quiet", "--output=export", "--output-fields=MESSAGE"].map(str::to_owned);
+                let range = match range {
+                    JournalRange::Last(lines, None) => format!("--reverse --lines={lines}"),
+                    JournalRange::Last(lines, Some(until)) => {
+                        format!("--reverse --lines={lines} --until=@{}.999999", until.secs())
+                    }
+                    JournalRange::Since(since) => format!("--since=@{}", since.secs()),
+                    JournalRange::From(cursor) => format!("--cursor={cursor}"),
+                };
+                Invocation {
+                    label: "journal",
+                    path: "/bin/journalctl",
+                    arguments: fixed
+                        .into_iter()
+                        .chain([format!("--unit={unit}")])
+                        .chain(range.split(' ').map(str::to_owned))
+                        .collect(),
+                    limit: Duration::from_secs(8),
+                    output_max: JOURNAL_BYTES_MAX,
+                    needs_run_sshd: false,
+                    writable: None,
+                    sandbox: Sandbox::ReadOnly,
+                }
+            }
+            Self::CheckUpdates { refresh } => Invocation {
+                label: "check-updates",
+                path: AGENT_BINARY,
+                arguments: iter::once("check-updates")
+                    .chain(refresh.then_some("--refresh"))
+                    .map(str::to_owned)
+                    .collect(),
+                limit: Duration::from_secs(600),
+                output_max: 64 * 1024,
+                needs_run_sshd: false,
+                writable: None,
+                // The machine's own hooks of `apt-get update` may write anywhere.
+                sandbox: Sandbox::PackageManager,
+            },
+            Self::ShowSshd => sshd("sshd-show", "-T"),
+            Self::LookUpGroup(group) => Invocation {
+                limit: Duration::from_secs(20),
+                output_max: 16 * 1024,
+                ..getent("getent-group", &["group".to_owned(), group.group_name().to_owned()])
+            },
+            Self::LookUpAccounts(names) => {
+                let names = names.iter().take(LOOK_UP_MAX).map(ToString::to_string);
+                getent("getent-passwd", &iter::once("passwd".to_owned()).chain(names).collect::<Vec<_>>())
+            }
+        }
+    }
+}
+
+/// An action on a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServiceAction {
+    /// sssd reads its configuration only when it starts.
+    RestartSssd,
+    /// sshd keeps its connections. If it is not running, it stays stopped.
+    ReloadSshd,
+    /// For `join` and `leave`, never for the daemon.
+    StartAgent,
+    /// For `join` and `leave`, never for the daemon.
+    StopAgent,
+}
+
+impl ServiceAction {
+    /// Returns the unit, the method of PID 1's manager, and a description for messages.
+    #[must_use]
+    pub const fn dbus_job(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::RestartSssd => ("sssd.service", "RestartUnit", "restart sssd.service"),
+            Self::StartAgent => ("lucia-node-agent.service", "StartUnit", "start lucia-node-agent.service"),
+            Self::StopAgent => ("lucia-node-agent.service", "StopUnit", "stop lucia-node-agent.service"),
+            Self::ReloadSshd => ("ssh.service", "ReloadOrTryRestartUnit", "reload ssh.service"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Changing this list changes what root runs on every node.
+    // spec: UN-1
+    #[test]
+    fn every_program_is_run_with_exactly_these_arguments() {
+        let group = "cn=lucia-owners,ou=Groups,dc=lucia,dc=home,dc=arpa".parse().unwrap();
+        let names = ["alice", "bob.b"].map(|name| name.parse().unwrap()).to_vec();
+        for (program, line) in [
+            (Program::CheckSshd, "/usr/sbin/sshd -t -f /etc/ssh/sshd_config"),
+            (Program::ShowSshd, "/usr/sbin/sshd -T -f /etc/ssh/sshd_config"),
+            (Program::LookUpGroup(group), "/usr/bin/getent -s sss group lucia-owners"),
+            (Program::LookUpAccounts(names), "/usr/bin/getent -s sss passwd alice bob.b"),
+        ] {
+            let run = program.invocation();
+            assert_eq!([vec![run.path.to_owned()], run.arguments].concat().join(" "), line);
+            assert!(run.path.starts_with('/') && run.limit <= Duration::from_secs(30) && run.output_max <= 64 * 1024);
+        }
+        assert_eq!(ENVIRONMENT, ["LC_ALL=C", "SSS_NSS_USE_MEMCACHE=NO"]);
+        for (act, line) in [
+            (ServiceAction::RestartSssd, ("sssd.service", "RestartUnit")),
+            (ServiceAction::ReloadSshd, ("ssh.service", "ReloadOrTryRestartUnit")),
+        ] {
+            assert_eq!((act.dbus_job().0, act.dbus_job().1), line);
+        }
+    }
+
+    // spec: UN-1
+    #[test]
+    fn lookup_argument_list_is_bounded() {
+        let names = (0..1000).map(|n| format!("user{n}").parse().unwrap()).collect();
+        assert_eq!(Program::LookUpAccounts(names).invocation().arguments.len(), 3 + LOOK_UP_MAX);
+    }
+}

@@ -1,0 +1,148 @@
+//! Why a call failed, and how to fix it.
+
+use std::fmt::Display;
+use std::io;
+use std::path::PathBuf;
+
+use lucia_proto::base::code::{Code, ErrorBody};
+use lucia_proto::base::text::escape;
+use lucia_proto::pki::key::VerificationCode;
+
+use crate::files::display_path;
+use crate::problem::{CONFIG, FAILED, NOT_FOUND, REFUSED, SigningOutcome, UNAVAILABLE, problems};
+
+problems! {
+    pub(crate) enum CallError {
+        NoSocket(path: PathBuf, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller on {} ({err})", display_path(path)],
+            ["{}", socket_hint(err)];
+        Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
+        Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
+            ["check that lucia-controller is running, and check the address in luciactl account context show"];
+        Stranger(to: String, name: String) = "server_unverified", FAILED,
+            ["the server at {to} has no valid certificate for {name} from this context's root, so nothing was \
+                 sent"],
+            ["compare the root certificate and the controller's name with those on the worker's host"];
+        Clock(to: String) = "", FAILED, ["the certificate of {to} has expired or is not yet valid by this computer's clock, so nothing was sent"],
+            ["check the clock, then run luciactl status on the controller's host"];
+        Root(why: String) = "", CONFIG, ["cannot set up TLS with this context's root certificate and address ({why})"],
+            ["run luciactl login again"];
+        Key(text: String, hint: String, code: &'static str, exit: u8) = *code, *exit, ["{text}"], ["{hint}"];
+        OldController = "controller_too_old", FAILED, ["the controller is too old for this command"], ["upgrade lucia-controller"];
+        Silent = "", UNAVAILABLE, ["the controller did not respond in time"], ["check its log: journalctl -u lucia-controller"];
+        Strange(why: String) = "answer_invalid", FAILED, ["invalid response from the controller ({})", escape(why)],
+            ["check that luciactl and the controller have the same version"];
+        Refused(body: ErrorBody) = body.error.code.as_str(), exit_status(body.error.code),
+            ["{} ({})", escape(&body.error.message), body.error.code.as_str()], ["{}", refusal_hint(body.error.code)];
+    }
+}
+
+/// Temporary conditions and failures on a node are not refusals.
+fn exit_status(code: Code) -> u8 {
+    match code.status() {
+        _ if matches!(code, Code::AskFailed | Code::NodeUnreachable | Code::ChallengeRefused) => FAILED,
+        404 => NOT_FOUND,
+        408 | 429 | 500.. => FAILED,
+        _ => REFUSED,
+    }
+}
+
+/// Returns the fix for a socket that is missing, stale or inaccessible.
+fn socket_hint(err: &io::Error) -> &'static str {
+    match err.kind() {
+        io::ErrorKind::NotFound => {
+            "on the controller's host, run systemctl start lucia-controller; on your own computer, run luciactl \
+             login first"
+        }
+        io::ErrorKind::PermissionDenied => "run it as root or as the controller's user: sudo luciactl ...",
+        _ => "start it with systemctl start lucia-controller, and check its log",
+    }
+}
+
+/// Returns the fix for a refusal whose message may not include one.
+fn refusal_hint(code: Code) -> &'static str {
+    match code {
+        Code::ActorRequired => {
+            "This key is not in the roster. Run luciactl login again and approve the key on the worker's host. If it \
+             was just approved, wait until the controller has the new roster."
+        }
+        Code::RoleRequired => {
+            "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
+        }
+        Code::NoRoster => "Approve the first owner on the worker's host: lucia-enrollment-worker owner pending.",
+        Code::DraftNotFound => "See luciactl orders.",
+        Code::PasskeyNotFound => "See luciactl account passkey list.",
+        Code::SessionNotFound => "See luciactl account session list.",
+        _ => "",
+    }
+}
+
+/// Returns the error for a malformed response.
+pub(crate) fn malformed_response(error: impl Display) -> CallError {
+    CallError::Strange(error.to_string())
+}
+
+impl CallError {
+    /// Returns the code if the controller refused the call.
+    pub(crate) const fn code(&self) -> Option<Code> {
+        match self {
+            Self::Refused(body) => Some(body.error.code),
+            _ => None,
+        }
+    }
+
+    /// Adapts the error for a call that an older controller lacks.
+    pub(crate) fn or_too_old(self) -> Self {
+        if self.code() == Some(Code::NotFound) { Self::OldController } else { self }
+    }
+
+    /// Returns how far an order got, given that this call was submitting its signature.
+    pub(crate) fn signing_outcome(&self, code: &VerificationCode) -> SigningOutcome {
+        let code = code.clone();
+        match self {
+            Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(code),
+            Self::NoSocket(..) | Self::Stranger(..) | Self::Clock(_) | Self::Root(_) | Self::Key(..) => {
+                SigningOutcome::Unsent(code)
+            }
+            // A refused connection sent nothing. One that failed later may have delivered the signature.
+            Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => SigningOutcome::Unsent(code),
+            Self::Unreachable(..) | Self::Closed | Self::Silent | Self::Strange(_) => SigningOutcome::Unanswered(code),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: LC-91
+    #[test]
+    fn failed_call_reports_whether_signature_may_have_arrived() {
+        let code: VerificationCode = "1a2b-3c4d-5e6f".parse().unwrap();
+        let to = || "controller.test".to_owned();
+        let unreachable = |kind: io::ErrorKind| CallError::Unreachable(to(), kind.into());
+        let refused = r#"{"error":{"code":"intent_refused","message":"no","type":"invalid_request_error"}}"#;
+        let refused = lucia_proto::base::json::from_str(refused, 4096, 4).unwrap();
+        for (error, want) in [
+            (CallError::Refused(refused), SigningOutcome::Rejected(code.clone())),
+            (CallError::NoSocket("/s".into(), io::ErrorKind::NotFound.into()), SigningOutcome::Unsent(code.clone())),
+            (CallError::Stranger(to(), to()), SigningOutcome::Unsent(code.clone())),
+            (CallError::Clock(to()), SigningOutcome::Unsent(code.clone())),
+            (CallError::Root(String::new()), SigningOutcome::Unsent(code.clone())),
+            (unreachable(io::ErrorKind::ConnectionRefused), SigningOutcome::Unsent(code.clone())),
+            (unreachable(io::ErrorKind::ConnectionReset), SigningOutcome::Unanswered(code.clone())),
+            (CallError::Closed, SigningOutcome::Unanswered(code.clone())),
+            (CallError::Silent, SigningOutcome::Unanswered(code.clone())),
+            (CallError::Strange(String::new()), SigningOutcome::Unanswered(code.clone())),
+        ] {
+            assert_eq!(error.signing_outcome(&code), want, "{error:?}");
+            // Each must be signed again, and the error names the command.
+            let failure = crate::problem::Failure::from(error).with_outcome(want);
+            assert!(
+                failure.is_signed() && failure.hint().unwrap().contains("luciactl sign 1a2b-3c4d-5e6f"),
+                "{failure:?}"
+            );
+        }
+        let unsigned = crate::problem::Failure::from(CallError::Closed).unsigned();
+        assert!(!unsigned.is_signed() && unsigned.hint().is_none());
+    }
+}

@@ -1,0 +1,273 @@
+//! `machines approve`. Without a code, goes through all waiting machines: show, compare, sign.
+//!
+//! Each machine gets an `admit` order of its own, made from the fingerprint that was typed. Only the confirmation is shared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal as _};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::diagnosis::NextStep;
+use lucia_people::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, OpenWindow};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::orders::{Draft, OrderKind, Rule};
+use lucia_proto::pki::key::Fingerprint;
+use tokio::time::{Instant, sleep};
+
+use super::approve::{draft_admission, find_replaced_node, submit_admission};
+use super::onboarding::push_inventory;
+use crate::client::{Client, OwnerIdentity};
+use crate::orders::fingerprint;
+use crate::orders::sign;
+use crate::output::text::time_left;
+use crate::output::{TerminalError, note, prompt, write_stderr};
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::roster;
+use crate::select::find::FindError;
+use crate::session::Session;
+
+/// The most admissions under one confirmation: as many as a person will still read.
+const BATCH_MAX: usize = 20;
+const POLL: Duration = Duration::from_secs(1);
+/// How long to wait for rate-limited machines to retry: longer than the controller's Retry-After of 15 s.
+const STRAGGLER_WAIT: Duration = Duration::from_secs(25);
+
+problems! {
+    /// Why not every machine was admitted.
+    pub(crate) enum AdmissionsError {
+        NoTerminal = "", USAGE, ["without a code, approve asks for fingerprints and needs a terminal"],
+            ["In a script, use: luciactl machines approve CODE --fingerprint HEX --hostname NAME --yes"];
+        NobodyCame = "window_closed", FAILED, ["the discovery window closed before any machine asked to join"],
+            ["run luciactl machines approve again"];
+        Incomplete(count: usize) = "not_approved", FAILED, ["{count} of the admissions failed"], ["see the messages above"];
+    }
+}
+
+/// Approve the servers that ask to join, or one machine by its code.
+///
+/// Without CODE, open the discovery window, ask for the fingerprint of each server that runs lucia-node-agent join, and
+/// sign up to 20 admissions at a time.
+///
+/// For an owner, this also signs the admit order, which the machine needs to get a certificate.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl machines approve
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --disk ID
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --replaces web-1
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint \"FIRST ROW
+    SECOND ROW\" --hostname web-1 --disk ID
+
+Read CODE and HEX from the machine's own screen, and the disk's ID from luciactl
+machines. The third example re-adds a running server that has a new key, and
+erases nothing.")]
+pub(crate) struct ApproveArgs {
+    #[command(flatten)]
+    machine: Option<super::approve::Approve>,
+    /// Without CODE: how long the window stays open, 1 to 60 minutes.
+    #[arg(long, value_name = "N", default_value = "30", conflicts_with = "code")]
+    minutes: Minutes,
+}
+
+/// A machine whose fingerprint was compared.
+struct ComparedMachine {
+    fingerprint: Fingerprint,
+    form: ApproveForm,
+}
+
+pub(super) async fn approve(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
+    if let Some(machine) = args.machine {
+        return super::approve::approve(session, machine).await;
+    }
+    let client = &session.client;
+    let me = session.owner("luciactl machines approve")?;
+    if !io::stdin().is_terminal() {
+        return Err(AdmissionsError::NoTerminal.into());
+    }
+    if roster::require_signer(client, me, &[OrderKind::Admit]).await?.policy().rule(OrderKind::Admit) == Rule::TwoOwners
+    {
+        note("A second owner must sign each admission as well: luciactl orders, then luciactl sign CODE.");
+    }
+    let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
+    note("The discovery window is open. On each server, run as root:");
+    // Not wrapped, so that it can be pasted.
+    write_stderr(&[format!("\n  {}\n", me.join_line())])?;
+    note("Waiting for machines. Press Ctrl-C to stop.");
+    let view = admit_waiting_machines(client, me).await?;
+    session.out.print(&view, || {
+        let window = view.window_expires_at.map(|until| {
+            format!(
+                "The window stays open for {}. To close it: luciactl machines window close\n",
+                time_left(view.server_time, until)
+            )
+        });
+        format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
+    })
+}
+
+async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {
+    let (mut seen, mut batch) = (BTreeSet::new(), Vec::new());
+    let (mut failed, mut crowded, mut last_act) = (0, false, None);
+    loop {
+        let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
+        let waits = |machine: &&MachineView| {
+            matches!(NextStep::for_machine(machine, view.server_time), NextStep::CompareFingerprint(_))
+        };
+        let waiting: Vec<_> = view.machines.iter().filter(waits).collect();
+        if !crowded && is_crowded(&waiting) {
+            crowded = true;
+            note(
+                "\nMany machines share one address or network. More may appear once these are signed, so this \
+                 command will wait briefly before exiting.",
+            );
+        }
+        let next = waiting.into_iter().find(|machine| !seen.contains(&machine.machine_id));
+        if let Some(machine) = next.filter(|_| batch.len() < BATCH_MAX) {
+            seen.insert(machine.machine_id.clone());
+            let Some(system) = machine.inventory.system.as_ref().filter(|_| machine.running) else {
+                let code = &machine.verification_code;
+                note(&format!("Skipping {code}, which did not run join. luciactl machines shows how to approve it."));
+                continue;
+            };
+            batch.extend(compare_machine(client, machine, &system.requested_name, &batch).await?);
+            last_act = Some(Instant::now());
+        } else if !batch.is_empty() {
+            failed += sign_all(client, me, &std::mem::take(&mut batch)).await?;
+            last_act = Some(Instant::now());
+        } else if last_act.is_some_and(|at| !crowded || at.elapsed() >= STRAGGLER_WAIT) {
+            return if failed == 0 { Ok(view) } else { Err(AdmissionsError::Incomplete(failed).into()) };
+        } else if last_act.is_none() && view.window_expires_at.is_none() {
+            return Err(AdmissionsError::NobodyCame.into());
+        } else {
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Returns whether the controller is currently rejecting further machines from some source (an IPv4 address or an IPv6
+/// /64).
+fn is_crowded(waiting: &[&MachineView]) -> bool {
+    let mut counts = BTreeMap::<u128, usize>::new();
+    for address in waiting.iter().filter_map(|machine| machine.address) {
+        let source = match address {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits() >> 64 << 64,
+        };
+        *counts.entry(source).or_default() += 1;
+    }
+    counts.values().any(|count| *count >= DISCOVERED_PER_SOURCE_MAX)
+}
+
+/// Shows one machine and asks for its fingerprint. Returns `None` if it is skipped.
+async fn compare_machine(
+    client: &Client,
+    machine: &MachineView,
+    name: &Hostname,
+    batch: &[ComparedMachine],
+) -> Result<Option<ComparedMachine>, Failure> {
+    let mut text = format!("\n{name} ({}) asks to join.\n", machine.verification_code);
+    push_inventory(&mut text, machine);
+    note(text.trim_end());
+    let rename = "To give it another name, run lucia-node-agent join on it again with --name NAME.";
+    if batch.iter().any(|other| other.form.hostname == *name) {
+        note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
+        return Ok(None);
+    }
+    let Some(fingerprint) = prompt_matching_fingerprint(machine, name)? else { return Ok(None) };
+    let name_owner = node_with_name(client, name).await?.filter(|(id, _)| *id != machine.machine_id);
+    if let Some((_, consequence)) = &name_owner {
+        note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
+        if !prompt_yes_no(&format!("Type yes to replace {name} (Enter to skip): "), "yes", "")? {
+            note(&format!("Skipped. {rename}"));
+            return Ok(None);
+        }
+    }
+    let replaces = name_owner.map(|(id, _)| id);
+    let form = ApproveForm { hostname: name.clone(), disk_id: None, confirmation: None, replaces };
+    Ok(Some(ComparedMachine { fingerprint, form }))
+}
+
+fn prompt_matching_fingerprint(machine: &MachineView, name: &Hostname) -> Result<Option<Fingerprint>, Failure> {
+    loop {
+        let text =
+            fingerprint::prompt_digits(&format!("Fingerprint from {name}'s own screen (Enter to skip): "), false)?;
+        let Some(text) = text.filter(|text| !text.trim().is_empty()) else { return Ok(None) };
+        match fingerprint::parse(&text) {
+            Ok(typed) if typed == machine.fingerprint => {
+                note("The fingerprint matches.");
+                return Ok(Some(typed));
+            }
+            Ok(_) => note(&format!(
+                "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
+                 skip it, then run luciactl machines reject {}",
+                machine.verification_code
+            )),
+            Err(why) => note(&format!("Try again: {why}.")),
+        }
+    }
+}
+
+/// Returns the node that has `name` according to the controller, and what replacing it means. The worker refuses an
+/// admission that replaces a node of another name, so a false answer cannot bar an unrelated node.
+async fn node_with_name(client: &Client, name: &Hostname) -> Result<Option<(NodeId, String)>, Failure> {
+    match find_replaced_node(client, name.as_str()).await {
+        Err(failure) if matches!(failure.downcast_ref(), Some(FindError::NoNode(_))) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Asks until the answer is `yes` or `no`, so that a typo does not discard what was compared. End of input means no.
+fn prompt_yes_no(question: &str, yes: &str, no: &str) -> Result<bool, TerminalError> {
+    loop {
+        let line = prompt(question, false)?.unwrap_or_default();
+        if line.is_empty() || [yes, no].contains(&line.trim()) {
+            return Ok(line.trim() == yes);
+        }
+    }
+}
+
+/// Shows every order, asks once, and returns how many admissions failed.
+async fn sign_all(client: &Client, me: &OwnerIdentity, batch: &[ComparedMachine]) -> Result<usize, Failure> {
+    // Drafted together, so that they normally share their validity period.
+    let order = |ComparedMachine { fingerprint, form }: &ComparedMachine| {
+        draft_admission(me, *fingerprint, form.hostname.clone(), form.replaces.clone())
+    };
+    let orders = batch.iter().map(order).collect::<Result<Vec<_>, _>>()?;
+    if let [order] = orders.as_slice() {
+        note("");
+        sign::show_order(client, me, order, &[], false).await?;
+    } else {
+        sign::show_admissions(me, &orders)?;
+    }
+    let name = |ComparedMachine { form, .. }: &ComparedMachine| {
+        format!("{}{}", form.hostname, if form.replaces.is_some() { " (replacing its old key)" } else { "" })
+    };
+    let names: Vec<_> = batch.iter().map(name).collect();
+    note(&format!("\nYou are signing exactly the text above. It admits {}. Nothing is erased.", names.join(", ")));
+    if !prompt_yes_no("Type yes to sign, or no to stop: ", "yes", "no")? {
+        return Err(TerminalError::NotConfirmed.into());
+    }
+    let mut failed = 0;
+    for (machine, order) in batch.iter().zip(&orders) {
+        let outcome = admit(client, me, machine, order).await.unwrap_or_else(|failure| {
+            failed += 1;
+            failure.message()
+        });
+        note(&format!("{}: {outcome}", machine.form.hostname));
+    }
+    Ok(failed)
+}
+
+async fn admit(
+    client: &Client,
+    me: &OwnerIdentity,
+    machine: &ComparedMachine,
+    order: &Draft,
+) -> Result<String, Failure> {
+    let _: OnboardingView = client.post(PeopleCall::Approve, &machine.fingerprint.node_id(), &machine.form).await?;
+    submit_admission(client, me, order, machine.fingerprint, machine.form.replaces.as_ref()).await
+}

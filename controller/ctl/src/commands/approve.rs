@@ -1,0 +1,288 @@
+//! Admitting a machine: approving its installation, and signing the order that makes it a node.
+
+use lucia_people::calls::PeopleCall;
+use std::fmt::Write as _;
+
+use clap::Args;
+use lucia_people::host_api::{ApproveForm, ERASE, MachineView, NodeLine, OnboardingView};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::{DiskId, Hostname};
+use lucia_proto::base::text::format_duration;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::orders::{self, Body, Draft, OrderKind};
+use lucia_proto::pki::key::{Fingerprint, VerificationCode};
+
+use super::onboarding::print_onboarding;
+use crate::client::{Client, OwnerIdentity};
+use crate::orders::fingerprint::{self, FingerprintError};
+use crate::orders::order;
+use crate::orders::sign;
+use crate::orders::verified_names::ResolvedNode;
+use crate::output::{confirm, note};
+use crate::problem::{FAILED, Failure, problems};
+use crate::roster;
+use crate::select::find::{self, FindError, find_node_or_machine, machine_by_code};
+use crate::session::Session;
+
+problems! {
+    /// Why a machine was not admitted.
+    pub(crate) enum ApproveError {
+        NotDiscovered(code: VerificationCode, phase: MachinePhase) = "not_approved", FAILED,
+            ["nothing was approved: {code} is not waiting for approval (its phase is {phase:?})"], ["see luciactl machines for the next step"];
+        Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the discovery of {code} has expired"],
+            ["run its installer or lucia-node-agent join again while the window is open"];
+        Runs(code: VerificationCode) = "not_approved", FAILED,
+            ["nothing was approved: {code} is a running server, which joins without erasing a disk"],
+            ["omit --disk"];
+        NoDisk(code: VerificationCode, disk: DiskId) = "not_approved", FAILED,
+            ["nothing was approved: {code} has no disk {disk} that can be erased"], ["see its disks in luciactl machines"];
+        SayDisk(code: VerificationCode) = "not_approved", FAILED,
+            ["nothing was approved: {code} runs an installer, which erases a disk"],
+            ["choose one with --disk (see luciactl machines)"];
+        NameTaken(name: Hostname, node: NodeId, names: String) = "not_approved", FAILED,
+            ["nothing was approved: the name {name} is in use by node {node}"], ["choose another, or add --replaces {names}"];
+        NoHostname(code: String) = "", FAILED, ["nothing was ordered: no hostname has been approved for {code}"],
+            ["pass --hostname NAME, or run luciactl machines approve first"];
+        OtherHostname(given: Hostname, approved: Hostname) = "hostname_mismatch", FAILED,
+            ["nothing was ordered: you passed {given}, but the machine was approved as {approved}"], ["use the approved name, or approve the machine again"];
+        SayHostname(name: Hostname) = "", FAILED, ["nothing was ordered: only the controller says that the approved name is {name}"],
+            ["with --yes, confirm it by passing --hostname {name}"];
+        SayReplaces(node: NodeId) = "", FAILED,
+            ["nothing was ordered: the controller says that this machine replaces {node}, whose key would be \
+                 permanently barred"], ["if that is intended, pass --replaces {node}"];
+    }
+}
+
+#[derive(Debug, Args)]
+#[group(requires_all = ["code", "hostname"])]
+pub(crate) struct Approve {
+    /// The full verification code from the machine's own screen.
+    #[arg(required = false)]
+    code: VerificationCode,
+    /// The full fingerprint from the machine's own screen, since a code alone can be imitated. Prompted for if omitted.
+    #[arg(long, value_name = "HEX", value_parser = fingerprint::parse)]
+    fingerprint: Option<Fingerprint>,
+    /// The node's name. Required with CODE.
+    #[arg(long, value_name = "NAME", required = false)]
+    hostname: Hostname,
+    /// The disk to erase, by its id in luciactl machines. Omit it for a running server.
+    #[arg(long, value_name = "ID")]
+    disk: Option<DiskId>,
+    /// Replace this node, if the same machine returns with a new key. The old node is removed and nothing carries over.
+    /// Takes a hostname, id or verification code, also of a removed node.
+    #[arg(long, value_name = "NODE")]
+    replaces: Option<String>,
+    /// Approve without asking, even if that erases a disk.
+    #[arg(long)]
+    yes: bool,
+    /// The old spelling of --yes for a disk.
+    #[arg(long, hide = true, conflicts_with = "yes", requires = "disk", value_parser = ["ERASE"])]
+    erase: Option<String>,
+}
+
+pub(super) async fn approve(session: &Session, args: Approve) -> Result<(), Failure> {
+    let client = &session.client;
+    if let Some(me) = client.identity() {
+        roster::require_signer(client, me, &[OrderKind::Admit]).await?;
+    }
+    let seen: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
+    let now = seen.server_time;
+    let machine = machine_by_code(seen, args.code.clone())?;
+    let fingerprint = fingerprint::given_or_prompt(args.fingerprint, args.yes)?;
+    check_fingerprint(&machine, &fingerprint)?;
+    if let Some(twin) = &machine.same_machine_id {
+        note(&twin.warning());
+    }
+    let replaces = match &args.replaces {
+        Some(text) => Some(find_replaced_node(client, text).await?),
+        None => None,
+    };
+    let (replaces, removed) = replaces.unzip();
+    check_approvable(client, &machine, now, &args, replaces.as_ref()).await?;
+    let admission =
+        client.identity().map(|me| draft_admission(me, fingerprint, args.hostname.clone(), replaces.clone()));
+    let admission = admission.transpose()?;
+    if let (Some(me), Some(draft)) = (client.identity(), &admission) {
+        let resolved = args.replaces.as_deref().zip(replaces.as_ref()).map(|(text, id)| ResolvedNode::new(text, id));
+        sign::show_order(client, me, draft, resolved.as_slice(), args.yes).await?;
+    }
+    let ended = |failure: Failure| if admission.is_some() { failure.unsigned() } else { failure };
+    let (code, name) = (&machine.verification_code, &args.hostname);
+    let mut sentence = match &args.disk {
+        Some(disk) => format!("This erases disk {disk} of {code} and installs {name} on it."),
+        None => format!("This adds the running machine {code} as node {name}; nothing on it is erased."),
+    };
+    if let Some(removed) = &removed {
+        let _ = write!(sentence, "\n{removed}");
+    }
+    if admission.is_some() {
+        sentence.push_str("\nIt also signs the order above.");
+    }
+    confirm(&sentence, args.yes || args.erase.is_some()).map_err(|error| ended(error.into()))?;
+    let confirmation = args.disk.as_ref().map(|_| ERASE.to_owned());
+    let form = ApproveForm { hostname: args.hostname, disk_id: args.disk, confirmation, replaces };
+    let view = client.post(PeopleCall::Approve, &machine.machine_id, &form).await;
+    let view = view.map_err(|error| ended(error.into()))?;
+    if let (Some(me), Some(draft)) = (client.identity(), &admission) {
+        note(&submit_admission(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
+    }
+    print_onboarding(session.out, &view)
+}
+
+/// Signs the admission of an approved machine. The machine waits for it, so a failure says how to sign it later.
+pub(super) async fn submit_admission(
+    client: &Client,
+    me: &OwnerIdentity,
+    draft: &Draft,
+    key: Fingerprint,
+    replaces: Option<&NodeId>,
+) -> Result<String, Failure> {
+    let given = sign::submit(client, me, draft).await.inspect_err(|failure| {
+        if failure.is_signed() {
+            note("The machine is approved and is waiting for its admission order.");
+        } else {
+            let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
+            note("The machine is approved, but its admission order was not signed. To sign it, run:");
+            note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
+        }
+    })?;
+    Ok(sign::next_steps(draft, &given))
+}
+
+/// Sign the order that lets a machine become a node.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl machines admit 1a2b-3c4d-5e6f --fingerprint HEX")]
+pub(crate) struct Admit {
+    /// The full verification code from the machine's own screen.
+    code: VerificationCode,
+    /// The full fingerprint from the machine's own screen. Prompted for if omitted.
+    #[arg(long, value_name = "HEX", value_parser = fingerprint::parse)]
+    fingerprint: Option<Fingerprint>,
+    /// The node's name. Defaults to the approved name, but is required with --yes.
+    #[arg(long, value_name = "NAME")]
+    hostname: Option<Hostname>,
+    /// Replace this node (hostname, id or verification code) and bar its key permanently. Required if the machine was
+    /// approved as a replacement.
+    #[arg(long, value_name = "NODE")]
+    replaces: Option<String>,
+    /// Sign without asking.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn admit(session: &Session, args: Admit) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.owner("admitting a machine")?);
+    roster::require_signer(client, me, &[OrderKind::Admit]).await?;
+    let machine = find::machine(client, args.code.clone()).await?;
+    let fingerprint = fingerprint::given_or_prompt(args.fingerprint, args.yes)?;
+    check_fingerprint(&machine, &fingerprint)?;
+    let task = machine.task.as_ref();
+    let hostname = match (args.hostname, task.map(|task| task.hostname.clone())) {
+        (Some(given), Some(approved)) if given != approved => {
+            return Err(ApproveError::OtherHostname(given, approved).into());
+        }
+        (Some(given), _) => given,
+        // With `--yes` the order is signed unread, so the user must have typed the name.
+        (None, Some(approved)) if args.yes => return Err(ApproveError::SayHostname(approved).into()),
+        (None, Some(approved)) => approved,
+        (None, None) => return Err(ApproveError::NoHostname(args.code.to_string()).into()),
+    };
+    let replaces = match &args.replaces {
+        Some(text) => Some(find_replaced_node(client, text).await?.0),
+        None => None,
+    };
+    // A replacement bars a key permanently, so never take it from the controller's response.
+    if let Some(approved) = task.and_then(|task| task.replaces.clone())
+        && replaces.as_ref() != Some(&approved)
+    {
+        return Err(ApproveError::SayReplaces(approved).into());
+    }
+    let resolved = args.replaces.as_deref().zip(replaces.as_ref()).map(|(text, id)| ResolvedNode::new(text, id));
+    let draft = draft_admission(me, fingerprint, hostname, replaces)?;
+    let sentence = "Sign it only if the fingerprint was read from the machine's own screen.";
+    sign::confirm_submit_and_print(session, me, &draft, resolved.as_slice(), sentence, args.yes).await
+}
+
+/// Drafts the order that admits the machine with this key under this name.
+pub(super) fn draft_admission(
+    me: &OwnerIdentity,
+    fingerprint: Fingerprint,
+    hostname: Hostname,
+    replaces: Option<NodeId>,
+) -> Result<Draft, Failure> {
+    order::draft_once(me, fingerprint.node_id(), &Body::Admit(orders::Admit { fingerprint, hostname, replaces }))
+}
+
+/// Checks that the controller has the key that the machine's own screen shows.
+fn check_fingerprint(machine: &MachineView, given: &Fingerprint) -> Result<(), FingerprintError> {
+    if machine.fingerprint == *given { Ok(()) } else { Err(FingerprintError::Other(*given, machine.fingerprint)) }
+}
+
+/// Checks against the controller's views that it would accept the approval, so that no order is shown in vain.
+async fn check_approvable(
+    client: &Client,
+    machine: &MachineView,
+    now: UnixTime,
+    approval: &Approve,
+    replaces: Option<&NodeId>,
+) -> Result<(), Failure> {
+    let code = || machine.verification_code.clone();
+    let fits = |id: &DiskId| {
+        let disk = machine.inventory.disk(id);
+        disk.is_some_and(|disk| !disk.is_removable && !disk.is_read_only && disk.size_bytes > 0)
+    };
+    let why = match (&approval.disk, machine.running) {
+        _ if machine.phase != MachinePhase::Discovered => ApproveError::NotDiscovered(code(), machine.phase),
+        _ if machine.expires_at <= now => ApproveError::Over(code()),
+        (Some(_), true) => ApproveError::Runs(code()),
+        (None, false) => ApproveError::SayDisk(code()),
+        (Some(disk), false) if !fits(disk) => ApproveError::NoDisk(code(), disk.clone()),
+        // The operator neither sees nor signs an order, so the controller's own refusal comes soon enough.
+        _ if client.identity().is_none() => return Ok(()),
+        _ => {
+            let (name, nodes) = (&approval.hostname, client.nodes().await?.nodes);
+            let is_taken = |node: &&NodeLine| {
+                node.has_name(name.as_str()) && Some(&node.node_id) != replaces && node.node_id != machine.machine_id
+            };
+            let Some(node) = nodes.iter().find(is_taken) else { return Ok(()) };
+            ApproveError::NameTaken(name.clone(), node.node_id.clone(), node.display_name())
+        }
+    };
+    Err(why.into())
+}
+
+/// Returns the node that a machine replaces, and a description of the effect. A node that was already removed still has
+/// its name on the worker; it is found in the controller's events, or else by its id.
+pub(super) async fn find_replaced_node(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
+    match find_node_or_machine(client, text).await {
+        Ok((id, name)) => {
+            let view = client.nodes().await?;
+            let line = view.nodes.iter().find(|node| node.node_id == id);
+            let sentence = describe_replacement(&id, &name, line, view.server_time);
+            Ok((id, sentence))
+        }
+        Err(failure) if matches!(failure.downcast_ref(), Some(FindError::NoNode(_))) => {
+            let removed = find::find_removed_node(client, text).await?.or_else(|| text.parse().ok());
+            let id = removed.ok_or(failure)?;
+            let sentence = format!("It replaces {text} ({id}), which was removed.");
+            Ok((id, sentence))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Describes what an approval with `--replaces` does to the replaced node.
+fn describe_replacement(id: &NodeId, name: &str, node: Option<&NodeLine>, now: UnixTime) -> String {
+    let mut out = format!("It replaces {name} ({id}), which will be permanently removed. Its key will be refused");
+    out.push_str(match node.map(|node| node.state) {
+        Some(Liveness::Online) => ", although it is still online",
+        Some(Liveness::Left) => "; it has already left the fleet",
+        _ => "",
+    });
+    let last =
+        node.and_then(|node| node.last_seen_at).map(|at| format!("last seen {} ago", format_duration(now.since(at))));
+    let _ = write!(out, " ({}).", last.unwrap_or_else(|| "never seen".to_owned()));
+    out
+}

@@ -1,0 +1,65 @@
+//! `events`: what happened to the discovery window, machines and nodes.
+
+use clap::Args;
+use lucia_people::display;
+use lucia_people::host_api::{EventLine, EventsView};
+
+use super::nodes::format_instance;
+use crate::output::event_table::EventTable;
+use crate::output::names::DisplayNames;
+use crate::output::table::{PrintedRow, Screen, plain, plain_or};
+use crate::problem::Failure;
+use crate::session::Session;
+
+/// Show recent events of nodes, machines and the discovery window.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl nodes events\n  luciactl nodes events --follow\n  luciactl nodes events -o wide"
+)]
+pub(crate) struct Events {
+    /// Keep printing new events.
+    #[arg(long, short)]
+    follow: bool,
+    /// Show only events after this number.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    after: u64,
+}
+
+pub(super) async fn events(session: &Session, args: Events) -> Result<(), Failure> {
+    let Events { mut after, follow } = args;
+    let mut list =
+        EventTable::new(session, &["NUMBER", "TIME", "EVENT", "BY", "NODE", "DETAILS"], &["NODE ID"], follow);
+    loop {
+        let view: EventsView = session.client.events(after, follow).await?;
+        list.write(
+            &view.events,
+            |event| event.machine_id.iter(),
+            |event, names, screen| (row(event, names, screen), instance_lines(event)),
+        )
+        .await?;
+        after = view.events.last().map_or(after, |event| event.sequence);
+        if after >= view.last_sequence || view.events.is_empty() {
+            list.note_omitted_columns()?;
+            if !follow {
+                return list.finish(if after == 0 { "No events yet.\n" } else { "" });
+            }
+        }
+    }
+}
+
+fn row(line: &EventLine, names: &DisplayNames, screen: Screen) -> PrintedRow {
+    vec![
+        plain(line.sequence),
+        plain(screen.time(line.at)),
+        plain(display::describe_event(line.kind.as_str())),
+        plain(display::actor_name(line.actor.as_str())),
+        plain_or(line.machine_id.as_ref().map(|id| names.name_of(id)), ""),
+        plain_or(line.names.as_ref().map(|names| format!("{} -> {}", names.from, names.to)), ""),
+        plain_or(line.machine_id.as_ref(), ""),
+    ]
+}
+
+/// Lists the instances of an identity, below the event that froze it.
+fn instance_lines(event: &EventLine) -> String {
+    event.instances.iter().map(|instance| format!("        {}\n", format_instance(instance))).collect()
+}

@@ -1,0 +1,396 @@
+//! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::DraftView;
+use lucia_people::scripts::{ScriptName, ScriptView};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_SECONDS_MAX};
+use lucia_proto::base::names::BadAccountName;
+use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{
+    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderId, OrderKind, Restart,
+    RestartService, Script, ServiceName,
+};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+
+use super::scripts::{self, ScriptError};
+use crate::client::OwnerIdentity;
+use crate::orders::confirmed::Confirmations;
+use crate::orders::follow::{Follower, WaitMode};
+use crate::orders::order;
+use crate::orders::sign;
+use crate::output::text::{abbreviated_list, parse_duration};
+use crate::output::{note, reattach_terminal};
+use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
+use crate::roster;
+use crate::select::prefix::IdPrefix;
+use crate::select::{NodeChoice, Selection, resolve_by_name};
+use crate::session::{Invocation, Session};
+
+/// Short, because a node that returns the next day should not restart then.
+const RESTART_VALID_FOR: Duration = Duration::from_secs(3600);
+
+problems! {
+    /// Why no job was ordered or stopped.
+    enum JobOrderError {
+        User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
+        Incomplete = "", USAGE, ["exec needs nodes and one script"],
+            ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c COMMAND or --script NAME."];
+        NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
+            ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
+        Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
+            ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
+        NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", escape(node)],
+            ["see luciactl orders result {code}"];
+        NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["nothing to stop: the nodes of order {code} have been removed"];
+    }
+}
+
+#[derive(Debug, Args)]
+struct JobOptions {
+    #[command(flatten)]
+    nodes: NodeChoice,
+    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h for exec, 1h for restart].
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    valid_for: Option<Duration>,
+    /// Sign without asking. Labels and saved scripts must have been set or confirmed on this computer before.
+    #[arg(long)]
+    yes: bool,
+    /// Print the order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text)
+        .filter(|span| (Duration::from_secs(60)..=ORDER_LIFETIME_MAX).contains(span))
+        .ok_or("expected 1m to 24h, for example 30m or 2h")
+}
+
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+struct ScriptSource {
+    /// Taken from the end of the positional arguments.
+    #[arg(skip)]
+    file: Option<PathBuf>,
+    /// Run a saved script.
+    #[arg(long, value_name = "NAME")]
+    script: Option<ScriptName>,
+    /// Run this command.
+    #[arg(long, short)]
+    command: Option<String>,
+}
+
+/// Run a script on nodes and show their output.
+///
+/// You read the whole script and the list of nodes before you sign. Ctrl-C stops watching, not the script: use orders
+/// result to come back, or orders stop to end it.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl exec web-1 -c uptime
+  luciactl exec web-1,web-2 cleanup.sh
+  luciactl exec --all -c uptime
+  luciactl exec --label role=db --user postgres --timeout 900 --script vacuum
+
+Exit codes:
+  0  the script succeeded on every node
+  1  it failed on a node, or you did not confirm the order
+  2  a node has not run it, or its result is unknown
+  See luciactl --help for the others.")]
+#[command(
+    override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
+    mut_arg("all", |all| all.conflicts_with("node")),
+    mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
+        "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 16 KiB"
+    ))
+)]
+pub(crate) struct ExecArgs {
+    #[command(flatten)]
+    source: ScriptSource,
+    #[command(flatten)]
+    options: JobOptions,
+    /// sh, bash or python3. The default comes from the #! line, or is sh.
+    #[arg(long, value_name = "PROGRAM", value_parser = scripts::parse_interpreter)]
+    interpreter: Option<Interpreter>,
+    /// The local account to run it as.
+    #[arg(long, value_name = "ACCOUNT", default_value = "root")]
+    user: String,
+    /// End the script after this many seconds, at most 1800.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=i64::from(SCRIPT_SECONDS_MAX)))]
+    timeout: u32,
+}
+
+impl ExecArgs {
+    /// Without `-c` and `--script`, the last positional argument is the script's file and not a node.
+    fn with_file(mut self) -> Result<Self, JobOrderError> {
+        let choice = &mut self.options.nodes;
+        if self.source.script.is_none() && self.source.command.is_none() {
+            self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
+        }
+        // Beside --node or --all, such a word is a second script.
+        let has_surplus = !choice.nodes.is_empty() && (choice.all || !choice.node.is_empty());
+        if choice.is_empty() || has_surplus { Err(JobOrderError::Incomplete) } else { Ok(self) }
+    }
+}
+
+pub(super) async fn exec(at: &Invocation, args: ExecArgs) -> Result<(), Failure> {
+    let args = args.with_file()?;
+    let session = &Session::open(at).await?;
+    let (me, ExecArgs { source, options, .. }) = (session.owner("running a script")?, &args);
+    let account = (args.user != "root").then(|| args.user.parse()).transpose().map_err(JobOrderError::User)?;
+    let (mut interpreter, mut unconfirmed, mut warning) = (args.interpreter, None, String::new());
+    let script = if let Some(name) = &source.script {
+        let saved: ScriptView = session.client.call(PeopleCall::Script, name).await?;
+        let version = (*interpreter.get_or_insert(saved.line.interpreter), saved.script.sha256());
+        let known = Confirmations::load(me)?.scripts.remove(name);
+        if known != Some(version) {
+            if options.yes {
+                return Err(ScriptError::Unconfirmed(name.clone()).into());
+            }
+            let news = if known.is_some() { "has CHANGED since you last used it" } else { "has not been used before" };
+            warning = format!("The saved script {name} {news} on this computer. Read it above.\n");
+            unconfirmed = Some((name.clone(), version));
+        }
+        saved.script
+    } else if let Some(file) = &source.file {
+        let script = scripts::read(file)?;
+        if file == Path::new("-") && !options.yes {
+            reattach_terminal();
+        }
+        script
+    } else {
+        Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
+    };
+    let interpreter = interpreter.map_or_else(|| scripts::interpreter_of(&script), Ok)?;
+    let body = Exec { interpreter, script, timeout_seconds: args.timeout, account };
+    let does = format!("{warning}{}", sign::script_summary(&body));
+    let draft = submit_job(session, me, options, &Body::Exec(body), &does, ORDER_LIFETIME_MAX).await?;
+    if unconfirmed.is_some() {
+        Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
+    }
+    watch_job(session, &draft, options.no_wait).await
+}
+
+/// Reboot nodes, or restart a service on them, and wait until that is done.
+///
+/// All chosen nodes restart at the same time. The exit codes are those of exec.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl restart web-1\n  luciactl restart --label role=web --service nginx")]
+#[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
+pub(crate) struct RestartArgs {
+    #[command(flatten)]
+    options: JobOptions,
+    /// Restart this systemd service instead of rebooting.
+    #[arg(long, value_name = "NAME", value_parser = parse_service)]
+    service: Option<ServiceName>,
+    /// Reboot even while apt or another job is running.
+    #[arg(long, conflicts_with = "service")]
+    anyway: bool,
+}
+
+fn parse_service(text: &str) -> Result<ServiceName, BadServiceName> {
+    format!("{}.service", text.strip_suffix(".service").unwrap_or(text)).parse()
+}
+
+pub(super) async fn restart(session: &Session, args: RestartArgs) -> Result<(), Failure> {
+    let (does, body) = match args.service {
+        Some(service) => (format!("This restarts {service} on"), Body::RestartService(RestartService { service })),
+        None => ("This reboots".to_owned(), Body::Restart(Restart { anyway: args.anyway })),
+    };
+    let draft =
+        submit_job(session, session.owner("restarting")?, &args.options, &body, &does, RESTART_VALID_FOR).await?;
+    watch_job(session, &draft, args.options.no_wait).await
+}
+
+/// Chooses the nodes, shows the order and signs it. `does` is the start of a sentence that ends with the nodes.
+async fn submit_job(
+    session: &Session,
+    me: &OwnerIdentity,
+    options: &JobOptions,
+    body: &Body,
+    does: &str,
+    default_lifetime: Duration,
+) -> Result<Draft, Failure> {
+    let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
+    roster::require_signer(client, me, &[body.kind()]).await?;
+    let fleet = client.nodes().await?.nodes;
+    let mut selection = Selection::new(client, me, &fleet, &options.nodes.names(), &options.nodes.label).await?;
+    if options.nodes.all {
+        selection.add_all(&fleet)?;
+    }
+    let draft = order::draft_once_within(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
+    let offline = fleet.iter().filter(|node| selection.nodes.contains(&node.node_id) && node.state != Liveness::Online);
+    let offline = abbreviated_list(offline.map(|node| &node.hostname), false).map(|names| {
+        format!(
+            "\nOffline: {names}. These nodes will still run it if they reconnect within {}.",
+            format_duration(lifetime)
+        )
+    });
+    let sentence =
+        format!("{does} {}.{}", pluralize(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
+    let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, options.yes).await?;
+    note(&sign::next_steps(&draft, &signature));
+    selection.remember(me);
+    Ok(draft)
+}
+
+/// What `--no-wait` prints.
+#[derive(Serialize)]
+struct OrderReceipt {
+    code: VerificationCode,
+    order: OrderId,
+}
+
+pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
+    let order = OrderId::from_head_json(&draft.head_json);
+    let code = order.code();
+    if no_wait {
+        return session.out.print(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
+    }
+    let is_script = draft.parse().is_ok_and(|read| read.head().kind == OrderKind::Exec);
+    let stop = if is_script { format!(" To stop the script: luciactl orders stop {code}") } else { String::new() };
+    note(&format!("Ctrl-C only stops watching.{stop}\n"));
+    Follower::new(session, code, WaitMode::Reachable).run(&[]).await
+}
+
+/// Show how a script, restart or update ended on each node, with its output.
+///
+/// For a script that is still running, show its output so far. The exit codes are those of exec, so 2 also means that the
+/// job has not ended yet.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl orders result 1a2b-3c4d-5e6f
+  luciactl orders result 1a2b-3c4d-5e6f --wait
+  luciactl orders result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
+pub(crate) struct ResultArgs {
+    /// The order's code or a unique prefix of it. Any wave stands for its whole rollout.
+    code: IdPrefix,
+    /// Show only these nodes, separated by commas.
+    #[arg(value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Write only the output of one node, without escaping control characters. Meant for files and pipes.
+    #[arg(long)]
+    raw: bool,
+    /// Wait until the job has ended everywhere, also on nodes that are offline now.
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(super) async fn result(session: &Session, args: ResultArgs) -> Result<(), Failure> {
+    let wait = if args.wait { WaitMode::All } else { WaitMode::Never };
+    let code = sign::order_code(&session.client, &args.code, false).await?;
+    Follower::new(session, code, wait).raw(args.raw).run(&[args.nodes, args.node].concat()).await
+}
+
+/// Stop a running script, or keep it from starting.
+///
+/// This is an order that you sign. It exits with 0 once every node has accepted it, and with 2 if a node has not.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl orders stop 1a2b-3c4d-5e6f\n  luciactl orders stop 1a2b-3c4d-5e6f --node web-1"
+)]
+pub(crate) struct StopArgs {
+    /// The code of the script's order. Without --yes, a unique prefix is enough.
+    code: IdPrefix,
+    /// Stop it only on these nodes, separated by commas.
+    #[arg(value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Sign without asking.
+    #[arg(long)]
+    yes: bool,
+    /// Print the stop order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.owner("stopping a script")?);
+    let code = sign::order_code(client, &args.code, args.yes).await?;
+    let roster = roster::require_signer(client, me, &[OrderKind::ExecStop]).await?;
+    let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
+    // The id and the nodes come from bytes that hash to the typed code.
+    let read = sign::read_checked(&view.draft, &code, &me.fleet())?;
+    let Body::Exec(script) = read.body() else {
+        return Err(JobOrderError::NotAScript(code, read.head().kind).into());
+    };
+    // A code is short enough to forge a decoy for, but the decoy would lack an owner's signature.
+    let signed = read.with_signatures(view.signatures);
+    let is_signed = signed.signatures.iter().any(|one| signed.check_signature(one, OrderKind::Exec, &roster).is_ok());
+    if signed.signatures.is_empty() || (args.yes && !is_signed) {
+        return Err(JobOrderError::Unsigned(code).into());
+    }
+    let (fleet, mut nodes) = (client.nodes().await?.nodes, read.head().nodes.clone());
+    let resolved =
+        args.nodes.iter().chain(&args.node).map(|text| resolve_by_name(&fleet, text)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(other) = resolved.iter().find(|resolved| !nodes.contains(&resolved.node)) {
+        return Err(JobOrderError::NotNamed(code, other.typed.clone()).into());
+    }
+    nodes.retain(|id| fleet.iter().any(|node| node.node_id == *id));
+    nodes.retain(|id| resolved.is_empty() || resolved.iter().any(|resolved| resolved.node == *id));
+    if nodes.is_empty() {
+        return Err(JobOrderError::NoNodes(code).into());
+    }
+    let sentence = format!(
+        "This stops the {}, ordered at {}, on {} of {}.{}",
+        script.summary(None),
+        read.head().issued_at,
+        nodes.len(),
+        pluralize(read.head().nodes.len() as u64, "node"),
+        if is_signed { "" } else { "\nWarning: no current owner has signed that order." },
+    );
+    // The longest lifetime, so that the stop outlasts the order that it stops.
+    let draft =
+        order::draft_once_within(me, nodes, &Body::ExecStop(ExecStop { order: signed.id() }), ORDER_LIFETIME_MAX)?;
+    let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
+    note(&sign::next_steps(&draft, &signature));
+    watch_job(session, &draft, args.no_wait).await
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::args::Args;
+    use crate::commands::Commands;
+
+    // spec: LC-792
+    #[test]
+    fn nodes_are_chosen_alike_and_exec_finds_its_file() {
+        let parse = |line: &str| Args::try_parse_from(format!("luciactl {line}").split(' ')).ok();
+        for command in ["restart", "updates check", "updates install", "keys add bob file", "keys remove bob key"] {
+            for choice in ["a,b", "--node a --node b", "--label a=b", "--all"] {
+                assert!(parse(&format!("{command} {choice}")).is_some(), "{command} {choice}");
+            }
+        }
+        for line in ["restart", "restart a --all", "updates check", "updates install", "keys add bob file a --all"] {
+            assert!(parse(line).is_none(), "{line}");
+        }
+        for (line, expected) in [
+            ("a,b -c id", Some(("a b", None))),
+            ("a b x,y.sh", Some(("a b", Some("x,y.sh")))),
+            ("x.sh --node a", Some(("a", Some("x.sh")))),
+            ("--all -", Some(("", Some("-")))),
+            ("a", None),
+            ("-c id", None),
+            ("--all a x.sh", None),
+            ("--node a x.sh -c id", None),
+        ] {
+            let Commands::Exec(exec) = parse(&format!("exec {line}")).unwrap().verb else { panic!("{line}") };
+            let found = exec.with_file().ok().map(|exec| (exec.options.nodes.names().join(" "), exec.source.file));
+            assert_eq!(found, expected.map(|(names, file)| (names.to_owned(), file.map(Into::into))), "{line}");
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Becoming an owner: a key that never leaves this computer, a place in the roster that is given on the worker's host.
+//!
+//! Both ends derive a code from the key, and the codes are compared there. The controller only relays the application,
+//! and a reply with another code aborts the login. Only a roster signed by a worker in the pinned root's bundle proves
+//! that the key was approved.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use lucia_daemon::clock;
+use lucia_people::calls::PeopleCall;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::limits::{APPLICATION_LIFETIME, SSH_KEY_LINE_MAX};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::application::Application;
+use lucia_proto::orders::owner::{self, Owner, OwnerName, PageOrigin};
+use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::key::{Fingerprint, PrivateKey, VerificationCode};
+use serde::Serialize;
+
+use super::owners::role_name;
+use crate::apply::apply;
+use crate::call_error::CallError;
+use crate::client::{Client, OwnerIdentity};
+use crate::context::{Config, ContextArgs, ContextEntry, ContextError, ContextName};
+use crate::files;
+use crate::keys::owner_key::{self, OwnerKeyError};
+use crate::keys::passphrase::PassphraseSource;
+use crate::keys::session_file::{ReadOnlyState, SessionFile};
+use crate::keys::signer::{KeyBackend, OwnerSigner};
+use crate::orders::fingerprint;
+use crate::output::note;
+use crate::output::text::{push_field, push_fingerprint};
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::roster::{self};
+use crate::session::{self, Invocation, SessionError};
+use crate::tls::Address;
+
+const ROOT: &str = "root.pem";
+const KEY: &str = "owner.key";
+/// The public half of an owner key that an ssh-agent holds.
+const AGENT_KEY: &str = "ssh-agent.pub";
+/// The interval between polls of the roster.
+const PAUSE: Duration = Duration::from_secs(2);
+
+problems! {
+    pub(crate) enum LoginError {
+        Name(controller: String) = "", FAILED, ["{controller} cannot be used as a context name"], ["choose one with --context NAME"];
+        OtherRoot(file: String) = "root_mismatch", FAILED, ["{file} holds a different root certificate, so nothing was sent"],
+            ["use a separate context for this fleet with --context NAME"];
+        NoRootHash = "", USAGE, ["the SHA-256 of the fleet's root certificate is required, all 64 hex digits"],
+            ["Pass it with --root-sha256 HEX. On the site's host, lucia-enrollment-worker status shows it."];
+        RootMismatch(controller: PageOrigin) = "root_mismatch", FAILED,
+            ["{controller} did not present a root certificate with that SHA-256. Nothing was sent or written."],
+            ["Compare the address and the SHA-256 with lucia-enrollment-worker status on the site's host. If both are right, \
+              someone may be intercepting the connection."];
+        OtherName(actual: OwnerName, requested: OwnerName) = "name_mismatch", FAILED,
+            ["this context's key belongs to {actual} in the roster, not to {requested}."],
+            ["To create a key for {requested}, use another --context NAME, or a --config FILE in another directory"];
+        NotAgentKey(file: String) = "key_invalid", USAGE, ["{file} is not an ecdsa-sha2-nistp256 public key"],
+            ["Create a key for this purpose with ssh-keygen -t ecdsa -b 256 -f KEYFILE, and pass KEYFILE.pub."];
+        OtherAgentKey(file: String) = "context_taken", USAGE, ["this context already uses another key, in {file}"],
+            ["Give the new key its own context with --context NAME."];
+        NotApproved = "not_approved", FAILED, ["the key was not approved in time"],
+            ["run the same luciactl login command to reapply with the same key"];
+    }
+}
+
+/// Create an owner key on this computer, apply to join the roster, and save a context.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  luciactl login https://controller.example.org:8443 --name alice --root-sha256 HEX
+HEX is the SHA-256 of the fleet's root certificate. Get it from the site's host, where
+lucia-enrollment-worker setup and status show it. Your key never leaves this computer.
+Run the same command again to reapply with the same key.")]
+pub(crate) struct Login {
+    /// The controller's address, with the name in its certificate: https://NAME or https://NAME:PORT.
+    #[arg(value_name = "URL", value_parser = parse_origin, required_unless_present = "controller")]
+    url: Option<PageOrigin>,
+    /// The old spelling of URL.
+    #[arg(long, value_name = "URL", value_parser = parse_origin, hide = true, conflicts_with = "url")]
+    controller: Option<PageOrigin>,
+    /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.
+    #[arg(long, value_name = "HEX", value_parser = Digest::parse_lenient)]
+    root_sha256: Option<Digest>,
+    /// Read the root certificate from this PEM file instead.
+    #[arg(long, value_name = "FILE", conflicts_with = "root_sha256")]
+    root: Option<PathBuf>,
+    /// Your name in the roster.
+    #[arg(long)]
+    name: OwnerName,
+    /// Store the key without a passphrase. Anyone who can read the file can then act as you.
+    #[arg(long, conflicts_with = "passphrase_file")]
+    no_passphrase: bool,
+    /// Use a key in your ssh-agent, given by its .pub file, instead of creating one. Implies --no-wait.
+    ///
+    /// Use a P-256 key that you use for nothing else, add it with ssh-add -c, and never forward that agent.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_passphrase", "passphrase_file"])]
+    ssh_agent: Option<PathBuf>,
+    /// Exit without waiting for approval.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Parses a typed URL, ignoring a trailing slash and port 443.
+fn parse_origin(text: &str) -> Result<PageOrigin, String> {
+    let plain = text.strip_suffix('/').unwrap_or(text);
+    let plain = plain.strip_suffix(":443").unwrap_or(plain);
+    plain.parse().map_err(|_| {
+        "expected https:// and a lower-case name, such as https://controller.lucia.home.arpa:8443".to_owned()
+    })
+}
+
+/// What `--json` prints.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PendingLogin<'a> {
+    context: &'a ContextName,
+    verification_code: VerificationCode,
+    fingerprint: Fingerprint,
+    expires_at: UnixTime,
+}
+
+pub(super) async fn login(at: &Invocation, args: Login) -> Result<(), Failure> {
+    let (place, out) = (&at.place, at.out);
+    if place.socket.is_some() {
+        return Err(SessionError::OwnersOnly("luciactl login does not work with --socket: it").into());
+    }
+    let Some(controller) = args.url.or(args.controller) else { unreachable!("clap requires one of them") };
+    let root = match &args.root {
+        Some(file) => session::read_root(file)?,
+        None => fetch_root(&controller, args.root_sha256).await?,
+    };
+    let mut config = Config::load(place)?;
+    let name = match &place.context {
+        Some(name) => name.clone(),
+        None => controller.rp_id().parse().map_err(|_| LoginError::Name(controller.to_string()))?,
+    };
+    let key_name = if args.ssh_agent.is_some() { AGENT_KEY } else { KEY };
+    let entry = ContextEntry {
+        socket: None,
+        controller: Some(controller.clone()),
+        root: Some(format!("{name}/{ROOT}").into()),
+        name: Some(args.name.clone()),
+        key: Some(format!("{name}/{key_name}").into()),
+    };
+    if config.contexts.contexts.get(&name).is_some_and(|existing| *existing != entry) {
+        return Err(ContextError::Taken(name).into());
+    }
+    let directory = config.directory(&name);
+    files::ensure_private_directory(config.home()).map_err(ContextError::File)?;
+    files::ensure_private_directory(&directory).map_err(ContextError::File)?;
+    store_root(&directory.join(ROOT), &root)?;
+    let key_file = directory.join(key_name);
+    let backend = match &args.ssh_agent {
+        Some(given) => import_agent_key(&key_file, given)?,
+        None => KeyBackend::Memory(open_or_create_key(&key_file, place, args.no_passphrase)?),
+    };
+    let key = OwnerSigner::unlocked(backend, &key_file, PassphraseSource(place.passphrase_file.as_deref()));
+    let read_only = ReadOnlyState::load(SessionFile::new(&controller, root.sha256(), &key_file), false);
+    let me = OwnerIdentity::new(&controller, root, key, &key_file, read_only)?;
+
+    let application = Application::try_sign(args.name.clone(), me.fleet(), clock::now(), &me.key)?;
+    let own = owner::verification_code(me.key.public());
+    let applied = apply(&me, &application, &own).await?;
+    me.record_application().map_err(ContextError::File)?;
+    config.contexts.contexts.insert(name.clone(), entry);
+    config.contexts.current = Some(name.clone());
+    config.save()?;
+
+    let fingerprint = me.key.public().fingerprint();
+    let pending =
+        PendingLogin { context: &name, verification_code: own.clone(), fingerprint, expires_at: applied.expires_at };
+    out.print(&pending, || application_message(&name, &args.name, &own, &fingerprint, applied.expires_at))?;
+    // With an ssh-agent, every poll of the roster would need a confirmation.
+    if args.no_wait || args.ssh_agent.is_some() {
+        return Ok(());
+    }
+    let client = Client::Owner(Box::new(me));
+    wait_for_approval(&client, &args.name).await?;
+    if let Some(me) = client.identity().filter(|_| !out.json) {
+        me.offer_session().await;
+    }
+    Ok(())
+}
+
+/// Reads the public key in `given`, and keeps a copy at `path`.
+fn import_agent_key(path: &Path, given: &Path) -> Result<KeyBackend, Failure> {
+    let line = files::read(given, SSH_KEY_LINE_MAX, files::Secret::No)?;
+    let backend =
+        KeyBackend::from_agent_key(&line).ok_or_else(|| LoginError::NotAgentKey(files::display_path(given)))?;
+    match KeyBackend::open(path, PassphraseSource(None)) {
+        Ok(former) if former.public() == backend.public() => (),
+        Ok(_) => return Err(LoginError::OtherAgentKey(files::display_path(path)).into()),
+        Err(OwnerKeyError::Missing(_)) => files::create(path, &line)?,
+        Err(error) => return Err(error.into()),
+    }
+    note(
+        "Add this key with ssh-add -c, use it for nothing else, and never forward its agent. luciactl cannot check that you do.",
+    );
+    Ok(backend)
+}
+
+async fn fetch_root(controller: &PageOrigin, given: Option<Digest>) -> Result<Root, Failure> {
+    let expected = match given {
+        Some(given) => given,
+        None => fingerprint::prompt_digits("Root SHA-256, as shown on the site's host: ", false)?
+            .and_then(|text| Digest::parse_lenient(&text).ok())
+            .ok_or(LoginError::NoRootHash)?,
+    };
+    let root = Address::new(controller)?.root(expected).await?;
+    Ok(root.ok_or_else(|| LoginError::RootMismatch(controller.clone()))?)
+}
+
+/// Stores the root beside the key, so that the original file may be deleted.
+fn store_root(path: &Path, root: &Root) -> Result<(), Failure> {
+    match session::read_root(path) {
+        Ok(existing) if existing == *root => Ok(()),
+        Ok(_) => Err(LoginError::OtherRoot(files::display_path(path)).into()),
+        Err(SessionError::RootFile(error)) if error.is_missing() => {
+            files::create(path, &root.pem()).map_err(|error| ContextError::File(error).into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Opens the existing key, or creates one.
+fn open_or_create_key(path: &Path, place: &ContextArgs, no_passphrase: bool) -> Result<PrivateKey, OwnerKeyError> {
+    let source = PassphraseSource(place.passphrase_file.as_deref());
+    match owner_key::open(path, source) {
+        Err(OwnerKeyError::Missing(_)) => (),
+        known => return known,
+    }
+    if no_passphrase {
+        note(&format!(
+            "Warning: the key has no passphrase. Anyone who can read {} can sign orders as you, including root and \
+             anyone with the disk or a backup.",
+            files::display_path(path)
+        ));
+        return owner_key::create(path, None);
+    }
+    let passphrase = source.read_new("owner key").map_err(OwnerKeyError::Passphrase)?;
+    owner_key::create(path, Some(&passphrase))
+}
+
+/// Waits until the key is in the roster.
+async fn wait_for_approval(client: &Client, requested: &OwnerName) -> Result<(), Failure> {
+    let Some(me) = client.identity() else { return Ok(()) };
+    note("Waiting for approval. Ctrl-C is safe: the request stays open.");
+    let most = APPLICATION_LIFETIME.as_secs() / PAUSE.as_secs();
+    for _ in 0..most {
+        let entry = match client.call(PeopleCall::Roster, &"").await {
+            Err(error) if is_retryable(&error) => None,
+            view => roster::own_entry(&view?, me)?,
+        };
+        if let Some(owner) = entry {
+            if owner.name != *requested {
+                return Err(LoginError::OtherName(owner.name, requested.clone()).into());
+            }
+            note(&approval_message(&owner));
+            return Ok(());
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Err(LoginError::NotApproved.into())
+}
+
+/// Returns whether the error is temporary, or means that the controller does not know this key yet.
+fn is_retryable(error: &CallError) -> bool {
+    match error {
+        CallError::Refused(body) => matches!(
+            body.error.code,
+            Code::ActorRequired | Code::NoRoster | Code::TooManyRequests | Code::Busy | Code::ChallengeRefused
+        ),
+        CallError::Unreachable(..) | CallError::Silent => true,
+        CallError::NoSocket(..)
+        | CallError::Closed
+        | CallError::Stranger(..)
+        | CallError::Clock(_)
+        | CallError::Root(_)
+        | CallError::Key(..)
+        | CallError::OldController
+        | CallError::Strange(_) => false,
+    }
+}
+
+/// Returns the next steps to show after applying.
+fn application_message(
+    context: &ContextName,
+    name: &OwnerName,
+    code: &VerificationCode,
+    key: &Fingerprint,
+    until: UnixTime,
+) -> String {
+    let mut out = format!("Your owner key never leaves this computer. Now using context {context}.\n");
+    push_field(&mut out, "name", name.as_str());
+    push_field(&mut out, "code", code.as_str());
+    push_fingerprint(&mut out, "fingerprint", key);
+    push_field(&mut out, "expires", &until.to_string());
+    let _ = writeln!(
+        out,
+        "\nTake the fingerprint to the site's host over a channel you trust. There, paste it into \
+         lucia-enrollment-worker owner approve, or run:\n\n  \
+         lucia-enrollment-worker owner approve {code} --fingerprint {key}\n"
+    );
+    out
+}
+
+/// Returns the message to show after approval.
+fn approval_message(owner: &Owner) -> String {
+    format!(
+        "You are in the roster as {}, {}. To add servers: luciactl machines approve",
+        owner.name,
+        role_name(owner.role)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lucia_proto::base::code::{ErrorBody, ErrorKind, ErrorText};
+
+    // spec: LC-5
+    #[test]
+    fn only_temporary_errors_are_retried() {
+        let refused = |code| {
+            let error = ErrorText { code, message: String::new(), kind: ErrorKind::InvalidRequestError };
+            CallError::Refused(ErrorBody { error })
+        };
+        let passing = [Code::ActorRequired, Code::NoRoster, Code::TooManyRequests, Code::Busy, Code::ChallengeRefused];
+        for code in Code::ALL {
+            assert_eq!(is_retryable(&refused(*code)), passing.contains(code), "{code:?}");
+        }
+        assert!(is_retryable(&CallError::Silent));
+        assert!(!is_retryable(&CallError::Stranger(String::new(), String::new())));
+        assert!(!is_retryable(&CallError::Strange(String::new())));
+    }
+
+    #[test]
+    fn an_address_is_a_name_over_https() {
+        for (text, want) in [
+            ("https://controller.test", Some("https://controller.test")),
+            ("https://controller.test/", Some("https://controller.test")),
+            ("https://controller.test:443", Some("https://controller.test")),
+            ("https://controller.test:8443/", Some("https://controller.test:8443")),
+            ("http://controller.test", None),
+            ("https://a@controller.test", None),
+            ("https://controller.test/path", None),
+            ("controller.test", None),
+        ] {
+            assert_eq!(parse_origin(text).ok().as_ref().map(PageOrigin::as_str), want, "{text}");
+        }
+    }
+}

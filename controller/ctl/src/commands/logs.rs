@@ -1,0 +1,151 @@
+//! `logs`: a unit's journal or a container's log.
+
+use std::time::Duration;
+
+use clap::Args;
+use lucia_daemon::clock::now;
+use lucia_people::jobs::LogView;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogSource, Logs};
+use lucia_proto::node::queries::QueryKind;
+use tokio::time::{Instant, sleep};
+
+use crate::call_error::CallError;
+use crate::client::Client;
+use crate::orders::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
+use crate::output::spinner;
+use crate::output::text::parse_duration;
+use crate::output::{note, to_json, write};
+use crate::problem::Failure;
+use crate::select::resolve_for_reading;
+use crate::session::Session;
+
+const FOLLOW_GAP: Duration = Duration::from_secs(1);
+
+/// Show the log of a service or container.
+///
+/// Times are in UTC, and control characters are escaped. With --json, each line is one object: {"at","text"}, or
+/// {"restarted":true} where lines may be missing.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl logs web-1 nginx
+  luciactl logs web-1 container:shop --follow
+  luciactl logs web-1 ssh -n 5000 --since 2h --grep failed")]
+pub(crate) struct LogsArgs {
+    /// The node's hostname, or a unique prefix of its id or code.
+    node: String,
+    /// A service such as nginx, another unit such as apt-daily.timer, or container:NAME. See luciactl services NODE.
+    #[arg(value_parser = parse_source)]
+    source: LogSource,
+    /// Fetch the last N lines, at most 5000.
+    #[arg(long, short = 'n', value_name = "N", default_value = "200", value_parser = parse_line_count)]
+    lines: LineCount,
+    /// Skip lines before this time: an age such as 30m, 2h or 7d, or UTC such as 2026-12-25 or "2026-12-25 14:30".
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    since: Option<UnixTime>,
+    /// Skip lines after this time.
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()), conflicts_with = "follow")]
+    until: Option<UnixTime>,
+    /// Keep printing new lines, also across restarts of the service, the node and the controller.
+    #[arg(long, short)]
+    follow: bool,
+    /// Of the fetched lines, print only those that contain this text, ignoring case.
+    #[arg(long, value_name = "TEXT")]
+    grep: Option<String>,
+}
+
+fn parse_source(text: &str) -> Result<LogSource, BadLogSource> {
+    text.parse().or_else(|_| format!("{text}.service").parse())
+}
+
+fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
+    text.parse::<usize>().ok().and_then(|count| count.try_into().ok()).ok_or("expected 1 to 5000")
+}
+
+pub(super) fn parse_time(text: &str, now: UnixTime) -> Result<UnixTime, &'static str> {
+    let start = text.trim_end_matches('Z').replace(' ', "T");
+    let absolute = ["Z", ":00Z", "T00:00:00Z"].iter().find_map(|rest| format!("{start}{rest}").parse().ok());
+    parse_duration(text)
+        .map(|age| now.minus(age))
+        .or(absolute)
+        .ok_or("expected an age such as 2h, or UTC such as \"2026-12-25 14:30\"")
+}
+
+pub(super) async fn logs(session: &Session, args: LogsArgs) -> Result<(), Failure> {
+    let (client, LogsArgs { source, lines, since, until, .. }) = (&session.client, &args);
+    let node = resolve_for_reading(&client.nodes().await?.nodes, &args.node)?;
+    let mut body = Logs { source: source.clone(), lines: *lines, since: *since, until: *until, position: None };
+    let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
+    let mut page = client.query(&node, QueryKind::Logs, &body, |view| view.logs).await?;
+    let printed = print_page(&page, &wanted, session.out.json)?;
+    match page.lines.first() {
+        None => {
+            note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(&args.node)))
+        }
+        Some(first) if page.more => {
+            note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
+        }
+        Some(_) if !printed => {
+            note(&format!("None of the last {} lines matches. Fetch more with -n.", page.lines.len()))
+        }
+        Some(_) => {}
+    }
+    if !args.follow {
+        return Ok(());
+    }
+    spinner::turn_off();
+    body.lines = LOG_LINES_MAX.try_into().unwrap_or(*lines);
+    loop {
+        if !page.more {
+            sleep(FOLLOW_GAP).await;
+        }
+        body.position = Some(page.position);
+        page = next_page(client, &node, &body).await?;
+        print_page(&page, &wanted, session.out.json)?;
+    }
+}
+
+/// Retries until the node, the container and the controller are back.
+async fn next_page(client: &Client, node: &NodeId, body: &Logs) -> Result<LogView, CallError> {
+    let mut deadline = None;
+    loop {
+        let error = match client.query(node, QueryKind::Logs, body, |view| view.logs).await {
+            Err(error) if is_temporary(&error) || error.code() == Some(Code::AskFailed) => error,
+            Ok(page) if deadline.is_some() => {
+                note("Following again.");
+                return Ok(page);
+            }
+            answer => return answer,
+        };
+        let deadline = deadline.get_or_insert_with(|| {
+            note(&format!("Retrying for 10 min: {error}"));
+            Instant::now() + OUTAGE_MAX
+        });
+        if Instant::now() >= *deadline {
+            return Err(error);
+        }
+        sleep(RETRY_GAP).await;
+    }
+}
+
+/// Returns whether it printed anything.
+fn print_page(page: &LogView, wanted: &str, json: bool) -> Result<bool, Failure> {
+    let mut out = String::new();
+    match (page.restarted, json) {
+        (true, true) => out += "{\"restarted\":true}\n",
+        (true, false) => note("The log was recreated or rotated. Lines may be missing."),
+        (false, _) => {}
+    }
+    for LogLine { at, text } in page.lines.iter().filter(|line| line.text.to_lowercase().contains(wanted)) {
+        // An honest controller has escaped it already.
+        let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
+        out += &if json { to_json(&LogLine { at: *at, text })? } else { format!("{at} {text}") };
+        out.push('\n');
+    }
+    write(out.as_bytes())?;
+    Ok(!out.is_empty())
+}

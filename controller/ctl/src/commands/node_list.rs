@@ -1,0 +1,144 @@
+//! `nodes`: the list of nodes, with their usage, their updates and what needs attention.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::diagnosis::percent_used;
+use lucia_people::host_api::{NodeLine, NodeView, NodesView};
+use lucia_people::labels::Labels;
+use lucia_people::updates::UpdatesLine;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::{escape, format_duration};
+use lucia_proto::node::liveness::Liveness;
+
+use super::nodes::{Labelled, certificate_cell, state_cell};
+use crate::client::Client;
+use crate::output::Output;
+use crate::output::table::{Tone, listing, plain, plain_or};
+use crate::output::text::wrapped;
+use crate::problem::Failure;
+use crate::select::{NodeChoice, resolve_for_reading};
+use crate::session::Session;
+
+/// Usage costs one call per online node, so a longer list goes without it.
+const USAGE_NODES_MAX: usize = 50;
+
+/// What the table shows beyond the controller's list.
+struct NodeDetails {
+    updates: BTreeMap<NodeId, UpdatesLine>,
+    /// The nodes that are online; `None` if there are too many.
+    online: Option<BTreeMap<NodeId, NodeView>>,
+}
+
+pub(super) async fn list(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let (mut view, mut labels) = (client.nodes().await?, client.labels().await?);
+    let named =
+        choice.names().iter().map(|name| resolve_for_reading(&view.nodes, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    if !choice.is_empty() && !choice.all {
+        let matches =
+            |labels: &Labels| !choice.label.is_empty() && choice.label.iter().all(|label| label.matches(labels));
+        labels.retain(|node, labels| named.contains(node) || matches(labels));
+        view.nodes.retain(|node| named.contains(&node.node_id) || labels.contains_key(&node.node_id));
+    }
+    let details =
+        if out.json || view.nodes.is_empty() { None } else { Some(fetch_details(client, &view.nodes).await?) };
+    out.print(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || match details {
+        Some(details) => format_table(&view, &labels, &details, out) + &format_attention(&view, out),
+        None if choice.label.is_empty() => {
+            "No nodes yet. To see machines that are waiting to join: luciactl machines\n".to_owned()
+        }
+        None => "No node has these labels. Set one with luciactl nodes label NODE KEY=VALUE.\n".to_owned(),
+    })
+}
+
+async fn fetch_details(client: &Client, nodes: &[NodeLine]) -> Result<NodeDetails, Failure> {
+    let updates: BTreeMap<_, _> =
+        client.updates().await?.nodes.into_iter().map(|line| (line.node_id.clone(), line)).collect();
+    let is_online = |id: &&NodeId| updates.get(*id).is_some_and(|line| line.state == Liveness::Online);
+    let ids: Vec<_> = nodes.iter().map(|node| &node.node_id).filter(is_online).collect();
+    if ids.len() > USAGE_NODES_MAX {
+        return Ok(NodeDetails { updates, online: None });
+    }
+    let mut online = BTreeMap::new();
+    for id in ids {
+        match client.call(PeopleCall::Node, id).await {
+            // It was removed after the list was read.
+            Err(error) if error.code() == Some(Code::UnknownNode) => {}
+            view => _ = online.insert(id.clone(), view?),
+        }
+    }
+    Ok(NodeDetails { updates, online: Some(online) })
+}
+
+fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &NodeDetails, out: Output) -> String {
+    let now = view.server_time;
+    let columns = |node: &NodeLine| {
+        let id = &node.node_id;
+        let mut cells = vec![("HOSTNAME", plain(node.display_name())), ("STATE", state_cell(node, now))];
+        if let Some(online) = &details.online {
+            let usage = usage_percentages(online.get(id)).map(|cell| plain_or(cell, "-"));
+            cells.extend(["CPU", "MEMORY", "DISK"].into_iter().zip(usage));
+        }
+        cells.push(("UPDATES", updates_cell(details.updates.get(id))));
+        cells.extend((!labels.is_empty()).then(|| ("LABELS", plain_or(labels.get(id), "-"))));
+        cells.push((
+            "LAST SEEN",
+            plain_or(node.last_seen_at.map(|at| format!("{} ago", format_duration(now.since(at)))), "never"),
+        ));
+        if out.wide {
+            cells.extend([
+                ("ADDRESS", plain_or(node.address, "-")),
+                ("CERTIFICATE", certificate_cell(node, now)),
+                ("CODE", plain(&node.verification_code)),
+                ("NODE ID", plain(id)),
+            ]);
+        }
+        cells
+    };
+    let heading: Vec<_> = view.nodes.iter().take(1).flat_map(columns).map(|(title, _)| title).collect();
+    let rows = view.nodes.iter().map(|node| columns(node).into_iter().map(|(_, cell)| cell).collect());
+    let table = listing(&heading, rows, "", out.screen);
+    match details.online {
+        Some(_) => table,
+        None => format!(
+            "{table}To see CPU, memory and disk, choose at most {USAGE_NODES_MAX} nodes by name or with --label.\n"
+        ),
+    }
+}
+
+/// Returns the use of the CPU, the memory and the fullest disk, where known.
+fn usage_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
+    let sample = view.and_then(|view| view.samples.iter().max_by_key(|sample| sample.at));
+    let disks = view.and_then(|view| view.usage.as_ref()).into_iter().flat_map(|usage| usage.disks.iter());
+    let fullest = disks.filter_map(|disk| percent_used(disk.total_bytes, disk.available_bytes)).max();
+    let root = || percent_used(sample?.storage_total_bytes?, sample?.storage_available_bytes?);
+    let memory = sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes));
+    [
+        sample.and_then(|sample| sample.cpu_percent).map(|percent| format!("{percent:.0} %")),
+        memory.map(|percent| format!("{percent} %")),
+        fullest.or_else(root).map(|percent| format!("{percent} %")),
+    ]
+}
+
+fn updates_cell(line: Option<&UpdatesLine>) -> (String, Tone) {
+    match line.filter(|line| line.has_counts()).map(|line| (line.count, line.security_count)) {
+        None => plain("-"),
+        Some((0, _)) => plain(0),
+        Some((count, 0)) => (count.to_string(), Tone::Attention),
+        Some((count, security)) => (format!("{count} ({security} security)"), Tone::Bad),
+    }
+}
+
+/// This goes below the table, because a column would be cut on a narrow terminal.
+fn format_attention(view: &NodesView, out: Output) -> String {
+    let flagged = view.nodes.iter().filter_map(|node| Some((&node.hostname, node.attention.as_ref()?)));
+    let lines: Vec<_> = flagged
+        .map(|(name, what)| wrapped(&format!("  {name}  {}", escape(what.as_str())), out.screen.width))
+        .collect();
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("\nNeeds attention (for the fix, run luciactl why NODE):\n{}\n", lines.join("\n"))
+}

@@ -1,0 +1,425 @@
+//! Commands that show and change nodes.
+
+use lucia_people::agents::{AgentLine, Obstacle};
+use lucia_people::calls::PeopleCall;
+use lucia_people::labels::Labels;
+use serde::Serialize;
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::diagnosis::{PendingRename, likely_clone_cause};
+use lucia_people::host_api::{self, NodeLine, NodeView, RenameForm, Sample};
+use lucia_people::node_status::NodeStatus;
+use lucia_people::{display, update_text, usage_text};
+use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::{escape, format_bytes, format_duration};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::{Instance, NameChange};
+use lucia_proto::node::heartbeat::DirectoryState;
+use lucia_proto::orders::{self, Body, OrderKind, RemoveIdentity, RenameNode};
+
+use super::onboarding;
+use super::sparklines::last_hour_charts;
+use crate::orders::order;
+use crate::orders::sign;
+use crate::orders::verified_names::ResolvedNode;
+use crate::output::spinner;
+use crate::output::table::{Screen, Tone, paint, plain, table};
+use crate::output::text::{push_field, push_fingerprint, push_optional_field, time_left};
+use crate::output::{Output, confirm, note, write};
+use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
+use crate::roster;
+use crate::select::find::{FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, lookup};
+use crate::session::Session;
+
+problems! {
+    /// Why a lapsed node cannot be released.
+    pub(crate) enum LapseError {
+        NoNode(text: String) = "not_found", NOT_FOUND, ["nothing was ordered: unknown node \"{}\"", escape(text)], ["see luciactl nodes"];
+        NotLapsed(name: Hostname, until: UnixTime) = "", FAILED,
+            ["nothing was ordered: the certificate of {name} has not lapsed; it is valid until {until} and renews \
+                 automatically"];
+        NoCertificate(name: Hostname) = "no_certificate", FAILED,
+            ["nothing was ordered: the controller has no certificate on record for {name}"], ["see luciactl why {name}"];
+    }
+}
+
+problems! {
+    /// Why a node cannot be renamed.
+    enum RenameError {
+        NotReported(reported: Hostname, new: Hostname) = "hostname_unchanged", FAILED,
+            ["nothing was ordered: the machine reports the hostname {reported}, not {new}"],
+            ["Run `hostnamectl set-hostname {new}` on it, wait until luciactl nodes shows that name, and try again."];
+    }
+}
+
+/// A view with its labels.
+#[derive(Serialize)]
+pub(super) struct Labelled<'a, T, L> {
+    #[serde(flatten)]
+    pub(super) view: &'a T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) labels: Option<&'a L>,
+}
+
+/// Show one node and its last hour.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl nodes show web-1\n  luciactl nodes show web-1 --watch")]
+pub(crate) struct Node {
+    /// The node's hostname, or a unique prefix of its id or code.
+    node: String,
+    /// Keep the view updated.
+    #[arg(long, short)]
+    watch: bool,
+    /// Seconds between updates.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600), requires = "watch")]
+    every: u64,
+}
+
+pub(super) async fn show(session: &Session, args: Node) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    match lookup(client, &args.node).await? {
+        NodeLookup::Machine(machine, now) => {
+            out.print(&machine, || onboarding::format_pending_machine(&machine, now, out.screen))
+        }
+        NodeLookup::Node(id) if args.watch => loop {
+            spinner::turn_off();
+            // Clear a terminal each time. Other outputs get one view after another.
+            let (clear, end) = if out.screen.terminal { ("\u{1b}[H\u{1b}[2J", "") } else { ("", "\n") };
+            let view = fetch_node(client, &id).await?;
+            if !out.json {
+                write(clear.as_bytes())?;
+            }
+            out.print(&view, || {
+                format!("{}  at {}\n{end}", format_summary(&view, None, out.screen), view.server_time)
+            })?;
+            tokio::time::sleep(Duration::from_secs(args.every)).await;
+        },
+        NodeLookup::Node(id) => {
+            let (view, labels) = (client.call(PeopleCall::Node, &id).await?, client.labels().await?);
+            out.print(&Labelled { view: &view, labels: labels.get(&id) }, || {
+                format_node(&view, labels.get(&id), out.screen)
+            })
+        }
+    }
+}
+
+/// Rename a node after its machine's hostname has changed.
+///
+/// When /etc/hostname changes, the node keeps its old name and luciactl nodes shows both. For an owner, this command
+/// signs an order that renames the node on the worker, the controller and the node itself. Over the socket, or if the
+/// agent is too old for that order, also run lucia-enrollment-worker rename NODE NAME on the worker's host. Both names
+/// work until the node reconnects under the new one. To cancel a pending rename, rename the node back.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl nodes rename web-1 web-2")]
+pub(crate) struct Rename {
+    /// The node's hostname, id or verification code.
+    node: String,
+    /// The machine's new hostname.
+    name: Hostname,
+    /// Sign without asking.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn rename(session: &Session, args: Rename) -> Result<(), Failure> {
+    let (client, node) = (&session.client, args.node.as_str());
+    if let Some(me) = client.identity()
+        && let roster = roster::require_signer(client, me, &[]).await?
+        && let Some(found) = find_node(client, node).await?
+        && supports_rename(&client.agents().await?, &found.node_id)
+    {
+        roster::check_policy(&roster, OrderKind::Rename)?;
+        // The controller would refuse this, but only after the confirmation. It alone judges a pending rename.
+        let reported = found.new_hostname.as_ref().unwrap_or(&found.hostname);
+        if found.former_hostname.is_none() && ![reported, &found.hostname].contains(&&args.name) {
+            return Err(RenameError::NotReported(reported.clone(), args.name).into());
+        }
+        let (id, hostname) = (&found.node_id, found.certified_name().clone());
+        let sentence = format!("This renames {hostname} ({id}) to {}.", args.name);
+        let body = Body::Rename(RenameNode { hostname, new_hostname: args.name });
+        let draft = order::draft_once(me, id.clone(), &body)?;
+        return sign::confirm_submit_and_print(
+            session,
+            me,
+            &draft,
+            &[ResolvedNode::new(node, id)],
+            &sentence,
+            args.yes,
+        )
+        .await;
+    }
+    let (id, _) = find_node_or_machine(client, node).await?;
+    print_node(session.out, &client.post(PeopleCall::Rename, &id, &RenameForm { hostname: args.name }).await?)
+}
+
+/// Returns whether this node's agent carries out rename orders.
+fn supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
+    let agent = agents.iter().find(|agent| agent.node_id == *node);
+    agent.is_some_and(|agent| matches!(agent.obstacle(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))
+}
+
+/// Remove a node or machine permanently, and refuse its key from then on.
+///
+/// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl nodes remove web-1")]
+pub(crate) struct Remove {
+    /// The node's hostname, id or verification code.
+    node: String,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn remove(session: &Session, args: Remove) -> Result<(), Failure> {
+    let (client, node) = (&session.client, args.node.as_str());
+    let sentence =
+        |name: &str, id: &NodeId| format!("This permanently removes {name} ({id}). Its key will be refused.");
+    // A machine that is not a node yet has nothing to wipe, so it needs no order.
+    if let Some(me) = client.identity()
+        && let roster = roster::require_signer(client, me, &[]).await?
+        && let Some(found) = find_node(client, node).await?
+    {
+        roster::check_policy(&roster, OrderKind::RemoveIdentity)?;
+        let (id, name) = (&found.node_id, found.certified_name());
+        let draft =
+            order::draft_once(me, id.clone(), &Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() }))?;
+        let meant = [ResolvedNode::new(node, id)];
+        return sign::confirm_submit_and_print(session, me, &draft, &meant, &sentence(name.as_str(), id), args.yes)
+            .await;
+    }
+    let (id, name) = find_node_or_machine(client, node).await?;
+    confirm(&sentence(&name, &id), args.yes)?;
+    let view = client.call(PeopleCall::Remove, &id).await?;
+    note(&format!(
+        "Removed {name} from the controller. If it was a node, bar its key permanently by running \
+         lucia-enrollment-worker confirm-removals on the worker's host."
+    ));
+    onboarding::print_onboarding(session.out, &view)
+}
+
+/// Allow a node to renew a certificate that expired too long ago.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl nodes release-lapse web-1")]
+pub(crate) struct ReleaseLapse {
+    /// The node's hostname, id or verification code.
+    node: String,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn release(session: &Session, args: ReleaseLapse) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.owner("releasing a lapsed node")?);
+    roster::require_signer(client, me, &[OrderKind::ReleaseLapse]).await?;
+    let id = find_node(client, &args.node).await?.ok_or_else(|| LapseError::NoNode(args.node.clone()))?.node_id;
+    let view = fetch_node(client, &id).await?;
+    let draft = order::draft_once(me, id.clone(), &Body::ReleaseLapse(lapse_release_body(&view)?))?;
+    sign::confirm_submit_and_print(
+        session,
+        me,
+        &draft,
+        &[ResolvedNode::new(&args.node, &id)],
+        &describe_release(&view),
+        args.yes,
+    )
+    .await
+}
+
+/// Builds the order that lets a node renew a certificate that expired before `view.server_time`.
+fn lapse_release_body(view: &NodeView) -> Result<orders::ReleaseLapse, Failure> {
+    let node = &view.node;
+    let ended_at = node.certificate_expires_at.ok_or_else(|| LapseError::NoCertificate(node.hostname.clone()))?;
+    if view.server_time < ended_at {
+        return Err(LapseError::NotLapsed(node.hostname.clone(), ended_at).into());
+    }
+    if view.fingerprint.node_id() != node.node_id {
+        return Err(FindError::OtherNode.into());
+    }
+    // A lapsed node no longer reaches the controller, so its current address and boot id are unknown.
+    Ok(orders::ReleaseLapse {
+        fingerprint: view.fingerprint,
+        hostname: node.certified_name().clone(),
+        ended_at,
+        former_address: node.address,
+        address: None,
+        boot_id: None,
+    })
+}
+
+pub(super) fn print_node(out: Output, view: &NodeView) -> Result<(), Failure> {
+    out.print(view, || format_node(view, None, out.screen))
+}
+
+/// Returns the state cell. Being frozen takes precedence, then whether users can log in.
+pub(super) fn state_cell(node: &NodeLine, now: UnixTime) -> (String, Tone) {
+    let status = NodeStatus::from_node(node, now);
+    let (more, tone) = match (node.directory, status) {
+        (_, NodeStatus::Frozen) => ("", Tone::Bad),
+        (_, NodeStatus::Left) => ("", Tone::Attention),
+        (Some(DirectoryState::Failed), _) => (", directory failed", Tone::Bad),
+        (Some(DirectoryState::Waiting), _) => (", directory waiting", Tone::Attention),
+        (_, NodeStatus::New | NodeStatus::Stale) => ("", Tone::Attention),
+        (_, NodeStatus::Online) => ("", Tone::Good),
+        (_, NodeStatus::Offline | NodeStatus::Revoked) => ("", Tone::Bad),
+    };
+    (format!("{}{more}", status.label()), tone)
+}
+
+pub(super) fn certificate_cell(node: &NodeLine, now: UnixTime) -> (String, Tone) {
+    match node.certificate_expires_at {
+        None => ("none".to_owned(), Tone::Attention),
+        Some(until) if until <= now => ("lapsed".to_owned(), Tone::Bad),
+        Some(until) => (time_left(now, until), Tone::Plain),
+    }
+}
+
+fn format_node(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
+    let (head, samples) = (format_summary(view, labels, screen), &view.samples);
+    if samples.is_empty() {
+        return head;
+    }
+    // Most nodes have no GPU, and width is limited.
+    let gpu = samples.iter().any(|sample| sample.gpu_percent.is_some() || sample.gpu_temperature_celsius.is_some());
+    let of_gpu: &[&str] = if gpu { &["GPU", "GPU TEMP"] } else { &[] };
+    let heads = [&["TIME", "LOAD", "CPU", "TEMP"], of_gpu, &["MEMORY FREE", "STORAGE FREE"]].concat();
+    let rows: Vec<_> = samples.iter().map(|one| sample_row(one, gpu, screen)).collect();
+    format!("{head}\n{}", table(&heads, &rows, screen))
+}
+
+/// Formats a node's identity, state and last hour.
+fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> String {
+    let NodeView { node, fingerprint, task_id, os_version, uptime_seconds, directory, .. } = view;
+    let (text, tone) = state_cell(node, view.server_time);
+    let name = &node.hostname;
+    let mut out = format!("{name}  {}\n", paint(&text, tone, screen));
+    if let Some(renaming) = PendingRename::from_node(node) {
+        push_field(&mut out, "old name", &format!("{}; {renaming}", renaming.from));
+    } else if let Some(new) = &node.new_hostname {
+        let text = format!("{new}, reported by the machine. To accept it: luciactl nodes rename {name} {new}");
+        push_field(&mut out, "new name", &text);
+    }
+    for host_api::Rename { at, actor, names: NameChange { from, to } } in &view.renames {
+        push_field(
+            &mut out,
+            "renamed",
+            &format!("{at}, from {from} to {to}, by {}", display::actor_name(actor.as_str())),
+        );
+    }
+    push_field(&mut out, "node", node.node_id.as_str());
+    push_optional_field(&mut out, "labels", labels);
+    push_fingerprint(&mut out, "fingerprint", fingerprint);
+    push_field(&mut out, "task", &format!("{task_id} (installation)"));
+    push_optional_field(&mut out, "address", node.address);
+    push_field(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never: waiting for its first heartbeat"));
+    let (text, tone) = certificate_cell(node, view.server_time);
+    let until = node.certificate_expires_at.map(|until| format!(", until {until}")).unwrap_or_default();
+    push_field(&mut out, "certificate", &format!("{}{until}", paint(&text, tone, screen)));
+    push_optional_field(&mut out, "system", os_version.as_ref().map(|version| escape(version.as_str())));
+    push_optional_field(&mut out, "up", uptime_seconds.map(Duration::from_secs).map(format_duration));
+    if let Some(report) = directory {
+        let (text, tone) = match report.state {
+            DirectoryState::Ready => ("ready", Tone::Good),
+            DirectoryState::Waiting => ("waiting", Tone::Attention),
+            DirectoryState::Failed => ("failed", Tone::Bad),
+        };
+        let why = report.message.as_ref().map(|why| format!(": {}", escape(why.as_str()))).unwrap_or_default();
+        push_field(&mut out, "directory", &format!("{}{why}", paint(text, tone, screen)));
+    } else if node.last_seen_at.is_some() {
+        push_field(&mut out, "directory", "not used");
+    }
+    push_optional_field(&mut out, "updates", view.updates.as_ref().map(|updates| update_text::headline(Some(updates))));
+    for (mount, words) in view.usage.iter().flat_map(usage_text::describe_disks) {
+        push_field(&mut out, "disk", &format!("{mount}: {words}"));
+    }
+    for (interface, words) in view.usage.iter().flat_map(usage_text::describe_interfaces) {
+        push_field(&mut out, "network", &format!("{interface}: {words}"));
+    }
+    for gpu in &view.gpus {
+        let (model, uuid) = (escape(gpu.model.as_str()), gpu.uuid.as_str());
+        push_field(&mut out, "gpu", &format!("{model}, {}, {uuid}", format_bytes(gpu.memory_bytes)));
+    }
+    push_clone_fields(&mut out, view);
+    out.push_str(if view.samples.is_empty() { "\nNo samples in the last hour.\n" } else { "\n" });
+    out + &last_hour_charts(view, screen)
+}
+
+pub(super) fn last_seen(view: &NodeView) -> Option<String> {
+    view.node.last_seen_at.map(|at| format!("{at}, {} ago", format_duration(view.server_time.since(at))))
+}
+
+/// Formats one instance on one line.
+pub(super) fn format_instance(format_instance: &Instance) -> String {
+    let start = format_instance.start_id.as_ref().map_or("not reported", StartId::as_str);
+    let boot = format_instance.boot_id.as_ref().map_or("not reported", |boot| boot.as_str());
+    let last = format_instance.last_seen_at.map(|at| format!(", last {at}")).unwrap_or_default();
+    let lost = if format_instance.memory_lost { ", no record of earlier starts" } else { "" };
+    format!(
+        "start {start}  {}  boot {boot}  first seen {}{last}{lost}",
+        format_instance.address, format_instance.first_seen_at
+    )
+}
+
+/// Writes what `node` shows about clones.
+pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
+    if let Some(frozen) = &view.frozen {
+        push_field(out, "frozen", &format!("since {}: two machines use this identity", frozen.at));
+        for instance in &frozen.instances {
+            push_field(out, "instance", &format_instance(instance));
+        }
+        push_optional_field(out, "likely", likely_clone_cause(&frozen.instances));
+        let name = &view.node.hostname;
+        push_field(
+            out,
+            "next",
+            "run `lucia-node-agent status` on each machine's console and compare the start ids, then:",
+        );
+        push_field(out, "", &format!("luciactl nodes clone keep {name} --start ID   if the other machine is harmless"));
+        push_field(out, "", &format!("luciactl nodes clone split {name}             if you are not sure"));
+    } else if let Some(present) = &view.instance {
+        let start = present.start_id.as_ref().map_or("not reported", StartId::as_str);
+        push_field(out, "agent", &format!("running since {} (start id {start})", present.first_seen_at));
+    }
+    push_optional_field(
+        out,
+        "kept",
+        view.clone_decision
+            .as_ref()
+            .map(|survivor| format!("at {}: {}", survivor.at, format_instance(&survivor.instance))),
+    );
+    push_optional_field(out, "refused", view.last_refused.as_ref().map(format_instance));
+}
+
+fn sample_row(sample: &Sample, gpu: bool, screen: Screen) -> Vec<(String, Tone)> {
+    let number = |value: Option<f64>, unit: &str| value.map_or_else(|| "-".to_owned(), |v| format!("{v:.1}{unit}"));
+    let free = |(available, total)| format!("{} of {}", format_bytes(available), format_bytes(total));
+    let storage = sample.storage_available_bytes.zip(sample.storage_total_bytes).map_or_else(|| "-".to_owned(), free);
+    let mut cells = vec![
+        screen.time(sample.at),
+        number(sample.load_average, ""),
+        number(sample.cpu_percent, " %"),
+        number(sample.cpu_temperature_celsius, " °C"),
+    ];
+    if gpu {
+        cells.extend([number(sample.gpu_percent, " %"), number(sample.gpu_temperature_celsius, " °C")]);
+    }
+    cells.extend([free((sample.memory_available_bytes, sample.memory_total_bytes)), storage]);
+    cells.into_iter().map(plain).collect()
+}
+
+/// Describes what `release-lapse` will do.
+fn describe_release(view: &NodeView) -> String {
+    let node = &view.node;
+    let mut out = String::new();
+    push_field(&mut out, "node", &format!("{} ({})", node.certified_name(), node.node_id));
+    push_optional_field(
+        &mut out,
+        "expired for",
+        node.certificate_expires_at.map(|ended| format_duration(view.server_time.since(ended))),
+    );
+    push_optional_field(&mut out, "last from", node.address);
+    push_optional_field(&mut out, "system", view.os_version.as_ref().map(|version| escape(version.as_str())));
+    out + "Sign only if you know where this machine has been: anyone who has its disk has its key."
+}

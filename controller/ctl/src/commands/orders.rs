@@ -1,0 +1,350 @@
+//! Commands that list, sign and discard orders.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use lucia_daemon::clock::now;
+use lucia_people::calls::PeopleCall;
+use lucia_people::display;
+use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
+use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::orders::{Body, OrderKind, Terms};
+use lucia_proto::pki::key::{Fingerprint, VerificationCode};
+
+use crate::client::OwnerIdentity;
+use crate::orders::fingerprint::{self, FingerprintError};
+use crate::orders::rollout;
+use crate::orders::sign;
+use crate::output::names::DisplayNames;
+use crate::output::table::{PrintedRow, Tone, plain, table};
+use crate::output::{Output, confirm, note};
+use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_FOUND, USAGE, problems};
+use crate::roster::{self, OwnerNames};
+use crate::select::prefix::IdPrefix;
+use crate::session::Session;
+
+problems! {
+    /// Why an order was neither signed nor dropped.
+    pub(crate) enum OrdersError {
+        NoOrder(code: VerificationCode) = "not_found", NOT_FOUND, ["no order has the code {code}"],
+            ["see luciactl orders"];
+        CannotDrop(code: VerificationCode, why: &'static str) = "cannot_drop", FAILED, ["nothing was dropped: order {code} {why}"];
+        Already(code: VerificationCode) = "already_signed", FAILED, ["you have already signed {code}"],
+            ["see its state in luciactl orders"];
+        TypeAdmission(code: VerificationCode) = "fingerprint_needed", USAGE,
+            ["nothing was signed: to sign a drafted admission, you must type the fingerprint from the machine's \
+                 own screen. Run this on a terminal without --yes."],
+            ["If you have the fingerprint, you can create the order yourself: luciactl machines admit {code} \
+                 --fingerprint HEX"];
+        OtherMachine(code: VerificationCode) = "fingerprint_mismatch", FAILED,
+            ["nothing was signed: the fingerprint you typed does not match the machine that this order admits."],
+            ["If you typed all 64 digits correctly from the machine's own screen, someone may be intercepting it. \
+                 Do not sign, and check who drafted this order in luciactl orders. The order is for machine {code}"];
+        UnreadScript(code: VerificationCode) = "script_unconfirmed", USAGE,
+            ["nothing was signed: no owner has read and signed this script yet."],
+            ["Run luciactl sign {code} on a terminal without --yes. For automation, use luciactl exec --yes."];
+        NoTerminal = "", USAGE, ["sign without a code asks about each order, so it needs a terminal"],
+            ["see luciactl sign --list, then run luciactl sign CODE"];
+        Incomplete(count: usize) = "not_signed", FAILED, ["{count} of the orders could not be signed"], ["see the messages above"];
+        Over(code: VerificationCode, until: UnixTime) = "expired", FAILED,
+            ["nothing was signed: order {code} expired at {until}"], ["draft it again"];
+    }
+}
+
+/// Read and sign one order, or each order that is waiting for your signature.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl sign\n  luciactl sign --list\n  luciactl sign 1a2b-3c4d-5e6f")]
+pub(crate) struct Sign {
+    /// The order's code, from the page or luciactl orders. Without --yes, a unique prefix is enough.
+    #[arg(value_name = "CODE")]
+    code: Option<IdPrefix>,
+    /// List the orders that are waiting for a signature, without signing.
+    #[arg(long, conflicts_with_all = ["code", "yes"])]
+    list: bool,
+    /// Sign without asking. Use this only for orders that you drafted yourself: a determined attacker can craft a
+    /// second order with the same code, and only reading it reveals that. Not allowed for an admission, or for a script
+    /// that no other owner has signed. In a rollout, it signs only the wave with this code.
+    #[arg(long, requires = "code")]
+    yes: bool,
+}
+
+pub(super) async fn sign(session: &Session, args: Sign) -> Result<(), Failure> {
+    let me = session.owner("signing")?;
+    if let Some(typed) = &args.code {
+        let code = sign::order_code(&session.client, typed, args.yes).await?;
+        return sign_one(session, me, &code, args.yes, &mut BTreeSet::new()).await;
+    }
+    if !args.list && !io::stdin().is_terminal() {
+        return Err(OrdersError::NoTerminal.into());
+    }
+    let mut view = sign::fetch_orders(&session.client).await?;
+    view.drafts.retain(|line| line.state == DraftState::Drafted);
+    if args.list {
+        print_orders(session, &view, format_unsigned_orders).await
+    } else {
+        sign_each(session, me, view.drafts).await
+    }
+}
+
+/// Goes through the drafts that lack our signature, oldest first. Each gets the same checks and prompt as `sign CODE`.
+async fn sign_each(session: &Session, me: &OwnerIdentity, mut drafts: Vec<DraftLine>) -> Result<(), Failure> {
+    roster::require_signer(&session.client, me, &[]).await?;
+    drafts.retain(|line| !line.signers.contains(me.id()));
+    note(&match drafts.len() {
+        0 => "No orders are waiting for your signature.".to_owned(),
+        count => format!("{} to sign. Press Enter at a question to skip an order.", pluralize(count as u64, "order")),
+    });
+    let (mut waves, mut failed) = (BTreeSet::new(), 0);
+    for DraftLine { code, kind, about, drafted_by, .. } in drafts.iter().rev() {
+        if waves.contains(code) {
+            continue;
+        }
+        let about = about.as_ref().map(|about| format!(": {}", escape(about.as_str()))).unwrap_or_default();
+        let by = display::actor_name(drafted_by.as_str());
+        note(&format!("\nThe controller lists {code} ({}{about}), drafted by {by}.", kind.as_str()));
+        match sign_one(session, me, code, false, &mut waves).await {
+            Ok(()) => {}
+            Err(failure)
+                if failure.code() == NOT_CONFIRMED
+                    || matches!(failure.downcast_ref(), Some(FingerprintError::Malformed)) =>
+            {
+                note(&format!("Skipped {code}."));
+            }
+            Err(failure) => {
+                failed += 1;
+                note(&format!("{code}: {}", failure.message()));
+            }
+        }
+    }
+    if failed == 0 { Ok(()) } else { Err(OrdersError::Incomplete(failed).into()) }
+}
+
+/// `waves` collects the codes of a rollout that was shown as a whole.
+async fn sign_one(
+    session: &Session,
+    me: &OwnerIdentity,
+    code: &VerificationCode,
+    yes: bool,
+    waves: &mut BTreeSet<VerificationCode>,
+) -> Result<(), Failure> {
+    let client = &session.client;
+    let roster = roster::require_signer(client, me, &[]).await?;
+    let view: DraftView = client.call(PeopleCall::Draft, code).await?;
+    let draft = sign::read_checked(&view.draft, code, &me.fleet())?;
+    roster::check_policy(&roster, draft.head().kind)?;
+    match draft.head().terms {
+        Terms::Once { not_after, .. } if not_after < now() => {
+            return Err(OrdersError::Over(code.clone(), not_after).into());
+        }
+        Terms::Once { .. } | Terms::State { .. } => (),
+    }
+    if draft.head().kind == OrderKind::InstallUpdates
+        && let Some(plan) = rollout::unsigned_waves(client, me, code, &view.draft).await?
+        && plan.drafts.iter().any(|wave| *wave != view.draft)
+    {
+        if !yes {
+            waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.code())));
+            rollout::confirm_waves(client, me, &plan, &[], "", false).await?;
+            let signatures = rollout::sign_waves(client, me, &plan).await?;
+            return session.out.print(&signatures, || format!("{}\n", rollout::next_steps(&plan, code)));
+        }
+        // The typed code says nothing about the nodes of the other waves.
+        note(&format!("--yes signs only this wave. To read and sign the others, run: luciactl sign {code}"));
+    }
+    if view.signatures.iter().any(|signature| signature.owner == *me.id()) {
+        return Err(OrdersError::Already(code.clone()).into());
+    }
+    if let Some(fingerprint) = draft.body().new_key() {
+        confirm_fingerprint(fingerprint, yes)?;
+    }
+    let mut sentence = "You are signing exactly the text above.".to_owned();
+    if let Body::Exec(exec) = draft.body() {
+        // The code of a page's draft comes from the controller, so it proves nothing about the script.
+        let order = draft.with_signatures(view.signatures.clone());
+        if yes && !order.signatures.iter().any(|one| order.check_signature(one, OrderKind::Exec, &roster).is_ok()) {
+            return Err(OrdersError::UnreadScript(code.clone()).into());
+        }
+        let _ = write!(
+            sentence,
+            "\n{} {}.",
+            sign::script_summary(exec),
+            pluralize(draft.head().nodes.len() as u64, "node")
+        );
+    }
+    sign::show_order(client, me, &view.draft, &[], yes).await?;
+    if draft.head().owner != *me.id() {
+        note("Another owner created this order; yours is the second signature.");
+    }
+    confirm(&sentence, yes).map_err(|error| Failure::from(error).unsigned())?;
+    let signature = sign::sign_and_send(client, me, &draft).await?;
+    session.out.print(&signature, || format!("{}\n", sign::next_steps(&view.draft, &signature)))
+}
+
+/// Prompts for an admission's fingerprint from the machine's own screen, before showing any of the order. A draft from
+/// outside this run could come from anyone, regardless of its stated author, and a malicious controller could make the
+/// rest look right.
+fn confirm_fingerprint(ordered: &Fingerprint, yes: bool) -> Result<(), Failure> {
+    let typed = fingerprint::given_or_prompt(None, yes).map_err(|failure| match failure.downcast_ref() {
+        Some(FingerprintError::Missing) => OrdersError::TypeAdmission(ordered.verification_code()).into(),
+        _ => failure,
+    })?;
+    if typed == *ordered { Ok(()) } else { Err(OrdersError::OtherMachine(ordered.verification_code()).into()) }
+}
+
+pub(super) async fn list_all(session: &Session) -> Result<(), Failure> {
+    print_orders(session, &sign::fetch_orders(&session.client).await?, format_orders).await
+}
+
+/// Discard an order that has not been delivered, or that has ended.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl orders drop 1a2b-3c4d-5e6f\n  luciactl orders drop 1a2b")]
+pub(crate) struct Drop {
+    /// The order's code, or a unique prefix of it.
+    code: IdPrefix,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn discard(session: &Session, args: Drop) -> Result<(), Failure> {
+    let client = &session.client;
+    if let Some(me) = client.identity() {
+        roster::require_signer(client, me, &[]).await?;
+    }
+    let view = sign::fetch_orders(client).await?;
+    let codes = view.drafts.iter().map(|line| line.code.clone()).collect();
+    let code = args.code.resolve_code("luciactl orders", async { Ok(codes) }).await?;
+    let line = view.drafts.iter().find(|line| line.code == code);
+    let line = line.ok_or_else(|| OrdersError::NoOrder(code.clone()))?;
+    let sentence = describe_drop(line).map_err(|why| OrdersError::CannotDrop(code.clone(), why))?;
+    confirm(&sentence, args.yes)?;
+    client.discard(&code).await?;
+    print_orders(session, &sign::fetch_orders(client).await?, format_orders).await
+}
+
+/// Prints a list of orders. Text output includes the names of those who signed, carried out or refused them.
+async fn print_orders(
+    session: &Session,
+    view: &DraftsView,
+    render: fn(&DraftsView, &OrderListNames, Output) -> String,
+) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let mut names = OrderListNames::default();
+    if !out.json {
+        names.owners = roster::owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
+        let reporting_nodes = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
+        names.nodes.fetch_missing(client, reporting_nodes, false).await;
+    }
+    out.print(view, || render(view, &names, out))
+}
+
+/// Display names for the ids in a list of orders.
+#[derive(Debug, Default)]
+struct OrderListNames {
+    owners: OwnerNames,
+    nodes: DisplayNames,
+}
+
+/// Formats `drafts`, with any problems below the table.
+fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> String {
+    if view.drafts.is_empty() {
+        return "No orders yet. Create one on the page, or with a command such as luciactl exec or luciactl keys add.\n"
+            .to_owned();
+    }
+    let mut text = order_table(view, names, out);
+    if view.drafts.iter().any(|draft| draft.handed_out) {
+        text.push_str("\nA delivered order cannot be recalled: its recipients may still carry it out.\n");
+    }
+    if view.drafts.iter().any(|draft| draft.kind.is_job()) {
+        text.push_str("\nTo see how a script, restart or update ended on each node: luciactl orders result CODE\n");
+    }
+    for draft in &view.drafts {
+        if let Some(awaited) = draft.describe_next_step().filter(|_| !draft.kind.is_job()) {
+            let _ = writeln!(text, "\n{}  {awaited}", draft.code);
+        }
+        if !draft.gone.is_empty() || draft.state == DraftState::Replaced {
+            let _ = writeln!(text, "\n{}  {}", draft.code, draft.describe());
+        }
+        for outcome in &draft.outcomes {
+            // Duplicate deliveries and superseded orders are not refusals.
+            let Some(code) = outcome.refused.filter(|code| !code.is_repeat() && !code.is_superseded()) else {
+                continue;
+            };
+            let (node, at, why) =
+                (names.nodes.name_of(&outcome.node_id), outcome.at, display::describe_order_refusal(code));
+            let _ = write!(text, "\n{}  refused for {node} at {at}: {why} ({})", draft.code, code.as_str());
+            let _ = writeln!(text, "\n{:16}{}", "", code.hint());
+        }
+    }
+    text
+}
+
+/// `sign --list`.
+fn format_unsigned_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> String {
+    if view.drafts.is_empty() {
+        return "No orders are waiting for a signature. To see all orders: luciactl orders\n".to_owned();
+    }
+    order_table(view, names, out) + "\nTo read and sign them one by one: luciactl sign\n"
+}
+
+fn order_table(view: &DraftsView, names: &OrderListNames, out: Output) -> String {
+    let mut heading = vec!["CODE", "KIND", "ABOUT", "STATE", "AGE", "SIGNED BY", "RESULT", "DRAFTED BY"];
+    heading.extend(["OWNER", "ORDER"].iter().filter(|_| out.wide));
+    let rows: Vec<_> = view.drafts.iter().map(|draft| row(view, names, draft)).collect();
+    table(&heading, &rows, out.screen)
+}
+
+fn row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> PrintedRow {
+    let (state, tone) = match draft.state {
+        DraftState::Drafted => ("draft", Tone::Attention),
+        DraftState::Signed if draft.handed_out => ("delivered", Tone::Plain),
+        DraftState::Signed => ("signed", Tone::Plain),
+        DraftState::Done => ("done", Tone::Good),
+        DraftState::Running => ("running", Tone::Plain),
+        DraftState::Failed => ("failed", Tone::Bad),
+        DraftState::Refused => ("refused", Tone::Bad),
+        DraftState::Replaced => ("replaced", Tone::Plain),
+        DraftState::NobodyLeft => ("no nodes left", Tone::Attention),
+        DraftState::Stopped => ("stopped", Tone::Attention),
+        DraftState::Expired => ("expired", Tone::Attention),
+    };
+    // For a signer who has left the roster, an id prefix is enough in a list. The order itself has the full id.
+    let short = |id: &OwnerId| names.owners.get(id).map_or_else(|| format!("{:.8}", id.as_str()), ToString::to_string);
+    let signers: Vec<String> = draft.signers.iter().map(short).collect();
+    vec![
+        plain(&draft.code),
+        plain(match &draft.wave {
+            Some(wave) => format!("{} {}/{}", draft.kind.as_str(), wave.number, wave.of),
+            None => draft.kind.as_str().to_owned(),
+        }),
+        plain(draft.about.as_ref().map_or_else(|| "-".to_owned(), |about| about.as_str().to_owned())),
+        (state.to_owned(), tone),
+        plain(format_duration(view.server_time.since(draft.at))),
+        plain(if signers.is_empty() { "-".to_owned() } else { signers.join(" ") }),
+        plain(draft.describe_outcomes(|node| names.nodes.name_of(node)).unwrap_or_else(|| "-".to_owned())),
+        plain(display::actor_name(draft.drafted_by.as_str())),
+        plain(&draft.owner),
+        plain(draft.order_id),
+    ]
+}
+
+/// Describes what `drop` will do, or why it would be refused according to the list.
+fn describe_drop(line: &DraftLine) -> Result<String, &'static str> {
+    let what = match line.state {
+        DraftState::Done => return Err("has already been carried out; only another order can undo it"),
+        DraftState::Signed if line.handed_out => {
+            return Err("has been delivered and cannot be recalled; track it with luciactl orders");
+        }
+        DraftState::Running => return Err("is running; to stop a script, use luciactl orders stop"),
+        DraftState::Drafted => "It can then no longer be signed.",
+        DraftState::Signed => "It will not be delivered.",
+        _ => "It has ended, and only the audit log will keep its result.",
+    };
+    let signers = if line.signers.is_empty() { "no one".into() } else { pluralize(line.signers.len() as u64, "owner") };
+    let (code, kind, by, at) = (&line.code, line.kind.as_str(), display::actor_name(line.drafted_by.as_str()), line.at);
+    Ok(format!("This discards order {code} ({kind}), drafted by {by} at {at}, signed by {signers}. {what}"))
+}

@@ -1,0 +1,81 @@
+//! `owners`: who may issue orders.
+
+use std::fmt::Write as _;
+
+use clap::Args;
+use lucia_proto::orders::owner::{KeyUse, OwnerName, Role};
+use lucia_proto::orders::roster::Roster;
+use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::pki::key::NodePublicKey;
+
+use crate::output::note;
+use crate::output::table::{Screen, Tone, plain, plain_or, table};
+use crate::problem::Failure;
+use crate::roster;
+use crate::session::Session;
+
+/// Verify the roster and list its owners and viewers.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl account owners\n  luciactl account owners -o wide")]
+pub(crate) struct Owners;
+
+pub(super) async fn list(session: &Session, _: Owners) -> Result<(), Failure> {
+    let roster = roster::fetch_for_display(&session.client).await?;
+    if session.client.identity().is_none() {
+        note(
+            "This roster is unverified, because the socket has no root certificate. Use an owner's context to verify \
+             it.",
+        );
+    }
+    session.out.print(&roster, || format_roster(&roster, session.out.screen))
+}
+
+pub(super) const fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Owner => "owner",
+        Role::Viewer => "viewer",
+    }
+}
+
+/// Returns the cell for the owner of a token or passkey.
+pub(super) fn owner_cell(name: Option<&OwnerName>) -> (String, Tone) {
+    name.map_or_else(|| ("not in the roster".to_owned(), Tone::Bad), plain)
+}
+
+fn format_roster(roster: &Roster, screen: Screen) -> String {
+    let mut out = format!("Roster {}, issued {}\nFleet root {}\n\n", roster.version, roster.issued_at, roster.fleet);
+    if roster.owners.is_empty() {
+        return out + "The roster is empty. To become an owner, run luciactl login.\n";
+    }
+    let mut rows = Vec::new();
+    for owner in &roster.owners {
+        for key in &owner.keys {
+            let public = NodePublicKey::from_pem(&key.public_key_pem).map(|key| key.fingerprint()).ok();
+            let key_use = match key.key_use {
+                KeyUse::OwnerKey => "owner key",
+                KeyUse::OrderPasskey => "passkey for orders",
+            };
+            rows.push(vec![
+                plain(&owner.name),
+                (role_name(owner.role).to_owned(), if owner.role == Role::Owner { Tone::Good } else { Tone::Plain }),
+                plain_or(public.map(|key| key.verification_code()), "?"),
+                plain(key_use),
+                plain_or(public, "?"),
+                plain(&owner.id),
+            ]);
+        }
+    }
+    out.push_str(&table(&["NAME", "ROLE", "CODE", "USE", "FINGERPRINT", "OWNER"], &rows, screen));
+    let ruled = |rule| {
+        OrderKind::ALL.iter().filter(|kind| roster.policy.rule(**kind) == rule).map(|kind| kind.as_str()).collect()
+    };
+    let lists: [(&str, Vec<&str>); 3] = [
+        ("Requires two owners", ruled(Rule::TwoOwners)),
+        ("Forbidden", ruled(Rule::Forbid)),
+        ("Can also be signed on the page", roster.page_kinds.iter().map(|kind| kind.as_str()).collect()),
+    ];
+    for (what, kinds) in lists.iter().filter(|(_, kinds)| !kinds.is_empty()) {
+        let _ = writeln!(out, "\n{what}: {}", kinds.join(", "));
+    }
+    out
+}

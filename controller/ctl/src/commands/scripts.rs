@@ -1,0 +1,149 @@
+//! `script`: scripts saved by name, and reading a script from a file.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use lucia_people::calls::PeopleCall;
+use lucia_people::display;
+use lucia_people::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
+use lucia_proto::base::limits::SCRIPT_MAX;
+use lucia_proto::base::text::{escape, format_bytes};
+use lucia_proto::orders::{BadScript, Interpreter, Script, quote_lines};
+
+use crate::input;
+use crate::orders::confirmed::Confirmations;
+use crate::output::table::{Screen, listing, plain};
+use crate::output::{note, write};
+use crate::problem::{Failure, USAGE, problems};
+use crate::session::Session;
+
+problems! {
+    /// Why a script cannot be used.
+    pub(crate) enum ScriptError {
+        Invalid(why: BadScript) = "script_invalid", USAGE, ["{why}"];
+        Shebang(line: String) = "script_invalid", USAGE,
+            ["cannot run \"#!{}\": nodes run scripts with sh, bash or python3, without options.", escape(line)],
+            ["Move options into the script (for example, set -e), or ignore that line with --interpreter."];
+        Unconfirmed(name: ScriptName) = "script_unconfirmed", USAGE,
+            ["nothing was signed: you have not saved or run this version of {name} on this computer."],
+            ["Read and confirm it once on a terminal without --yes, or run your own copy from a file."];
+    }
+}
+
+/// Save scripts by name, to run them with exec --script or from the page.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  luciactl script save disk-usage disk-usage.sh\n  luciactl script list")]
+pub(crate) enum ScriptVerb {
+    /// Save a script, replacing one of the same name. Every run still needs a signature.
+    #[command(after_help = "Example:\n  luciactl script save disk-usage disk-usage.sh")]
+    Save {
+        /// The name to save it under.
+        name: ScriptName,
+        /// The script's file, or - for standard input.
+        file: PathBuf,
+        /// sh, bash or python3. The default comes from the #! line, or is sh.
+        #[arg(long, value_name = "PROGRAM", value_parser = parse_interpreter)]
+        interpreter: Option<Interpreter>,
+    },
+    /// List the saved scripts.
+    #[command(after_help = "Example:\n  luciactl script list")]
+    List,
+    /// Show a saved script.
+    #[command(
+        after_help = "Examples:\n  luciactl script show disk-usage\n  luciactl script show disk-usage --raw > copy.sh"
+    )]
+    Show {
+        /// The script's name.
+        name: ScriptName,
+        /// Write only the script, without escaping control characters.
+        #[arg(long)]
+        raw: bool,
+    },
+    /// Remove a saved script. Orders that were made from it stay.
+    #[command(after_help = "Example:\n  luciactl script remove disk-usage")]
+    Remove {
+        /// The script's name.
+        name: ScriptName,
+    },
+}
+
+pub(super) async fn script(session: &Session, args: ScriptVerb) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    match args {
+        ScriptVerb::Save { name, file, interpreter } => {
+            let script = read(&file)?;
+            let interpreter = interpreter.map_or_else(|| interpreter_of(&script), Ok)?;
+            let (sha256, form) = (script.sha256(), ScriptForm { name: name.clone(), interpreter, script });
+            let saved: ScriptView = client.post(PeopleCall::SaveScript, &"", &form).await?;
+            if let Some(me) = client.identity() {
+                Confirmations::update(me, |confirmed| _ = confirmed.scripts.insert(form.name, (interpreter, sha256)));
+            }
+            out.print(&saved.line, || format!("Saved {name}. Run it with: luciactl exec NODE --script {name}\n"))
+        }
+        ScriptVerb::List => {
+            let view = client.call(PeopleCall::Scripts, &"").await?;
+            out.print(&view, || script_table(&view, out.screen))
+        }
+        ScriptVerb::Show { name, raw } => {
+            let view: ScriptView = client.call(PeopleCall::Script, &name).await?;
+            let text = view.script.as_str();
+            if raw {
+                return Ok(write(text.as_bytes())?);
+            }
+            let lines = quote_lines(text.strip_suffix('\n').unwrap_or(text)).join("\n");
+            let words = || format!("{name}: {}, SHA-256 {}\n{lines}\n", view.line.interpreter, view.script.sha256());
+            out.unwrapped().print(&view, words)
+        }
+        ScriptVerb::Remove { name } => {
+            let view: ScriptsView = client.call(PeopleCall::RemoveScript, &name).await?;
+            if let Some(me) = client.identity() {
+                Confirmations::update(me, |confirmed| _ = confirmed.scripts.remove(&name));
+            }
+            out.print(&view, || format!("Removed {name}.\n"))
+        }
+    }
+}
+
+fn script_table(view: &ScriptsView, screen: Screen) -> String {
+    let rows = view.scripts.iter().map(|line| {
+        let by = display::actor_name(line.saved_by.as_str());
+        vec![
+            plain(&line.name),
+            plain(line.interpreter),
+            plain(format_bytes(line.bytes)),
+            plain(screen.time(line.saved_at)),
+            plain(by),
+            plain(line.sha256),
+        ]
+    });
+    let empty = "No saved scripts. Save one with luciactl script save NAME FILE.";
+    listing(&["NAME", "INTERPRETER", "SIZE", "SAVED", "BY", "SHA-256"], rows, empty, screen)
+}
+
+/// Reads a script from a file, or from standard input for `-`.
+pub(super) fn read(file: &Path) -> Result<Script, Failure> {
+    // Read one extra byte, so that an oversized script is rejected rather than truncated.
+    let text = input::read(file, SCRIPT_MAX + 1, "the script")?;
+    if text.contains("\r\n") {
+        note("Warning: the script has Windows line endings, which sh and bash do not understand.");
+    }
+    Ok(Script::new(text.as_bytes()).map_err(ScriptError::Invalid)?)
+}
+
+pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str> {
+    text.parse().map_err(|_| "expected sh, bash or python3")
+}
+
+/// Returns the interpreter from the `#!` line. Options are rejected: silently dropping `-e` would change what the
+/// script does.
+pub(super) fn interpreter_of(script: &Script) -> Result<Interpreter, ScriptError> {
+    let Some(line) = script.as_str().lines().next().and_then(|line| line.strip_prefix("#!")) else {
+        return Ok(Interpreter::Sh);
+    };
+    let words: Vec<&str> = line.split_whitespace().filter_map(|word| word.rsplit('/').next()).collect();
+    let interpreter = match words.as_slice() {
+        [program] | ["env", program] => program.parse().ok(),
+        _ => None,
+    };
+    interpreter.ok_or_else(|| ScriptError::Shebang(line.to_owned()))
+}

@@ -1,0 +1,197 @@
+//! `services`: the units and containers of one node, or what has failed on many.
+
+use clap::Args;
+use lucia_daemon::clock::now;
+use lucia_people::host_api::NodeLine;
+use lucia_people::labels::LabelSelector;
+use lucia_people::update_text::describe_remainder;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
+use lucia_proto::base::text::{format_bytes, format_duration, pluralize};
+use lucia_proto::node::queries::QueryKind;
+use lucia_proto::node::services::{ContainerList, ContainerState, Containers, Services, UnitList, UnitState};
+use serde::Serialize;
+
+use crate::call_error::CallError;
+use crate::client::Client;
+use crate::orders::follow::NOT_DONE;
+use crate::output::note;
+use crate::output::table::{PrintedRow, Screen, Tone, listing, plain, plain_or};
+use crate::output::text::abbreviated_list;
+use crate::problem::{Failure, problems};
+use crate::retry::Progress;
+use crate::select::find::fetch_node;
+use crate::select::select_for_reading;
+use crate::session::Session;
+
+const UNIT_COLUMNS: [&str; 5] = ["UNIT", "STATE", "SINCE", "RESTARTS", "MEMORY"];
+
+problems! {
+    /// Why the list is not complete.
+    enum ServicesError {
+        Incomplete(nodes: String) = "ask_failed", NOT_DONE, ["the list is incomplete for {nodes}"];
+    }
+}
+
+/// Show a node's services and containers, or the failed units of many nodes.
+///
+/// It exits with 2 if the list is incomplete. A failed unit does not change the exit code.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  luciactl services web-1\n  luciactl services web-1 nginx\n  luciactl services --all"
+)]
+pub(crate) struct ServicesArgs {
+    /// The node's hostname, or a unique prefix of its id or code. For several, separated by commas, show their failed units.
+    #[arg(required_unless_present_any = ["node", "label", "all"], conflicts_with_all = ["node", "label", "all"])]
+    nodes: Option<String>,
+    /// Show only this unit, even if it is not running.
+    #[arg(value_parser = parse_unit_name)]
+    unit: Option<UnitName>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, value_name = "NODE", value_delimiter = ',', conflicts_with_all = ["label", "all"])]
+    node: Vec<String>,
+    /// Show the failed units of the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: Vec<LabelSelector>,
+    /// Show the failed units of every node.
+    #[arg(long, conflicts_with = "label")]
+    all: bool,
+}
+
+impl ServicesArgs {
+    fn names(&self) -> Vec<String> {
+        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+    }
+
+    fn is_for_one_node(&self) -> bool {
+        self.names().len() == 1
+    }
+}
+
+fn parse_unit_name(text: &str) -> Result<UnitName, BadUnitName> {
+    text.parse().or_else(|_| format!("{text}.service").parse())
+}
+
+#[derive(Serialize)]
+struct ServicesReport<'a> {
+    nodes: &'a [NodeServices],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeServices {
+    node_id: NodeId,
+    hostname: Hostname,
+    #[serde(flatten)]
+    units: Option<UnitList>,
+    #[serde(flatten)]
+    engine: Option<ContainerList>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl NodeServices {
+    async fn fetch(client: &Client, node: NodeLine, args: &ServicesArgs) -> Result<Self, Failure> {
+        let id = &node.node_id;
+        let mut found = Self { node_id: id.clone(), hostname: node.hostname, units: None, engine: None, error: None };
+        let units =
+            client.query(id, QueryKind::Services, &Services { unit: args.unit.clone() }, |view| view.services).await;
+        if !args.is_for_one_node() {
+            found.units = found.unless_refused(units)?.map(|list| UnitList {
+                units: list.units.first.iter().filter(|unit| is_failing(unit)).cloned().collect(),
+            });
+            return Ok(found);
+        }
+        found.units = Some(units?);
+        if args.unit.is_none() && fetch_node(client, id).await?.has_engine {
+            found.engine = found.unless_refused(
+                client.query(id, QueryKind::Containers, &Containers {}, |view| view.containers).await,
+            )?;
+        }
+        Ok(found)
+    }
+
+    fn unless_refused<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+        if let Err(error @ CallError::Refused(_)) = &answer {
+            self.error = Some(error.to_string());
+            return Ok(None);
+        }
+        answer.map(Some)
+    }
+
+    fn unit_rows(&self) -> impl Iterator<Item = PrintedRow> {
+        self.units.iter().flat_map(|list| list.units.first.iter()).map(unit_row)
+    }
+
+    fn tables(&self, screen: Screen) -> String {
+        let mut out = listing(&UNIT_COLUMNS, self.unit_rows(), "No units.", screen);
+        out.extend(
+            self.units
+                .iter()
+                .filter_map(|list| describe_remainder(list.units.count, list.units.first.len()))
+                .map(|more| more + "\n"),
+        );
+        if let Some(list) = self.engine.as_ref().and_then(|engine| engine.containers.as_ref()) {
+            let heading = ["CONTAINER", "STATE", "RESTARTS", "PROJECT", "IMAGE"];
+            out += "\n";
+            out += &listing(&heading, list.first.iter().map(container_row), "No containers.", screen);
+            out.extend(describe_remainder(list.count, list.first.len()).map(|more| more + "\n"));
+        }
+        out
+    }
+}
+
+pub(super) async fn services(session: &Session, args: ServicesArgs) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let chosen = select_for_reading(client, &args.names(), &args.label).await?;
+    let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
+    for node in chosen {
+        nodes.push(NodeServices::fetch(client, node, &args).await?);
+        progress.step();
+    }
+    drop(progress);
+    let errors: Vec<_> = nodes.iter().filter_map(|node| Some((&node.hostname, node.error.as_ref()?))).collect();
+    out.print(&ServicesReport { nodes: &nodes }, || {
+        if args.is_for_one_node() {
+            return nodes.iter().map(|node| node.tables(out.screen)).collect();
+        }
+        let rows =
+            nodes.iter().flat_map(|node| node.unit_rows().map(|row| [vec![plain(&node.hostname)], row].concat()));
+        let empty = format!("No failed units on {}.", pluralize((nodes.len() - errors.len()) as u64, "node"));
+        listing(&[&["HOSTNAME"][..], &UNIT_COLUMNS].concat(), rows, &empty, out.screen)
+    })?;
+    errors.iter().for_each(|(name, error)| note(&format!("{name}: {error}")));
+    abbreviated_list(errors.iter().map(|(name, _)| name), false)
+        .map_or(Ok(()), |names| Err(ServicesError::Incomplete(names).into()))
+}
+
+/// A service that keeps crashing never reaches `failed` while systemd restarts it.
+fn is_failing(unit: &UnitState) -> bool {
+    unit.active.as_str() == "failed" || unit.sub.as_str() == "auto-restart"
+}
+
+fn unit_row(unit: &UnitState) -> PrintedRow {
+    let state =
+        if unit.active == unit.sub { unit.active.to_string() } else { format!("{} ({})", unit.active, unit.sub) };
+    vec![
+        plain(&unit.name),
+        (state, if is_failing(unit) { Tone::Bad } else { Tone::Plain }),
+        plain_or(unit.since.map(|at| format!("{} ago", format_duration(now().since(at)))), "-"),
+        plain_or(unit.restarts, "-"),
+        plain_or(unit.memory_bytes.map(format_bytes), "-"),
+    ]
+}
+
+fn container_row(container: &ContainerState) -> PrintedRow {
+    let ContainerState { name, image, state, health, restarts, project } = container;
+    let is_bad = matches!(state.as_str(), "restarting" | "dead")
+        || health.as_ref().is_some_and(|health| health.as_str() == "unhealthy");
+    let state = health.as_ref().map_or_else(|| state.to_string(), |health| format!("{state} ({health})"));
+    vec![
+        plain(name),
+        (state, if is_bad { Tone::Bad } else { Tone::Plain }),
+        plain(restarts),
+        plain_or(project.as_ref(), "-"),
+        plain(image),
+    ]
+}

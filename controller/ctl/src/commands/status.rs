@@ -1,0 +1,59 @@
+//! `status`: the controller's own state.
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::display;
+use lucia_people::host_api::StatusView;
+use lucia_proto::base::text::{escape, format_bytes, pluralize};
+
+use crate::output::Output;
+use crate::output::text::push_field;
+use crate::problem::Failure;
+use crate::session::Session;
+
+/// Any controller refuses this many calls over time, such as from an expired page session or a skewed clock.
+const REFUSED_USUAL: u64 = 50;
+
+/// Show the controller's version, certificate and counters.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl status\n  luciactl status -o wide")]
+pub(crate) struct Status;
+
+pub(super) async fn status(session: &Session, _: Status) -> Result<(), Failure> {
+    let view = session.client.call(PeopleCall::Status, &"").await?;
+    session.out.print(&view, || format_status(&view, session.out))
+}
+
+fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> String {
+    let mut out = String::new();
+    push_field(&mut out, "version", &escape(&view.version));
+    push_field(&mut out, "started", &screen.time(view.started_at));
+    match view.certificate_expires_at {
+        Some(until) => push_field(&mut out, "certificate", &format!("expires {}", screen.time(until))),
+        None => push_field(&mut out, "certificate", "none yet: check that the enrollment worker is running"),
+    }
+    push_field(&mut out, "worker", if view.worker_available { "ready" } else { "not ready" });
+    push_field(&mut out, "audit", &format!("{} on disk (never pruned)", format_bytes(view.audit_bytes)));
+    push_field(&mut out, "heartbeats", &format!("{} since start", view.counters.heartbeats));
+    let refused: u64 = view.counters.refusals.values().fold(0, |all, one| all.saturating_add(*one));
+    if refused > 0 {
+        let usual = if refused <= REFUSED_USUAL { " (normal)" } else { "" };
+        push_field(&mut out, "rejected", &format!("{} since start{usual}", pluralize(refused, "call")));
+    }
+    // A few refusals are normal, so list them only on request.
+    if wide || refused > REFUSED_USUAL {
+        for (refusal, count) in &view.counters.refusals {
+            let code = if wide { format!(" ({})", refusal.as_str()) } else { String::new() };
+            push_field(
+                &mut out,
+                "",
+                &format!("{}: {}{code}", pluralize(*count, "call"), display::describe_call_refusal(*refusal)),
+            );
+        }
+    }
+    // This counter only matters for benchmarks.
+    if wide {
+        push_field(&mut out, "signatures", &format!("{} verified since start", view.counters.public_key_operations));
+    }
+    out
+}

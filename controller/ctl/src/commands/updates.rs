@@ -1,0 +1,355 @@
+//! `updates`: which packages are pending, checking now, and installing them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::NodeView;
+use lucia_people::name_order::natural_sort_key;
+use lucia_people::update_text::{check_facts, describe_remainder, describe_totals, headline};
+use lucia_people::updates::{UpdatesLine, UpdatesView};
+use lucia_people::waves::{self, BadPlan, RolloutDrafts, RolloutView, WaveRules, WaveSize, WaveState};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::node::heartbeat::{UpdateState, Updates};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::queries::QueryKind;
+use lucia_proto::node::updates::CheckUpdates;
+use lucia_proto::orders::{Body, InstallUpdates, OrderKind, UpdateScope};
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::jobs::{parse_lifetime, watch_job};
+use crate::call_error::CallError;
+use crate::orders::follow::NOT_DONE;
+use crate::orders::order;
+use crate::orders::rollout;
+use crate::orders::sign;
+use crate::output::note;
+use crate::output::table::{Screen, Tone, plain, plain_or, table};
+use crate::output::text::{abbreviated_list, fact_lines, parse_duration};
+use crate::problem::{Failure, USAGE, problems};
+use crate::roster;
+use crate::select::find::fetch_node;
+use crate::select::prefix::IdPrefix;
+use crate::select::{NodeChoice, Selection, SelectionError};
+use crate::session::Session;
+
+const CHECK_POLL_GAP: Duration = Duration::from_secs(1);
+const CHECK_WAIT_MAX: Duration = Duration::from_secs(600);
+
+problems! {
+    /// Why updates were not checked or ordered.
+    enum UpdatesError {
+        Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
+        NotChecked(nodes: String) = "check_not_done", NOT_DONE, ["the check was not completed on {nodes}"];
+    }
+}
+
+/// Show pending package updates, worst first; check for new ones; install them.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl updates
+  luciactl updates --label role=web
+  luciactl updates web-1
+  luciactl updates install web-1")]
+#[command(mut_arg("nodes", |nodes| nodes.help("Show one node's packages, or the rows of several, separated by commas")))]
+pub(crate) struct UpdatesArgs {
+    #[command(subcommand)]
+    verb: Option<UpdatesVerb>,
+    #[command(flatten)]
+    nodes: NodeChoice,
+}
+
+#[derive(Debug, Subcommand)]
+enum UpdatesVerb {
+    /// Check for updates now, and wait for the new counts.
+    ///
+    /// Nodes check by themselves every 6 hours, and refresh their lists on request at most every 10 minutes. In between they
+    /// count again after a failed check or a change of packages. It exits with 2 if a node could not check.
+    #[command(after_help = "Examples:\n  luciactl updates check web-1\n  luciactl updates check --all")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
+    Check(NodeChoice),
+    /// Install updates, on all chosen nodes at once or in waves.
+    ///
+    /// Edited configuration files are kept, no package is removed, and no node reboots. Ctrl-C only stops watching.
+    #[command(after_help = "\
+Examples:
+  luciactl updates install web-1
+  luciactl updates install --all --security
+  luciactl updates install --label role=web --first 1 --then 25% --pause 15m --stop-after 1
+
+Exit codes:
+  0  it succeeded on every node
+  1  it failed on a node, the rollout stopped, or you did not confirm
+  2  a node has not run it, or its result is unknown
+  See luciactl --help for the others.")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
+    Install(InstallArgs),
+    /// Cancel the waves of a rollout that have not started. Running installations finish.
+    #[command(after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
+    Cancel {
+        /// The code of any of its waves, or a unique prefix of it.
+        code: IdPrefix,
+    },
+}
+
+const WAVES: &str = "Waves (any of these turns them on)";
+
+#[derive(Debug, Args)]
+struct InstallArgs {
+    #[command(flatten)]
+    nodes: NodeChoice,
+    /// Install security updates only.
+    #[arg(long)]
+    security: bool,
+    /// Also upgrade Docker and containerd, which restarts containers. Packages held with apt-mark always stay.
+    #[arg(long)]
+    held_too: bool,
+    /// How long a node may still start the installation, from 1m to 24h.
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime, default_value = "24h")]
+    valid_for: Duration,
+    /// Sign without asking. Labels must have been set or confirmed on this computer before.
+    #[arg(long)]
+    yes: bool,
+    /// Print the order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+    /// Nodes in the first wave, as a number or a percentage. Those given by name go first [default: 1].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    first: Option<WaveSize>,
+    /// Nodes in each further wave [default: 100%].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    then: Option<WaveSize>,
+    /// The pause between waves [default: 0s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_pause, help_heading = WAVES)]
+    pause: Option<u32>,
+    /// Start no further wave once this many nodes have failed [default: 1].
+    #[arg(long, value_name = "N", help_heading = WAVES)]
+    stop_after: Option<u32>,
+}
+
+fn parse_pause(text: &str) -> Result<u32, &'static str> {
+    let pause = parse_duration(if text == "0" { "0s" } else { text });
+    pause.and_then(|pause| pause.as_secs().try_into().ok()).ok_or("expected a duration such as 30s, 15m or 2h")
+}
+
+pub(super) async fn updates(session: &Session, args: UpdatesArgs) -> Result<(), Failure> {
+    match &args.verb {
+        None => show(session, &args).await,
+        // Ignoring them could update more nodes than were meant.
+        Some(_) if !args.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
+        Some(UpdatesVerb::Check(nodes)) => check(session, nodes).await,
+        Some(UpdatesVerb::Install(install_args)) => install(session, install_args).await,
+        Some(UpdatesVerb::Cancel { code }) => cancel(session, code).await,
+    }
+}
+
+/// What `--json` prints for one node.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeUpdatesReport<'a> {
+    node_id: &'a NodeId,
+    hostname: &'a Hostname,
+    updates: &'a Option<Updates>,
+}
+
+async fn show(session: &Session, args: &UpdatesArgs) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let chosen = args.nodes.select_for_reading(client).await?;
+    if let ([node], [_], []) = (chosen.as_slice(), args.nodes.names().as_slice(), args.nodes.label.as_slice()) {
+        let view = fetch_node(client, &node.node_id).await?;
+        let report = NodeUpdatesReport { node_id: &node.node_id, hostname: &node.hostname, updates: &view.updates };
+        return out.print(&report, || format_packages(&view, out.screen));
+    }
+    let mut view = client.updates().await?;
+    view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
+    out.print(&view, || format_fleet_updates(&view, out.screen))
+}
+
+fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
+    if view.nodes.is_empty() {
+        return "No nodes yet. See luciactl machines.\n".to_owned();
+    }
+    let row = |line: &UpdatesLine| {
+        let count = |count: u32, tone| {
+            if line.has_counts() { (count.to_string(), if count > 0 { tone } else { Tone::Plain }) } else { plain("-") }
+        };
+        vec![
+            plain(&line.hostname),
+            count(line.security_count, Tone::Bad),
+            count(line.count, Tone::Attention),
+            if line.restart_required { ("needed".to_owned(), Tone::Attention) } else { plain("-") },
+            plain_or(
+                line.checked_at.map(|at| format!("{} ago", format_duration(view.server_time.since(at)))),
+                "not yet",
+            ),
+            plain(line.notes()),
+        ]
+    };
+    let rows: Vec<_> = view.nodes.iter().map(row).collect();
+    let message =
+        |line: &UpdatesLine| Some(format!("{}: {}\n", line.hostname, escape(line.message.as_ref()?.as_str())));
+    let is_unchecked = view.nodes.iter().all(|line| line.checked_at.is_none());
+    let next = if is_unchecked {
+        "To check now: luciactl updates check --all"
+    } else {
+        "To see a node's packages: luciactl updates NODE"
+    };
+    format!(
+        "{}\n{}{}\n{next}\n",
+        table(&["HOSTNAME", "SECURITY", "UPDATES", "REBOOT", "CHECKED", "NOTES"], &rows, screen),
+        view.nodes.iter().filter_map(message).collect::<String>(),
+        describe_totals(&view.nodes),
+    )
+}
+
+fn format_packages(view: &NodeView, screen: Screen) -> String {
+    let name = &view.node.hostname;
+    let mut out = format!("{name}: {}\n", headline(view.updates.as_ref()));
+    let Some(updates) = &view.updates else {
+        return format!("{out}To check now: luciactl updates check {name}\n");
+    };
+    out += &fact_lines(&check_facts(updates, view.server_time));
+    if updates.count > 0 {
+        let rows = updates.packages.iter().map(|package| {
+            let security = if package.security { ("yes".to_owned(), Tone::Bad) } else { plain("-") };
+            vec![plain(&package.name), security, plain(&package.current), plain(&package.candidate)]
+        });
+        out += "\n";
+        out += &table(&["PACKAGE", "SECURITY", "INSTALLED", "AVAILABLE"], &rows.collect::<Vec<_>>(), screen);
+        out.extend(describe_remainder(updates.count, updates.packages.len()).map(|more| more + "\n"));
+        out += &format!("\nTo install them: luciactl updates install {name}\n");
+    }
+    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart {name}\n")));
+    out
+}
+
+async fn check(session: &Session, args: &NodeChoice) -> Result<(), Failure> {
+    let client = &session.client;
+    let chosen = args.select_for_reading(client).await?;
+    let (mut view, mut open, mut refused, mut recent) =
+        (client.updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
+    for node in &chosen {
+        match client.query(&node.node_id, QueryKind::CheckUpdates, &CheckUpdates {}, |view| view.check_updates).await {
+            Ok(check) => {
+                recent.extend((!check.started).then_some(&node.hostname));
+                open.insert(&node.node_id, check);
+            }
+            Err(error @ CallError::Refused(_)) => {
+                note(&format!("{}: {error}", node.hostname));
+                refused.push(&node.node_id);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if open.len() > recent.len() {
+        note(&format!("Checking {}...", pluralize((open.len() - recent.len()) as u64, "node")));
+    }
+    if let Some(names) = abbreviated_list(recent, false) {
+        note(&format!(
+            "Not checked again: {names}. This is the earlier result, since the last check was less than 10 minutes ago."
+        ));
+    }
+    let deadline = view.server_time.plus(CHECK_WAIT_MAX);
+    let has_failed = |line: &UpdatesLine| line.activity == Some(UpdateState::Failed);
+    while !open.is_empty() && view.server_time < deadline {
+        sleep(CHECK_POLL_GAP).await;
+        let before = std::mem::replace(&mut view, client.updates().await?);
+        for line in view.nodes.iter().filter(|line| line.activity != Some(UpdateState::Checking)) {
+            let Some(check) = open.get(&line.node_id) else { continue };
+            if !check.started
+                || line.checked_at > check.checked_at
+                || (has_failed(line) && !before.nodes.contains(line))
+            {
+                open.remove(&line.node_id);
+            }
+        }
+    }
+    view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
+    session.out.print(&view, || format_fleet_updates(&view, session.out.screen))?;
+    let missing = view
+        .nodes
+        .iter()
+        .filter(|line| has_failed(line) || open.contains_key(&line.node_id) || refused.contains(&&line.node_id));
+    abbreviated_list(missing.map(|line| &line.hostname), false)
+        .map_or(Ok(()), |names| Err(UpdatesError::NotChecked(names).into()))
+}
+
+async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.owner("installing updates")?);
+    roster::require_signer(client, me, &[OrderKind::InstallUpdates]).await?;
+    let fleet = client.nodes().await?.nodes;
+    let selection = Selection::new(client, me, &fleet, &args.nodes.names(), &args.nodes.label).await?;
+    let leaving = crate::select::leaving_nodes(&fleet);
+    let mut nodes = client.updates().await?.nodes;
+    let is_member = |line: &UpdatesLine| {
+        !leaving.contains(&line.node_id) && !matches!(line.state, Liveness::Left | Liveness::Barred)
+    };
+    nodes.retain(|line| selection.nodes.contains(&line.node_id) || (args.nodes.all && is_member(line)));
+    // An offline node would hold up later waves, and one without updates would prove nothing in the first.
+    nodes.sort_by_cached_key(|line| {
+        let typed =
+            selection.resolved.iter().position(|resolved| !resolved.new_under_label && resolved.node == line.node_id);
+        let pending = if args.security { line.security_count } else { line.count };
+        (
+            typed.unwrap_or(usize::MAX),
+            line.state != Liveness::Online,
+            pending == 0,
+            natural_sort_key(line.hostname.as_str()),
+        )
+    });
+
+    let in_waves = args.then.is_some() || args.pause.is_some() || args.stop_after.is_some();
+    let first = args.first.unwrap_or(if in_waves { WaveSize::Nodes(1) } else { WaveSize::Percent(100) });
+    let waves = waves::split_into_waves(&nodes, first, args.then.unwrap_or(WaveSize::Percent(100)))
+        .map_err(UpdatesError::Plan)?;
+    let rules = WaveRules { pause_seconds: args.pause.unwrap_or(0), stop_after: args.stop_after.unwrap_or(1) };
+    rules.check(waves.len(), args.valid_for).map_err(UpdatesError::Plan)?;
+    let scope = if args.security { UpdateScope::Security } else { UpdateScope::All };
+    let body = Body::InstallUpdates(InstallUpdates { scope, held_too: args.held_too });
+    let draft = |wave: &[UpdatesLine]| {
+        let mut ids: Vec<_> = wave.iter().map(|line| line.node_id.clone()).collect();
+        ids.sort();
+        order::draft_once_within(me, ids, &body, args.valid_for)
+    };
+    let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
+    let (first, later) = plan.drafts.split_first().ok_or(UpdatesError::Plan(BadPlan::Empty))?;
+
+    let offline = nodes.iter().filter(|line| line.state != Liveness::Online).map(|line| &line.hostname);
+    let offline = abbreviated_list(offline, false).map_or_else(String::new, |names| {
+        let holds = if later.is_empty() { "" } else { " Until then they hold up any wave after theirs." };
+        format!(
+            "\nOffline: {names}. These nodes will still install if they reconnect within {}.{holds}",
+            format_duration(args.valid_for)
+        )
+    });
+    if later.is_empty() {
+        let together = if nodes.len() > 1 { " at the same time" } else { "" };
+        let sentence =
+            format!("This installs {scope} updates on {}{together}.{offline}", pluralize(nodes.len() as u64, "node"));
+        let signature = sign::confirm_and_submit(session, me, first, &selection.resolved, &sentence, args.yes).await?;
+        note(&sign::next_steps(first, &signature));
+    } else {
+        rollout::confirm_waves(client, me, &plan, &selection.resolved, &offline, args.yes).await?;
+        let added: Result<RolloutView, _> = client.post(PeopleCall::AddRollout, &"", &plan).await;
+        let code = added.map_err(|error| Failure::from(error).unsigned())?.code;
+        rollout::sign_waves(client, me, &plan).await?;
+        note(&rollout::next_steps(&plan, &code));
+    }
+    selection.remember(me);
+    watch_job(session, first, args.no_wait).await
+}
+
+async fn cancel(session: &Session, typed: &IdPrefix) -> Result<(), Failure> {
+    let code = &sign::order_code(&session.client, typed, false).await?;
+    let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
+    let stopped = view.waves.iter().flat_map(|order| &order.wave).filter(|wave| wave.state == WaveState::Stopped);
+    let stopped = pluralize(stopped.count() as u64, "wave");
+    session.out.print(&view, || {
+        format!("{stopped} will not start. Running installations finish; see luciactl orders result {code}\n")
+    })
+}

@@ -1,0 +1,128 @@
+//! `why`: what the controller knows about a node, its problems, and their fixes.
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::NodeView;
+use lucia_people::owner_api::{DraftLine, DraftsView};
+use lucia_people::{diagnosis, display};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+
+use super::nodes::{certificate_cell, last_seen, push_clone_fields, state_cell};
+use super::onboarding::format_pending_machine;
+use crate::output::table::{Screen, paint};
+use crate::output::text::{push_field, push_optional_field};
+use crate::problem::Failure;
+use crate::select::find::{NodeLookup, fetch_node, lookup};
+use crate::session::Session;
+
+/// Diagnose a node, a removed node or a waiting machine, and suggest fixes.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl why web-1")]
+pub(crate) struct Why {
+    /// The node's hostname, or a unique prefix of its id or code.
+    node: String,
+}
+
+pub(super) async fn why(session: &Session, args: Why) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    let id = match lookup(client, &args.node).await? {
+        NodeLookup::Node(id) => id,
+        NodeLookup::Machine(machine, now) => {
+            return out.print(&machine, || format_pending_machine(&machine, now, out.screen));
+        }
+    };
+    let view = fetch_node(client, &id).await?;
+    let drafts = match client.call::<DraftsView>(PeopleCall::Drafts, &"").await {
+        // A controller without owners has no orders either.
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
+        view => view?.drafts,
+    };
+    let why = DiagnosisReport::new(&view, &drafts);
+    out.print(&why, || why.describe(&view, out.screen))
+}
+
+/// A refused order for this node.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RefusedOrder {
+    code: VerificationCode,
+    kind: OrderKind,
+    at: UnixTime,
+    refused: OrderCode,
+    #[serde(rename = "cure")]
+    hint: &'static str,
+}
+
+/// A node's diagnosis.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DiagnosisReport {
+    node_id: NodeId,
+    hostname: Hostname,
+    state: Liveness,
+    frozen: bool,
+    /// Each includes its fix.
+    findings: Vec<String>,
+    /// Whether it can accept an order now.
+    freshness: String,
+    /// Orders that are waiting to be delivered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending: Option<String>,
+    refused_orders: Vec<RefusedOrder>,
+}
+
+impl DiagnosisReport {
+    /// Diagnoses a node from its view and the outcomes of its orders.
+    fn new(view: &NodeView, drafts: &[DraftLine]) -> Self {
+        let node = &view.node;
+        let why = diagnosis::Diagnosis::from_view(view, drafts);
+        let pending = why.describe_pending_orders();
+        let refused_orders = why.refused.into_iter().map(|order| {
+            let diagnosis::RefusedOrder { code, kind, at, refused } = order;
+            RefusedOrder { code, kind, at, refused, hint: refused.hint() }
+        });
+        Self {
+            node_id: node.node_id.clone(),
+            hostname: node.hostname.clone(),
+            state: node.state,
+            frozen: why.frozen,
+            findings: why.findings.iter().map(ToString::to_string).collect(),
+            freshness: why.orders.to_string(),
+            pending,
+            refused_orders: refused_orders.collect(),
+        }
+    }
+
+    fn describe(&self, view: &NodeView, screen: Screen) -> String {
+        let (text, tone) = state_cell(&view.node, view.server_time);
+        let mut out = format!("{}  {}\n", view.node.display_name(), paint(&text, tone, screen));
+        push_field(&mut out, "node", view.node.node_id.as_str());
+        push_field(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never"));
+        let (text, tone) = certificate_cell(&view.node, view.server_time);
+        push_field(&mut out, "certificate", &paint(&text, tone, screen));
+        push_field(&mut out, "orders", &self.freshness);
+        push_optional_field(&mut out, "waiting", self.pending.as_ref());
+        push_clone_fields(&mut out, view);
+        for finding in &self.findings {
+            push_field(&mut out, "finding", finding);
+        }
+        for RefusedOrder { code, kind, at, refused, hint } in &self.refused_orders {
+            let (kind, why) = (kind.as_str(), display::describe_order_refusal(*refused));
+            push_field(&mut out, "order", &format!("{code} ({kind}) refused at {at}: {why} ({})", refused.as_str()));
+            push_field(&mut out, "", hint);
+        }
+        if self.findings.is_empty() && self.refused_orders.is_empty() && !self.frozen {
+            push_field(&mut out, "finding", "the controller sees no problems");
+            push_field(&mut out, "services", &format!("to see them, run luciactl services {}", self.hostname));
+        }
+        push_field(&mut out, "next", "for the node's own view, run lucia-node-agent why on it");
+        out
+    }
+}

@@ -1,0 +1,35 @@
+//! Reads text that the user supplies in a file or pastes.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::{Path, PathBuf};
+
+use crate::files::display_path;
+use crate::output::note;
+use crate::problem::{FAILED, problems};
+
+problems! {
+    pub(crate) enum InputError {
+        Bad(file: PathBuf, why: String) = "", FAILED, ["{}: {why}", display_path(file)];
+    }
+}
+
+pub(crate) fn invalid_file(file: &Path, why: impl Display) -> InputError {
+    InputError::Bad(file.to_owned(), why.to_string())
+}
+
+/// Reads at most `max` bytes of a file. `-` means standard input, where the user is asked to paste `what`.
+pub(crate) fn read(file: &Path, max: usize, what: &str) -> Result<String, InputError> {
+    let max = u64::try_from(max).unwrap_or(u64::MAX);
+    let mut text = String::new();
+    let read = if file == Path::new("-") {
+        if io::stdin().is_terminal() {
+            note(&format!("Paste {what} here, then press Enter and Ctrl-D."));
+        }
+        io::stdin().lock().take(max).read_to_string(&mut text)
+    } else {
+        File::open(file).and_then(|file| file.take(max).read_to_string(&mut text))
+    };
+    read.map(|_| text).map_err(|error| invalid_file(file, error))
+}

@@ -1,0 +1,146 @@
+//! The owner key on this machine: PKCS#8 in PEM, encrypted with a passphrase (PKCS #5 PBES2: scrypt, AES-256-CBC) and
+//! compatible with `openssl pkcs8`. It never leaves this machine.
+
+use std::path::Path;
+
+use lucia_proto::base::pem;
+use lucia_proto::base::text::escape;
+use lucia_proto::pki::key::PrivateKey;
+use pkcs8::pkcs5::{pbes2, scrypt};
+use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef};
+use zeroize::Zeroizing;
+
+use crate::files::{self, FileError, Secret};
+use crate::keys::passphrase::{PassphraseError, PassphraseSource};
+use crate::problem::{CONFIG, FAILED, problems};
+
+const PLAIN: &str = "PRIVATE KEY";
+const SEALED: &str = "ENCRYPTED PRIVATE KEY";
+/// An encrypted key in PEM has about 400 bytes.
+const KEY_FILE_MAX: usize = 4096;
+/// 2^14 blocks of 1 KiB, five times over. This takes half a second and 16 MiB, the most that OpenSSL accepts by
+/// default.
+const SCRYPT: (u8, u32, u32) = (14, 8, 5);
+
+problems! {
+    pub(crate) enum OwnerKeyError {
+        File(error: FileError) = error.code(), CONFIG, ["cannot use the owner key: {error}"], ["{}", error.hint()];
+        Missing(name: String) = "", CONFIG, ["the owner key {} does not exist", escape(name)],
+            ["restore it, or create a new one with luciactl login"];
+        NotKey(name: String) = "key_invalid", CONFIG, ["{} is not a P-256 key in PKCS#8 PEM format", escape(name)],
+            ["restore the file, or create a new key with luciactl login"];
+        Passphrase(error: PassphraseError) = error.code(), FAILED, ["{error}"], ["{}", error.hint()];
+        WrongPassphrase(name: String) = "passphrase_wrong", FAILED, ["wrong passphrase for {}", escape(name)], ["try again"];
+        Make(why: String) = "", FAILED, ["cannot create a key: {why}"];
+    }
+}
+
+/// Generates and stores a key, unencrypted only if `passphrase` is `None`.
+pub(crate) fn create(path: &Path, passphrase: Option<&str>) -> Result<PrivateKey, OwnerKeyError> {
+    let key = generate()?;
+    let text = match passphrase {
+        Some(passphrase) => {
+            let mut salt_and_iv = [0; 32];
+            random(&mut salt_and_iv)?;
+            seal(&key, passphrase, salt_and_iv).map_err(|error| OwnerKeyError::Make(error.to_string()))?
+        }
+        None => key.to_pem().map_err(|error| OwnerKeyError::Make(error.to_string()))?,
+    };
+    files::create(path, &text).map_err(OwnerKeyError::File)?;
+    Ok(key)
+}
+
+/// Reads the key, and asks for its passphrase if it has one.
+pub(crate) fn open(path: &Path, source: PassphraseSource<'_>) -> Result<PrivateKey, OwnerKeyError> {
+    let name = path.to_string_lossy();
+    let text = read_text(path)?;
+    if is_sealed(&text) {
+        let attempt =
+            || unseal(&text, &source.read_existing(&escape(&name)).map_err(OwnerKeyError::Passphrase)?, &name);
+        source.with_retries(attempt, |error| {
+            matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.")
+        })
+    } else {
+        PrivateKey::from_pem(&text).map_err(|_| OwnerKeyError::NotKey(name.into_owned()))
+    }
+}
+
+/// Fills `bytes` with secure random data.
+pub(crate) fn random(bytes: &mut [u8]) -> Result<(), OwnerKeyError> {
+    getrandom::fill(bytes).map_err(|error| OwnerKeyError::Make(error.to_string()))
+}
+
+/// Generates a key in memory only.
+pub(crate) fn generate() -> Result<PrivateKey, OwnerKeyError> {
+    loop {
+        let mut bytes = Zeroizing::new([0; 32]);
+        random(bytes.as_mut_slice())?;
+        if let Some(key) = PrivateKey::from_random(&bytes) {
+            return Ok(key);
+        }
+    }
+}
+
+/// Reads a key file.
+pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, OwnerKeyError> {
+    files::read(path, KEY_FILE_MAX, Secret::Yes).map(Zeroizing::new).map_err(|error| {
+        if error.is_missing() {
+            OwnerKeyError::Missing(path.to_string_lossy().into_owned())
+        } else {
+            OwnerKeyError::File(error)
+        }
+    })
+}
+
+pub(crate) fn is_sealed(text: &str) -> bool {
+    text.starts_with(&format!("-----BEGIN {SEALED}-----"))
+}
+
+fn seal(
+    key: &PrivateKey,
+    passphrase: &str,
+    salt_and_iv: [u8; 32],
+) -> Result<Zeroizing<String>, Box<dyn std::error::Error>> {
+    let plain = key.to_pem()?;
+    let der = Zeroizing::new(pem::decode_one(&plain, PLAIN, plain.len())?);
+    let (log_n, r, p) = SCRYPT;
+    let cost = scrypt::Params::new(log_n, r, p)?;
+    let (salt, iv) = salt_and_iv.split_at(16);
+    let params = pbes2::Parameters::generate_scrypt_aes256cbc(cost, salt, iv.try_into()?)?;
+    let sealed = PrivateKeyInfoRef::try_from(der.as_slice())?.encrypt_with_params(params, passphrase)?;
+    Ok(sealed.to_pem(SEALED, LineEnding::LF)?)
+}
+
+fn unseal(text: &str, passphrase: &str, name: &str) -> Result<PrivateKey, OwnerKeyError> {
+    let not_key = || OwnerKeyError::NotKey(name.to_owned());
+    let der = pem::decode_one(text, SEALED, text.len()).map_err(|_| not_key())?;
+    let sealed = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()).map_err(|_| not_key())?;
+    // A wrong passphrase decrypts to noise, which has bad padding or is not a key.
+    let opened = sealed.decrypt(passphrase).map_err(|_| OwnerKeyError::WrongPassphrase(name.to_owned()))?;
+    let plain = opened.to_pem(PLAIN, LineEnding::LF).map_err(|_| not_key())?;
+    PrivateKey::from_pem(&plain).map_err(|_| not_key())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lucia_proto::test_support::key;
+
+    // spec: LC-3
+    #[test]
+    fn key_opens_only_with_its_passphrase() {
+        let sealed = seal(&key(7), "correct horse", [5; 32]).unwrap();
+        assert!(sealed.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----\n"), "{}", *sealed);
+        let opened = unseal(&sealed, "correct horse", "owner.key").unwrap();
+        assert_eq!(opened.public(), key(7).public());
+        for wrong in ["", "correct hors", "correct horse ", "Correct horse"] {
+            let error = unseal(&sealed, wrong, "owner.key").unwrap_err();
+            assert!(error.to_string().contains("owner.key"), "{error}");
+        }
+        let other = seal(&key(7), "correct horse", [6; 32]).unwrap();
+        assert_ne!(*sealed, *other);
+        for bad in [sealed.replacen("\n", "\n\n", 1), sealed.repeat(2), sealed[..100].to_owned()] {
+            assert!(matches!(unseal(&bad, "correct horse", "owner.key"), Err(OwnerKeyError::NotKey(_))), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Signs with the owner key: from its file, unlocked on first use, or through an ssh-agent.
+
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use lucia_proto::orders::ssh_key::SshKey;
+use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
+
+use crate::call_error::CallError;
+use crate::keys::owner_key::{self, OwnerKeyError};
+use crate::keys::passphrase::PassphraseSource;
+use crate::keys::ssh_agent;
+use crate::problem::Problem;
+
+/// Where the private key is.
+pub(crate) enum KeyBackend {
+    Memory(PrivateKey),
+    /// The key's file holds only this public key.
+    SshAgent(SshKey, NodePublicKey),
+}
+
+impl KeyBackend {
+    /// Reads a key's file, and asks for its passphrase if it has one.
+    pub(crate) fn open(file: &Path, source: PassphraseSource<'_>) -> Result<Self, OwnerKeyError> {
+        match Self::from_agent_key(&owner_key::read_text(file)?) {
+            Some(backend) => Ok(backend),
+            None => owner_key::open(file, source).map(Self::Memory),
+        }
+    }
+
+    /// Parses a line of a `.pub` file, if its key can be an owner key.
+    pub(crate) fn from_agent_key(line: &str) -> Option<Self> {
+        let key: SshKey = line.trim().parse().ok()?;
+        key.p256().map(|public| Self::SshAgent(key, public))
+    }
+
+    pub(crate) const fn public(&self) -> &NodePublicKey {
+        match self {
+            Self::Memory(key) => key.public(),
+            Self::SshAgent(_, public) => public,
+        }
+    }
+}
+
+/// A context's owner key.
+pub(crate) struct OwnerSigner {
+    public: NodePublicKey,
+    file: PathBuf,
+    passphrase_file: Option<PathBuf>,
+    backend: OnceLock<KeyBackend>,
+}
+
+impl OwnerSigner {
+    /// Creates a signer for this public key. The private key is read from `file` on first use.
+    pub(crate) fn locked(public: NodePublicKey, file: &Path, source: PassphraseSource<'_>) -> Self {
+        Self { public, file: file.to_owned(), passphrase_file: source.0.map(Path::to_owned), backend: OnceLock::new() }
+    }
+
+    pub(crate) fn unlocked(backend: KeyBackend, file: &Path, source: PassphraseSource<'_>) -> Self {
+        let locked = Self::locked(backend.public().clone(), file, source);
+        Self { backend: backend.into(), ..locked }
+    }
+
+    pub(crate) const fn public(&self) -> &NodePublicKey {
+        &self.public
+    }
+
+    pub(crate) fn is_unlocked(&self) -> bool {
+        self.backend.get().is_some()
+    }
+
+    pub(crate) fn is_in_agent(&self) -> bool {
+        owner_key::read_text(&self.file).is_ok_and(|text| KeyBackend::from_agent_key(&text).is_some())
+    }
+
+    /// Returns whether using the key needs a passphrase prompt or a confirmation.
+    pub(crate) fn is_interactive(&self) -> bool {
+        let is_sealed = owner_key::read_text(&self.file).is_ok_and(|text| owner_key::is_sealed(&text));
+        (is_sealed && self.passphrase_file.is_none()) || self.is_in_agent()
+    }
+
+    pub(crate) fn unlock(&self) -> Result<&KeyBackend, CallError> {
+        if let Some(backend) = self.backend.get() {
+            return Ok(backend);
+        }
+        let backend = KeyBackend::open(&self.file, PassphraseSource(self.passphrase_file.as_deref()));
+        let backend = backend.map_err(|error| key_call_error(&error))?;
+        Ok(self.backend.get_or_init(|| backend))
+    }
+}
+
+impl Signer for OwnerSigner {
+    type Error = CallError;
+
+    fn public(&self) -> &NodePublicKey {
+        &self.public
+    }
+
+    fn try_sign(&self, text: &[u8]) -> Result<Signature, CallError> {
+        match self.unlock()? {
+            KeyBackend::Memory(key) => Ok(key.sign(text)),
+            KeyBackend::SshAgent(key, _) => ssh_agent::sign(key, text).map_err(|error| key_call_error(&error)),
+        }
+    }
+}
+
+/// Converts a key error into the reason why a call was not made.
+pub(crate) fn key_call_error(problem: &impl Problem) -> CallError {
+    CallError::Key(problem.to_string(), problem.hint(), problem.code(), problem.exit_status())
+}

@@ -1,0 +1,9 @@
+//! Drafting an order, checking what it names, signing it, and following it to its result.
+
+pub(crate) mod confirmed;
+pub(crate) mod fingerprint;
+pub(crate) mod follow;
+pub(crate) mod order;
+pub(crate) mod rollout;
+pub(crate) mod sign;
+pub(crate) mod verified_names;

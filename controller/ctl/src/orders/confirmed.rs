@@ -1,0 +1,49 @@
+//! Labels and saved scripts that the owner has set or confirmed on this machine.
+//!
+//! The controller stores both unsigned, so a compromised one could relabel a node or swap a script. What differs from
+//! this record is pointed out, and is never signed with `--yes`.
+
+use std::collections::BTreeMap;
+
+use lucia_people::labels::{LabelKey, LabelValue};
+use lucia_people::scripts::ScriptName;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::orders::Interpreter;
+use serde::{Deserialize, Serialize};
+
+use crate::client::OwnerIdentity;
+use crate::files::{self, DirectoryLock, FileError};
+use crate::output::note;
+use crate::roster;
+
+const NOTE: &str = "confirmed";
+/// Room for 10,000 nodes with 16 labels of full length each.
+const NOTE_MAX: usize = 20 * 1024 * 1024;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Confirmations {
+    pub(crate) labels: BTreeMap<NodeId, BTreeMap<LabelKey, LabelValue>>,
+    pub(crate) scripts: BTreeMap<ScriptName, (Interpreter, Digest)>,
+}
+
+impl Confirmations {
+    pub(crate) fn load(me: &OwnerIdentity) -> Result<Self, FileError> {
+        Ok(files::read_note(&roster::fleet_note_path(me, NOTE), NOTE_MAX)?.unwrap_or_default())
+    }
+
+    /// Records a change. It follows something that has already happened, so a failure is only a warning.
+    pub(crate) fn update(me: &OwnerIdentity, change: impl FnOnce(&mut Self)) {
+        let file = roster::fleet_note_path(me, NOTE);
+        let written = DirectoryLock::acquire_for(&file).and_then(|lock| {
+            let mut confirmed = Self::load(me)?;
+            change(&mut confirmed);
+            confirmed.labels.retain(|_, labels| !labels.is_empty());
+            lock.write_note(&file, &confirmed)
+        });
+        if let Err(error) = written {
+            note(&format!("Warning: cannot record this change on this computer: {error}"));
+        }
+    }
+}

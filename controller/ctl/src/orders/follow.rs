@@ -1,0 +1,405 @@
+//! Follows an order on its nodes. Results go to standard output as they arrive, and progress to standard error.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::job_text::JobVerdict;
+use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, QueryForm, QueryView, WaitReason};
+use lucia_people::owner_api::DraftView;
+use lucia_people::update_text::result_facts;
+use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveState, WaveView};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_NODES_MAX;
+use lucia_proto::base::text::{escape, pluralize};
+use lucia_proto::node::output::JobOutput;
+use lucia_proto::node::updates::UpdatesResult;
+use lucia_proto::orders::{Body, OrderId, OrderKind, UpdateScope};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::call_error::{CallError, malformed_response};
+use crate::orders::verified_names::has_code;
+use crate::output::table::{Tone, paint};
+use crate::output::text::{abbreviated_list, fact_lines};
+use crate::output::{note, write};
+use crate::problem::{FAILED, Failure, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};
+use crate::session::Session;
+
+/// The exit status when a node has not run the job.
+pub(crate) const NOT_DONE: u8 = 2;
+/// The shortest time between two polls.
+const POLL_GAP: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_GAP: Duration = Duration::from_secs(1);
+/// Long enough for the controller's own host to reboot.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(600);
+/// How long to wait for a node that went offline with the job. Long enough for a slow reboot.
+const OFFLINE_MAX: Duration = Duration::from_secs(15 * 60);
+
+problems! {
+    /// Why a job does not count as a success.
+    enum FollowError {
+        Failed(nodes: String, retry: String) = "job_failed", FAILED, ["the job did not succeed on {nodes}"], ["{retry}"];
+        Stopped(why: String, retry: String) = "rollout_stopped", FAILED, ["not all waves were started. {why}"], ["{retry}"];
+        NotDone(nodes: String, retry: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"], ["{retry}"];
+        Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
+            ["To wait for it: luciactl orders result {code} --wait"];
+        NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", escape(node)],
+            ["see luciactl orders result {code}"];
+        NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["order {code} does not run on any node"], ["see luciactl orders"];
+        RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["choose it with --node NODE"];
+        NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
+    }
+}
+
+/// Which nodes to wait for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitMode {
+    Never,
+    /// All but those that cannot receive the order now, or have been offline with it for [`OFFLINE_MAX`].
+    Reachable,
+    All,
+}
+
+impl WaitMode {
+    fn waits_for(self, node: &NodeProgress, offline_for: Duration) -> bool {
+        let unreachable = match node.waiting {
+            Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen | WaitReason::Stopped) => {
+                node.stage == NodeStage::Waiting
+            }
+            Some(WaitReason::Unsigned | WaitReason::Wave) | None => false,
+        };
+        !node.stage.is_finished()
+            && (self == Self::All || (self == Self::Reachable && !unreachable && offline_for < OFFLINE_MAX))
+    }
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct JobReport<'a> {
+    code: &'a VerificationCode,
+    order: OrderId,
+    kind: OrderKind,
+    nodes: Vec<&'a JobNodeReport>,
+    /// Why the rollout stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stopped: Option<&'a String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct JobNodeReport {
+    #[serde(flatten)]
+    progress: NodeProgress,
+    status: &'static str,
+    /// Escaped as on a terminal.
+    output: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updates: Option<Box<UpdatesResult>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wave: Option<u32>,
+}
+
+type JobProduct = (JobOutput, Option<Box<UpdatesResult>>);
+
+pub(crate) struct Follower<'a> {
+    session: &'a Session,
+    code: VerificationCode,
+    wait: WaitMode,
+    raw: bool,
+    /// The last progress line about each node.
+    announced: BTreeMap<NodeId, String>,
+    reports: BTreeMap<NodeId, JobNodeReport>,
+    /// In a rollout: each node's order and wave.
+    waves: BTreeMap<NodeId, (VerificationCode, WaveView)>,
+    announced_wave: Option<WaveView>,
+    rollout: Option<RolloutView>,
+    /// The order whose next change is awaited, and its version.
+    awaited: Option<(VerificationCode, u64)>,
+}
+
+impl<'a> Follower<'a> {
+    pub(crate) const fn new(session: &'a Session, code: VerificationCode, wait: WaitMode) -> Self {
+        Self {
+            session,
+            code,
+            wait,
+            raw: false,
+            announced: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            waves: BTreeMap::new(),
+            announced_wave: None,
+            rollout: None,
+            awaited: None,
+        }
+    }
+
+    pub(crate) fn raw(self, raw: bool) -> Self {
+        Self { raw, ..self }
+    }
+
+    /// Reports on the nodes in `only`, or on all if it is empty. Fails unless the job succeeded on each.
+    pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
+        let mut last_online = BTreeMap::new();
+        loop {
+            let next_poll = Instant::now() + POLL_GAP;
+            let view = self.next_view().await?;
+            let view = self.filter_nodes(view, only)?;
+            let (mut is_last, mut is_blocked) = (true, false);
+            for node in &view.nodes {
+                let seen = last_online.entry(node.node_id.clone()).or_insert(view.server_time);
+                if node.waiting.is_none_or(|reason| matches!(reason, WaitReason::Unsigned | WaitReason::Wave)) {
+                    *seen = view.server_time;
+                }
+                let waits = self.wait.waits_for(node, view.server_time.since(*seen));
+                if self.wave(node).is_some_and(|wave| wave.state == WaveState::Waiting) {
+                    // A node that we no longer wait for holds up the waves after it.
+                    is_last &= !waits || is_blocked;
+                } else {
+                    is_last &= !waits;
+                    is_blocked |= !waits && !node.stage.is_finished();
+                }
+            }
+            for node in view.nodes.iter().filter(|node| is_last || node.stage.is_finished()) {
+                // A node can report a result after the order has expired.
+                if self.reports.get(&node.node_id).is_none_or(|report| report.progress.stage != node.stage) {
+                    self.report(&view, node).await?;
+                }
+            }
+            self.announce_wave(&view);
+            if is_last {
+                let retry = if only.is_empty() { self.retry_command().await } else { None };
+                return self.finish(&view, retry.unwrap_or_default());
+            }
+            self.announce(&view);
+            sleep_until(next_poll).await;
+        }
+    }
+
+    /// Waits for the order's next change. For a wave, the view holds the nodes of all waves, in order.
+    async fn next_view(&mut self) -> Result<ProgressView, CallError> {
+        let client = &self.session.client;
+        let (code, known) =
+            self.awaited.take().map_or_else(|| (self.code.clone(), None), |(code, version)| (code, Some(version)));
+        let mut view = self.with_retries(|| client.progress(&code, known)).await?;
+        if view.order.code() != code {
+            return Err(malformed_response("it reports on a different order"));
+        }
+        self.awaited = Some((code, view.version));
+        if view.wave.is_none() {
+            return Ok(view);
+        }
+        let rollout: RolloutView = self.with_retries(|| client.call(PeopleCall::Rollout, &self.code)).await?;
+        let open = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|node| !node.stage.is_finished()));
+        self.awaited = open.map(|wave| (wave.order.code(), wave.version));
+        view.nodes.clear();
+        self.rollout = Some(rollout.clone());
+        for ProgressView { order, nodes, wave, .. } in rollout.waves {
+            let wave = wave.ok_or_else(|| malformed_response("a wave without a number"))?;
+            self.waves.extend(nodes.iter().map(|node| (node.node_id.clone(), (order.code(), wave.clone()))));
+            view.nodes.extend(nodes);
+            if order.code() == self.code {
+                view.order = order;
+            }
+        }
+        Ok(view)
+    }
+
+    fn wave(&self, node: &NodeProgress) -> Option<&WaveView> {
+        self.waves.get(&node.node_id).map(|(_, wave)| wave)
+    }
+
+    /// Announces when the first unfinished wave starts, or what it is waiting for.
+    fn announce_wave(&mut self, view: &ProgressView) {
+        let open = view.nodes.iter().find(|node| !node.stage.is_finished()).and_then(|node| self.wave(node)).cloned();
+        if let Some(wave) = open.as_ref().filter(|_| open != self.announced_wave) {
+            let news = wave.why.as_ref().map_or_else(|| " has started.".to_owned(), |why| format!(": {}", escape(why)));
+            note(&format!("Wave {} of {}{news}", wave.number, wave.of));
+        }
+        self.announced_wave = open;
+    }
+
+    /// Retries a call while the controller is down.
+    async fn with_retries<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T, CallError> {
+        let mut deadline = None;
+        loop {
+            let error = match call().await {
+                Err(error) if self.wait != WaitMode::Never && is_temporary(&error) => error,
+                answer => return answer,
+            };
+            let deadline = deadline.get_or_insert_with(|| {
+                note(&format!("Lost the connection: {error}. The job is not affected. Retrying for 10 min."));
+                Instant::now() + OUTAGE_MAX
+            });
+            if Instant::now() >= *deadline {
+                return Err(error);
+            }
+            sleep(RETRY_GAP).await;
+        }
+    }
+
+    fn filter_nodes(&self, mut view: ProgressView, only: &[String]) -> Result<ProgressView, Failure> {
+        let is = |node: &NodeProgress, text: &str| {
+            node.name() == text || node.node_id.as_str() == text || has_code(&node.node_id, text)
+        };
+        if let Some(text) = only.iter().find(|text| !view.nodes.iter().any(|node| is(node, text))) {
+            return Err(FollowError::NotNamed(self.code.clone(), text.clone()).into());
+        }
+        view.nodes.retain(|node| only.is_empty() || only.iter().any(|text| is(node, text)));
+        match view.nodes.len() {
+            0 => Err(FollowError::NoNodes(self.code.clone()).into()),
+            2.. if self.raw => Err(FollowError::RawNeedsOne.into()),
+            _ => Ok(view),
+        }
+    }
+
+    /// Announces changes on unfinished nodes. Nodes with the same change share a line.
+    fn announce(&mut self, view: &ProgressView) {
+        let mut news: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for node in view.nodes.iter().filter(|node| !node.stage.is_finished()) {
+            let line = match node.waiting {
+                Some(WaitReason::Wave) => continue,
+                Some(WaitReason::Unsigned) => {
+                    format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
+                }
+                _ => format!("{}{}", node.status().0, bracketed(&view.details(node))),
+            };
+            if self.announced.insert(node.node_id.clone(), line.clone()).as_ref() != Some(&line) {
+                news.entry(line).or_default().push(node.name());
+            }
+        }
+        for (line, names) in news {
+            note(&format!("{}: {line}", abbreviated_list(names, self.session.out.wide).unwrap_or_default()));
+        }
+    }
+
+    /// Fetches the output of a finished job, or of a running script so far, or else the reason it is unavailable.
+    async fn output(&self, view: &ProgressView, node: &NodeProgress) -> Result<Result<JobProduct, String>, CallError> {
+        let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
+        let output = match node.stage {
+            _ if node.has_result => {
+                let code = self.waves.get(id).map_or(&self.code, |(code, _)| code);
+                self.with_retries(|| client.result(code, id))
+                    .await
+                    .map(|view| (view.result.output, view.result.updates))
+            }
+            NodeStage::Ended if is_script => {
+                return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
+            }
+            NodeStage::Running if is_script && node.waiting.is_none() => {
+                let answer: Result<QueryView, _> =
+                    client.post(PeopleCall::Ask, id, &QueryForm::exec_status(&view.order)).await;
+                answer.map(|answer| (answer.exec_status.map(|status| status.output).unwrap_or_default(), None))
+            }
+            _ => Ok(JobProduct::default()),
+        };
+        match output {
+            Err(refusal @ CallError::Refused(_)) => Ok(Err(refusal.to_string())),
+            output => output.map(Ok),
+        }
+    }
+
+    async fn report(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
+        let (out, (status, verdict), output) = (self.session.out, node.status(), self.output(view, node).await?);
+        let report = JobNodeReport {
+            progress: node.clone(),
+            status,
+            output: output.as_ref().map(|(output, _)| output.escaped()).unwrap_or_default(),
+            updates: output.as_ref().ok().and_then(|(_, updates)| updates.clone()),
+            wave: self.wave(node).map(|wave| wave.number),
+            output_error: output.as_ref().err().cloned(),
+        };
+        if self.raw {
+            write(&output.map_err(FollowError::NoOutput)?.0.raw())?;
+        } else if !out.json {
+            let tone = match verdict {
+                JobVerdict::Succeeded => Tone::Good,
+                JobVerdict::Pending => Tone::Attention,
+                JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
+            };
+            let mut text =
+                format!("{}: {}{}\n", node.name(), paint(status, tone, out.screen), bracketed(&view.details(node)));
+            text.extend(node.reason().map(|reason| format!("  reason: {reason}\n")));
+            text.extend(report.updates.as_deref().map(|result| fact_lines(&result_facts(result))));
+            if report.updates.is_none() || verdict != JobVerdict::Succeeded {
+                // The margin keeps one node's output from passing for the result of another.
+                text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
+            }
+            text.extend(report.output_error.iter().map(|why| format!("  Output not available: {why}\n")));
+            write(text.as_bytes())?;
+        }
+        self.reports.insert(node.node_id.clone(), report);
+        Ok(())
+    }
+
+    /// Returns the command that installs the same updates, with the same rules, on the nodes that a rollout left out.
+    /// `None` if the order cannot be read, since a guess could install more than intended.
+    async fn retry_command(&self) -> Option<String> {
+        let rollout = self.rollout.as_ref()?;
+        let RolloutRetry { nodes, first, then } =
+            rollout.retry().filter(|retry| retry.nodes.len() <= ORDER_NODES_MAX)?;
+        let view: DraftView = self.session.client.call(PeopleCall::Draft, &self.code).await.ok()?;
+        let read = view.draft.parse().ok().filter(|read| read.code() == self.code)?;
+        let Body::InstallUpdates(install) = read.body() else { return None };
+        let WaveRules { pause_seconds, stop_after } = rollout.rules;
+        let pause =
+            if pause_seconds % 60 == 0 { format!("{}m", pause_seconds / 60) } else { format!("{pause_seconds}s") };
+        let flags = [
+            (install.scope == UpdateScope::Security).then(|| " --security".to_owned()),
+            install.held_too.then(|| " --held-too".to_owned()),
+            (nodes.len() > first).then(|| format!(" --first {first} --then {then} --stop-after {stop_after}")),
+            (nodes.len() > first && pause_seconds > 0).then(|| format!(" --pause {pause}")),
+        ];
+        Some(format!(
+            "To retry the remaining {}: luciactl updates install {}{}",
+            pluralize(nodes.len() as u64, "node"),
+            nodes.iter().map(|node| node.name()).collect::<Vec<_>>().join(","),
+            flags.into_iter().flatten().collect::<String>(),
+        ))
+    }
+
+    fn finish(self, view: &ProgressView, retry: String) -> Result<(), Failure> {
+        let skipped = view.nodes.iter().find(|node| node.stage == NodeStage::Skipped);
+        let stopped = skipped.and_then(|node| self.wave(node)?.why.as_deref()).map(escape);
+        if !self.raw {
+            let nodes: Vec<_> = view.nodes.iter().filter_map(|node| self.reports.get(&node.node_id)).collect();
+            let tally =
+                if nodes.len() > 1 { format!("\n{} nodes: {}\n", nodes.len(), view.tally()) } else { String::new() };
+            self.session.out.print(
+                &JobReport { code: &self.code, order: view.order, kind: view.kind, nodes, stopped: stopped.as_ref() },
+                || tally,
+            )?;
+        }
+        if let Some(why) = stopped {
+            return Err(FollowError::Stopped(why, retry).into());
+        }
+        let with = |verdict| {
+            abbreviated_list(view.nodes.iter().filter(|node| node.status().1 == verdict).map(NodeProgress::name), false)
+        };
+        match (with(JobVerdict::Pending), with(JobVerdict::NotDone), with(JobVerdict::Failed)) {
+            (Some(nodes), ..) => Err(FollowError::Pending(self.code, nodes).into()),
+            (None, Some(nodes), _) => Err(FollowError::NotDone(nodes, retry).into()),
+            (None, None, Some(nodes)) => Err(FollowError::Failed(nodes, retry).into()),
+            (None, None, None) => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn is_temporary(error: &CallError) -> bool {
+    error.exit_status() == UNAVAILABLE
+        || matches!(
+            error.code(),
+            Some(Code::Busy | Code::NodeUnreachable | Code::ChallengeRefused | Code::TooManyRequests)
+        )
+}
+
+fn bracketed(details: &str) -> String {
+    if details.is_empty() { String::new() } else { format!(" ({details})") }
+}

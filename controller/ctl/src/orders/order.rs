@@ -1,0 +1,53 @@
+//! Drafts orders on the owner's machine, with their nodes and validity period.
+
+use std::time::Duration;
+
+use lucia_daemon::clock::now;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
+use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::node::challenge::Nonce;
+use lucia_proto::orders::{Body, Draft, DraftError, OrderHead, Terms};
+
+use crate::client::OwnerIdentity;
+use crate::keys::owner_key;
+use crate::problem::{FAILED, Failure, problems};
+
+problems! {
+    /// Why nothing was ordered.
+    pub(crate) enum OrderError {
+        Draft(why: DraftError) = "", FAILED, ["nothing was ordered: {}", escape(&error_chain(why))];
+    }
+}
+
+/// Drafts a one-time order for one node.
+pub(crate) fn draft_once(me: &OwnerIdentity, node: NodeId, body: &Body) -> Result<Draft, Failure> {
+    draft_once_within(me, vec![node], body, ORDER_LIFETIME_MAX)
+}
+
+/// Drafts a one-time order that must reach these nodes within `lifetime`.
+pub(crate) fn draft_once_within(
+    me: &OwnerIdentity,
+    nodes: Vec<NodeId>,
+    body: &Body,
+    lifetime: Duration,
+) -> Result<Draft, Failure> {
+    let mut nonce = [0; 32];
+    owner_key::random(&mut nonce)?;
+    let terms = Terms::Once { not_after: now().plus(lifetime), nonce: Nonce::from_bytes(&nonce) };
+    Ok(draft_with_terms(me, nodes, body, terms)?)
+}
+
+/// Drafts an order issued now.
+pub(crate) fn draft_with_terms(
+    me: &OwnerIdentity,
+    nodes: Vec<NodeId>,
+    body: &Body,
+    terms: Terms,
+) -> Result<Draft, OrderError> {
+    let (kind, fleet, owner) = (body.kind(), me.fleet(), me.id().clone());
+    // `Draft::new` fills in the hash of the body.
+    let head = OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at: now(), terms };
+    Draft::new(head, body).map_err(OrderError::Draft)
+}

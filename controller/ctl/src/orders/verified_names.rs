@@ -1,0 +1,296 @@
+//! The names of an order's nodes, from the list that the worker signs. The controller only relays it.
+//!
+//! An order identifies nodes by id. Names are shown only from a verified list of the last 24 hours, because an old list
+//! could still map a name to a stolen key. Otherwise the user identifies each machine by its code.
+//!
+//! The controller resolves a typed name, and could return the wrong node. So the name is accepted only if that list
+//! confirms it, or if the order contains the same name, which the worker and the node check.
+
+use std::collections::BTreeSet;
+
+use lucia_daemon::clock;
+use lucia_people::calls::PeopleCall;
+use lucia_people::name_order::natural_sort_key;
+use lucia_people::owner_api::NamesView;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::LIST_ENTRIES_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::orders::lists::VerifiedNames;
+use lucia_proto::orders::{Body, ParsedDraft};
+use lucia_proto::pki::key::VerificationCode;
+use serde::{Deserialize, Serialize};
+
+use crate::call_error::CallError;
+use crate::client::{Client, OwnerIdentity};
+use crate::files::{self, DirectoryLock, FileError};
+use crate::output::table;
+use crate::output::text::wrapped;
+use crate::output::{TerminalError, note, prompt, write_stderr};
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::roster::{self, RosterProblem};
+
+/// The note beside the key that marks the last verified list.
+const NOTE: &str = "names";
+/// The note beside the key that lists the nodes of orders signed on this machine.
+const SEEN: &str = "nodes-seen";
+/// The maximum size of that note, at 35 bytes per node.
+const SEEN_MAX: usize = 2 * 1024 * 1024;
+
+problems! {
+    /// Why an order is not signed.
+    pub(crate) enum NodeNameError {
+        NobodyKnows(node: NodeId) = "code_needed", USAGE,
+            ["nothing was signed: the name of node {node} cannot be verified, so you must type its code"],
+            ["Run this on a terminal without --yes. To see why the worker's list of names is missing or outdated: \
+                 lucia-enrollment-worker status"];
+        OtherCode(node: NodeId, typed: String) = "code_mismatch", FAILED,
+            ["nothing was signed: {} is not the code of node {node}, so the order is for a different machine", escape(typed)];
+        OtherName(typed: String, node: NodeId, signed: Hostname) = "name_mismatch", USAGE,
+            ["nothing was signed: the order is for {signed} ({node}), and the worker has not confirmed that this \
+                 node is {}.", escape(typed)],
+            ["If it is the right node, use its current name, {signed}"];
+        ControllersWord(typed: String, node: NodeId) = "name_unverified", USAGE,
+            ["nothing was signed: the controller says that {} is node {node}, but the worker has not confirmed \
+                 it.", escape(typed)],
+            ["Use the id or code from the node's own screen, or run this on a terminal without --yes and type its \
+                 code"];
+        NewUnderLabel(label: String) = "label_unconfirmed", USAGE,
+            ["only the controller says that the nodes marked NEW have the label {label}."],
+            ["Check them and confirm once on a terminal without --yes, or give the nodes by name."];
+        Note(error: FileError) = "", FAILED, ["cannot record the known nodes: {error}"], ["{}", error.hint()];
+    }
+}
+
+/// A node as the user typed it, and the node that this matched in the controller's list.
+#[derive(Clone, Debug)]
+pub(crate) struct ResolvedNode {
+    /// Name, id or code.
+    pub(crate) typed: String,
+    pub(crate) node: NodeId,
+    /// Whether `typed` is a label instead, which was never confirmed for this node on this machine.
+    pub(crate) new_under_label: bool,
+}
+
+impl ResolvedNode {
+    pub(crate) fn new(typed: &str, node: &NodeId) -> Self {
+        Self { typed: typed.to_owned(), node: node.clone(), new_under_label: false }
+    }
+
+    /// A node that has `label` only according to the controller.
+    pub(crate) fn new_under_label(label: &str, node: &NodeId) -> Self {
+        Self { new_under_label: true, ..Self::new(label, node) }
+    }
+
+    /// Returns whether this is the intended node, without trusting the controller.
+    pub(crate) async fn is_verified(&self, client: &Client, me: &OwnerIdentity) -> Result<bool, CallError> {
+        let has_it =
+            |names: VerifiedNames| names.get(&self.node).is_some_and(|node| node.hostname.as_str() == self.typed);
+        Ok(self.is_id_or_code() || fetch_names(client, me).await?.is_ok_and(has_it))
+    }
+
+    /// Returns whether the typed text is the node's id or code, which needs no further proof.
+    fn is_id_or_code(&self) -> bool {
+        self.node.as_str() == self.typed || has_code(&self.node, &self.typed)
+    }
+}
+
+/// A node's id and its code begin with the same digits of its key's fingerprint.
+pub(crate) fn has_code(node: &NodeId, text: &str) -> bool {
+    let code = text.trim().parse::<VerificationCode>().ok();
+    code.is_some_and(|code| node.as_str().starts_with(&code.as_str().replace('-', "")))
+}
+
+/// The nodes of orders that were signed on this machine.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SeenNodes {
+    nodes: BTreeSet<NodeId>,
+}
+
+/// Fetches the worker's list if it is valid and recent, or else the reason why names cannot be shown.
+async fn fetch_names(client: &Client, me: &OwnerIdentity) -> Result<Result<VerifiedNames, String>, CallError> {
+    let view = match client.call(PeopleCall::Names, &"").await {
+        Err(error @ CallError::Strange(_)) => {
+            note(&format!("Cannot read the controller's list of names: {error}"));
+            None
+        }
+        Err(error) if error.code() == Some(Code::NotFound) => None,
+        view => Some(view?),
+    };
+    Ok(verified(view.unwrap_or(NamesView { names: None, bundle: None }), me))
+}
+
+fn verified(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames, String> {
+    let signed = view.names.ok_or("the controller has no list of names from the worker")?;
+    let bundle = view.bundle.ok_or("the list came without the bundle needed to verify it")?;
+    let bundle = roster::verify_newest_bundle(&bundle, me).map_err(|why| why.to_string())?;
+    let names = signed.verify(&bundle, &me.fleet()).map_err(|why| escape(&error_chain(&why)))?;
+    let supersedes = |current: Option<&_>| names.check_supersedes(current, &bundle).map_err(RosterProblem::List);
+    roster::advance_mark(&roster::fleet_note_path(me, NOTE), None, names.high_water_mark(), supersedes)
+        .map_err(|why| why.to_string())?;
+    if !names.is_fresh(clock::now()) {
+        return Err(format!("the list is dated {}, more than 24 h from this computer's clock", names.list().time));
+    }
+    Ok(names)
+}
+
+/// Returns the nodes that an order is about. A machine being admitted is not a node yet; its fingerprint is compared
+/// instead.
+fn existing_nodes<'a>(read: &'a ParsedDraft<'_>) -> &'a [NodeId] {
+    if read.body().new_key().is_some() { &[] } else { &read.head().nodes }
+}
+
+/// Shows `listed`, the order's own lines about its nodes, with their names. Prompts for the code of each node without a
+/// verified name, and for anything else needed to confirm that a node is the intended one.
+pub(crate) async fn show_and_verify_nodes(
+    client: &Client,
+    me: &OwnerIdentity,
+    read: &ParsedDraft<'_>,
+    listed: &[String],
+    resolved: &[ResolvedNode],
+    yes: bool,
+) -> Result<(), Failure> {
+    let nodes = existing_nodes(read);
+    if nodes.is_empty() {
+        write_stderr(listed)?;
+    }
+    let (new, by_name): (Vec<_>, Vec<_>) =
+        resolved.iter().filter(|resolved| !resolved.is_id_or_code()).partition(|resolved| resolved.new_under_label);
+    if nodes.is_empty() && by_name.is_empty() {
+        return Ok(());
+    }
+    let (names, seen) = (fetch_names(client, me).await?, load_seen_nodes(me).map_err(NodeNameError::Note)?);
+    let named = |id: &NodeId| names.as_ref().ok().and_then(|names| names.get(id)).map(|node| &node.hostname);
+    if !nodes.is_empty() {
+        let heading = listed.first().map_or("", String::as_str);
+        write_stderr(&node_lines(read, heading, &names, &seen, &new))?;
+    }
+    if let Some(first) = new.first().filter(|_| yes) {
+        return Err(NodeNameError::NewUnderLabel(first.typed.clone()).into());
+    }
+    for id in nodes.iter().filter(|id| named(id).is_none()) {
+        confirm_code(id, yes, || NodeNameError::NobodyKnows(id.clone()))?;
+    }
+    for ResolvedNode { typed, node, .. } in by_name {
+        if named(node).is_some_and(|name| name.as_str() == typed) {
+            continue;
+        }
+        match signed_name(read) {
+            Some(signed) if signed.as_str() == typed => {}
+            Some(signed) => confirm_name(typed, node, signed, yes)?,
+            // Its code was just typed.
+            None if nodes.contains(node) && named(node).is_none() => {}
+            // A removed node is not in the list and may be wiped. The worker only replaces the node that has the signed
+            // name.
+            None if named(node).is_none() && admits_name(read, typed) => {}
+            None => confirm_code(node, yes, || NodeNameError::ControllersWord(typed.clone(), node.clone()))?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name that an order gives its node. An admission names the new node, not the one it replaces.
+fn signed_name<'a>(read: &'a ParsedDraft<'_>) -> Option<&'a Hostname> {
+    if read.body().new_key().is_some() { None } else { read.body().hostname() }
+}
+
+/// Whether the order admits a machine under this name.
+fn admits_name(read: &ParsedDraft<'_>, name: &str) -> bool {
+    matches!(read.body(), Body::Admit(admit) if admit.hostname.as_str() == name)
+}
+
+/// Prompts for a node's code.
+fn confirm_code(node: &NodeId, yes: bool, nobody: impl FnOnce() -> NodeNameError) -> Result<(), Failure> {
+    let question = format!("Type the code that lucia-node-agent status shows on node {node}: ");
+    let text = prompt(&question, yes)?.ok_or_else(nobody)?;
+    if has_code(node, &text) {
+        return Ok(());
+    }
+    Err(NodeNameError::OtherCode(node.clone(), text.trim().to_owned()).into())
+}
+
+/// Prompts for the signed name when the user typed a different one.
+fn confirm_name(typed_name: &str, node: &NodeId, signed: &Hostname, yes: bool) -> Result<(), Failure> {
+    let sentence = format!(
+        "You typed {0}. The order is for {signed} ({node}), and the worker has not confirmed that this node is {0}.",
+        escape(typed_name)
+    );
+    let question = format!("{}\nType {signed} to continue: ", wrapped(&sentence, table::stderr_width()));
+    let other = || NodeNameError::OtherName(typed_name.to_owned(), node.clone(), signed.clone());
+    let text = prompt(&question, yes)?.ok_or_else(other)?;
+    if text.trim_end_matches(['\r', '\n']) == signed.as_str() {
+        Ok(())
+    } else {
+        Err(TerminalError::NotConfirmed.into())
+    }
+}
+
+/// Returns a warning for the final prompt if the order names a node differently than the user did.
+pub(crate) fn mismatch_warning(read: &ParsedDraft<'_>, resolved: &[ResolvedNode]) -> Option<String> {
+    if let Some(new) = resolved.iter().find(|resolved| resolved.new_under_label) {
+        return Some(format!("Check the nodes marked NEW: you have not confirmed here that they have {}.", new.typed));
+    }
+    let signed = signed_name(read)?;
+    let other = resolved.iter().find(|resolved| !resolved.is_id_or_code() && resolved.typed != signed.as_str())?;
+    Some(format!("You typed {}; the order is for {signed} ({}).", escape(&other.typed), other.node))
+}
+
+/// Lists each node of an order once, under `heading`.
+fn node_lines(
+    read: &ParsedDraft<'_>,
+    heading: &str,
+    names: &Result<VerifiedNames, String>,
+    seen: &BTreeSet<NodeId>,
+    new: &[&ResolvedNode],
+) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    lines.extend(names.as_ref().err().map(|why| format!("WARNING: names cannot be shown ({why}).")));
+    lines.push(heading.to_owned());
+    let mut nodes: Vec<_> =
+        existing_nodes(read).iter().map(|id| (id, new.iter().find(|new| new.node == *id))).collect();
+    nodes.sort_by_cached_key(|(id, new)| {
+        let name = names.as_ref().ok().and_then(|names| Some(natural_sort_key(names.get(id)?.hostname.as_str())));
+        (new.is_none(), seen.contains(id), name)
+    });
+    for (id, new) in nodes {
+        let new = new.map(|new| format!("  NEW under {}", new.typed)).unwrap_or_default();
+        let name = match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
+            Ok(Some(name)) if signed_name(read).is_none_or(|signed| signed == name) => format!("  {name}"),
+            Ok(Some(name)) => format!("  {name}  WARNING: the order uses a different name"),
+            Ok(None) => "  WARNING: not in the worker's list".to_owned(),
+            Err(_) => String::new(),
+        };
+        let first = if seen.contains(id) { "" } else { "  (first seen on this computer)" };
+        lines.push(format!("  {id}{name}{new}{first}"));
+    }
+    lines
+}
+
+fn load_seen_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, FileError> {
+    Ok(files::read_note::<SeenNodes>(&roster::fleet_note_path(me, SEEN), SEEN_MAX)?.unwrap_or_default().nodes)
+}
+
+/// Records the nodes of a signed order, including one that it admits, since the owner has compared that key. If this
+/// fails, they are shown as new next time.
+pub(crate) fn remember(me: &OwnerIdentity, read: &ParsedDraft<'_>) {
+    if let Err(error) = try_remember(me, &read.head().nodes) {
+        note(&NodeNameError::Note(error).to_string());
+    }
+}
+
+fn try_remember(me: &OwnerIdentity, nodes: &[NodeId]) -> Result<(), FileError> {
+    let (file, known) = (roster::fleet_note_path(me, SEEN), load_seen_nodes(me)?);
+    if nodes.iter().all(|id| known.contains(id)) {
+        return Ok(());
+    }
+    let lock = DirectoryLock::acquire_for(&file)?;
+    let mut known = load_seen_nodes(me)?;
+    known.extend(nodes.iter().cloned());
+    if known.len() > LIST_ENTRIES_MAX {
+        // No fleet has this many nodes. Start over; they will be shown as new.
+        known = nodes.iter().cloned().collect();
+    }
+    lock.write_note(&file, &SeenNodes { nodes: known })
+}

@@ -1,0 +1,116 @@
+//! Output and terminal prompts.
+
+pub(crate) mod event_table;
+pub(crate) mod names;
+pub(crate) mod spinner;
+pub(crate) mod table;
+pub(crate) mod text;
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+
+use lucia_proto::base::json;
+use serde::Serialize;
+
+use crate::call_error::malformed_response;
+use crate::output::table::Screen;
+use crate::output::text::wrapped;
+use crate::problem::{FAILED, Failure, NOT_CONFIRMED, USAGE, problems};
+
+problems! {
+    /// Why output or a prompt failed.
+    pub(crate) enum TerminalError {
+        NotConfirmed = NOT_CONFIRMED, FAILED, ["not confirmed, nothing was done"];
+        NobodyToAsk = "", USAGE, ["this needs confirmation, but there is no terminal"], ["add --yes"];
+        Output(error: io::Error) = "", FAILED, ["cannot write the output: {error}"];
+        Start(error: io::Error) = "", FAILED, ["cannot start: {error}"];
+    }
+}
+
+/// The output format.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Output {
+    pub(crate) json: bool,
+    /// Show every column, however wide.
+    pub(crate) wide: bool,
+    pub(crate) screen: Screen,
+}
+
+impl Output {
+    pub(crate) fn new(json: bool, wide: bool) -> Self {
+        let screen = Screen::stdout();
+        Self { json, wide, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
+    }
+
+    /// Returns these settings without wrapping.
+    pub(crate) const fn unwrapped(self) -> Self {
+        Self { screen: Screen { width: None, ..self.screen }, ..self }
+    }
+
+    /// Writes the view as JSON, or as wrapped text.
+    pub(crate) fn print<T: Serialize>(self, view: &T, render: impl FnOnce() -> String) -> Result<(), Failure> {
+        let text = if self.json { format!("{}\n", to_json(view)?) } else { wrapped(&render(), self.screen.width) };
+        Ok(write(text.as_bytes())?)
+    }
+}
+
+pub(crate) fn to_json<T: Serialize>(view: &T) -> Result<String, Failure> {
+    Ok(json::to_string(view).map_err(malformed_response)?)
+}
+
+/// Writes an error as one line on standard error: `{"error":{"code","message","type":"luciactl_error","cure"}}`. This
+/// is the shape of the API's own errors, plus the fix if one is known.
+pub(crate) fn print_json_error(code: &str, message: &str, hint: Option<&str>) {
+    let members = [("code", code), ("message", message), ("type", "luciactl_error")];
+    let error: BTreeMap<_, _> = members.into_iter().chain(hint.map(|hint| ("cure", hint))).collect();
+    let text = json::to_string(&BTreeMap::from([("error", error)])).unwrap_or_default();
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
+pub(crate) fn write(bytes: &[u8]) -> Result<(), TerminalError> {
+    spinner::restart();
+    let mut out = io::stdout();
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(TerminalError::Output)
+}
+
+/// Prompts for a line; `None` with `yes` or without a terminal.
+pub(crate) fn prompt(question: &str, yes: bool) -> Result<Option<String>, TerminalError> {
+    if yes || !io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    let (mut out, mut line) = (io::stderr(), String::new());
+    write!(out, "{question}").and_then(|()| out.flush()).map_err(TerminalError::Output)?;
+    io::stdin().lock().read_line(&mut line).map_err(TerminalError::Output)?;
+    Ok(Some(line))
+}
+
+/// Reads further answers from the terminal, if there is one, after standard input was used up for a file.
+pub(crate) fn reattach_terminal() {
+    if let Ok(terminal) = std::fs::File::open("/dev/tty") {
+        // If this fails, the next question says that there is no terminal.
+        let _ = nix::unistd::dup2_stdin(terminal);
+    }
+}
+
+/// Asks the user to type yes, unless `yes` is set.
+pub(crate) fn confirm(sentence: &str, yes: bool) -> Result<(), TerminalError> {
+    if yes {
+        return Ok(());
+    }
+    let sentence = wrapped(sentence, table::stderr_width());
+    let line = prompt(&format!("{sentence}\nType yes to continue: "), false)?.ok_or(TerminalError::NobodyToAsk)?;
+    if line.trim_end_matches(['\r', '\n']) == "yes" { Ok(()) } else { Err(TerminalError::NotConfirmed) }
+}
+
+/// Prints a note on standard error.
+pub(crate) fn note(text: &str) {
+    spinner::restart();
+    let _ = writeln!(io::stderr(), "{}", wrapped(text, table::stderr_width()));
+}
+
+/// Writes lines on standard error before a prompt. A write error is fatal, since the user cannot confirm what was not
+/// shown.
+pub(crate) fn write_stderr(lines: &[String]) -> Result<(), TerminalError> {
+    let mut out = io::stderr();
+    lines.iter().try_for_each(|line| writeln!(out, "{line}")).and_then(|()| out.flush()).map_err(TerminalError::Output)
+}

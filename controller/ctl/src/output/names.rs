@@ -1,0 +1,88 @@
+//! Display names for the node ids in events and the audit log.
+
+use std::collections::BTreeMap;
+
+use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventsView};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::EVENTS_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::pki::key::VerificationCode;
+
+use crate::call_error::CallError;
+use crate::client::Client;
+
+/// Returns every removal still in the controller's events, oldest first, with the node's name.
+pub(crate) async fn removals(client: &Client) -> Result<Vec<(NodeId, Option<Hostname>)>, CallError> {
+    let mut removals = Vec::new();
+    let mut after = 0;
+    // Allow one extra page, since events may be added while we read.
+    for _ in 0..=EVENTS_MAX.div_ceil(EVENTS_PER_ANSWER_MAX) {
+        let view: EventsView = client.events(after, false).await?;
+        let newest = view.events.last().map(|event| event.sequence);
+        let removed = view.events.into_iter().filter(|event| event.kind.as_str() == "DeviceRemoved");
+        removals.extend(removed.filter_map(|event| Some((event.machine_id?, event.hostname))));
+        match newest {
+            Some(newest) if newest > after && newest < view.last_sequence => after = newest,
+            Some(_) | None => break,
+        }
+    }
+    Ok(removals)
+}
+
+/// The hostnames of current and removed nodes, according to the controller.
+#[derive(Debug, Default)]
+pub(crate) struct DisplayNames {
+    known: BTreeMap<NodeId, String>,
+    fetched: bool,
+}
+
+impl DisplayNames {
+    /// Fetches the names if one of `ids` is unknown: once, or repeatedly when following. Failures are ignored, so that
+    /// the list is still shown.
+    pub(crate) async fn fetch_missing<'a>(
+        &mut self,
+        client: &Client,
+        mut ids: impl Iterator<Item = &'a NodeId>,
+        follow: bool,
+    ) {
+        if self.fetched && !follow {
+            return;
+        }
+        let Some(first) = ids.find(|id| !self.known.contains_key(*id)) else { return };
+        // A node that is removed while we follow is already known.
+        let removals_too = !self.fetched;
+        self.fetched = true;
+        if let Ok(view) = client.nodes().await {
+            self.known.extend(view.nodes.into_iter().map(|node| (node.node_id, node.hostname.to_string())));
+        }
+        if removals_too
+            && !(self.known.contains_key(first) && ids.all(|id| self.known.contains_key(id)))
+            && let Ok(removals) = removals(client).await
+        {
+            let named = removals.into_iter().filter_map(|(id, name)| Some((id, name?)));
+            named.for_each(|(id, name)| _ = self.known.entry(id).or_insert_with(|| name.to_string()));
+        }
+    }
+
+    /// Returns the current or last hostname, or the verification code of a machine that never became a node.
+    pub(crate) fn name_of(&self, id: &NodeId) -> String {
+        self.known.get(id).cloned().unwrap_or_else(|| {
+            let code = id.as_str().get(..12).and_then(|text| text.parse::<VerificationCode>().ok());
+            code.map_or_else(|| id.to_string(), |code| code.to_string())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unnamed_node_is_shown_by_its_code() {
+        let id: NodeId = "1a2b3c4d5e6f00000000000000000000".parse().unwrap();
+        let mut names = DisplayNames::default();
+        assert_eq!(names.name_of(&id), "1a2b-3c4d-5e6f");
+        names.known.insert(id.clone(), "web-1".to_owned());
+        assert_eq!(names.name_of(&id), "web-1");
+    }
+}

@@ -1,0 +1,388 @@
+//! Tables that fit the terminal, with control characters escaped.
+
+use std::io::IsTerminal as _;
+
+use lucia_daemon::clock;
+use lucia_proto::base::text::{escape, format_duration};
+use lucia_proto::base::time::UnixTime;
+use textwrap::core::display_width;
+
+/// A column is never narrowed below this to make room for another. It fits a full time, and enough of an id to tell it
+/// apart.
+const NARROW: usize = 20;
+/// A column up to this wide is useless when truncated, so it is shown in full or omitted.
+const SHORT: usize = 10;
+/// Other commands take the values of these columns, so they are shown in full or left out, unless wider than the screen.
+const NEVER_CUT: [&str; 13] = [
+    "ACCOUNT",
+    "CODE",
+    "CONTAINER",
+    "CONTEXT",
+    "FINGERPRINT",
+    "HOSTNAME",
+    "LABEL",
+    "NAME",
+    "NODE",
+    "NODE ID",
+    "ORDER",
+    "OWNER",
+    "UNIT",
+];
+/// The width of a terminal that does not report one.
+const DEFAULT_WIDTH: usize = 80;
+
+/// The display that output goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Screen {
+    /// The width in columns, from the terminal or `COLUMNS`.
+    pub(crate) width: Option<usize>,
+    pub(crate) colour: bool,
+    /// Whether it is a terminal, which can be redrawn.
+    pub(crate) terminal: bool,
+}
+
+impl Screen {
+    /// Describes standard output. Color is used only on a terminal and without `NO_COLOR` (no-color.org).
+    pub(crate) fn stdout() -> Self {
+        let terminal = std::io::stdout().is_terminal();
+        let reported = terminal_size::terminal_size_of(std::io::stdout()).map(|(width, _)| usize::from(width.0));
+        let columns = std::env::var_os("COLUMNS").and_then(|text| text.to_str()?.parse().ok());
+        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Self { width: choose_width(terminal, reported, columns), colour: terminal && !no_color, terminal }
+    }
+
+    /// Formats a time: relative where width matters, exact in a pipe and with `-o wide`.
+    pub(crate) fn time(self, at: UnixTime) -> String {
+        match clock::now() {
+            _ if self.width.is_none() => at.to_string(),
+            now if at > now => format!("in {}", format_duration(at.since(now))),
+            now => format!("{} ago", format_duration(now.since(at))),
+        }
+    }
+}
+
+/// Returns the width of standard error if it is a terminal. Notes and prompts go there, and may be redirected to a
+/// file.
+pub(crate) fn stderr_width() -> Option<usize> {
+    let terminal = std::io::stderr().is_terminal();
+    let reported = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| usize::from(width.0));
+    choose_width(terminal, reported, None)
+}
+
+/// Returns the terminal's reported width, else `COLUMNS` (as set by `watch`), else the default for a terminal, else
+/// `None`.
+fn choose_width(terminal: bool, reported: Option<usize>, columns: Option<usize>) -> Option<usize> {
+    let some = |width: Option<usize>| width.filter(|width| *width > 0);
+    some(reported.filter(|_| terminal)).or_else(|| some(columns)).or_else(|| terminal.then_some(DEFAULT_WIDTH))
+}
+
+/// The meaning of a cell, which determines its color.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Plain,
+    Good,
+    Attention,
+    Bad,
+}
+
+pub(crate) type PrintedRow = Vec<(String, Tone)>;
+
+/// Returns an uncolored cell.
+pub(crate) fn plain(text: impl ToString) -> (String, Tone) {
+    (text.to_string(), Tone::Plain)
+}
+
+/// Returns an uncolored cell for an optional value.
+pub(crate) fn plain_or(text: Option<impl ToString>, absent: &str) -> (String, Tone) {
+    text.map_or_else(|| plain(absent), plain)
+}
+
+/// Colors text if color is enabled. The text must already be escaped.
+pub(crate) fn paint(text: &str, tone: Tone, screen: Screen) -> String {
+    let code = match tone {
+        Tone::Plain => return text.to_owned(),
+        Tone::Good => "32",
+        Tone::Attention => "33",
+        Tone::Bad => "31",
+    };
+    if screen.colour { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+}
+
+/// Printed once below a table whose columns do not all fit.
+pub(crate) const OMITTED_NOTICE: &str = "More with -o wide.\n";
+
+/// Formats a table with a heading. On a narrow terminal, empty columns are dropped first. Then the widest ones are
+/// truncated with an ellipsis. Finally the last ones are cut, or omitted with a notice if nothing of them would remain.
+pub(crate) fn table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> String {
+    let mut streaming = StreamingTable::new(heading);
+    let mut out = streaming.format_heading(rows, screen);
+    rows.iter().for_each(|row| out.push_str(&streaming.format_row(row, screen)));
+    if streaming.has_omitted && screen.width.is_some_and(|width| width > OMITTED_NOTICE.len()) {
+        out.push_str(OMITTED_NOTICE);
+    }
+    out
+}
+
+/// Formats a table, or the line `empty` if it has no rows.
+pub(crate) fn listing(
+    heading: &[&str],
+    rows: impl IntoIterator<Item = PrintedRow>,
+    empty: &str,
+    screen: Screen,
+) -> String {
+    let rows: Vec<PrintedRow> = rows.into_iter().collect();
+    if rows.is_empty() { format!("{empty}\n") } else { table(heading, &rows, screen) }
+}
+
+/// A table that is printed in parts. Its columns only grow. Cells beyond the heading are not shown.
+pub(crate) struct StreamingTable {
+    heading: PrintedRow,
+    pub(crate) begun: bool,
+    widths: Vec<usize>,
+    /// Empty columns that are dropped to make room for the others.
+    empty: Vec<bool>,
+    /// Whether an omitted column has content.
+    pub(crate) has_omitted: bool,
+}
+
+impl StreamingTable {
+    pub(crate) fn new(heading: &[&str]) -> Self {
+        let widths = heading.iter().map(|title| display_width(title)).collect();
+        let heading: PrintedRow = heading.iter().map(plain).collect();
+        Self { widths, empty: vec![false; heading.len()], heading, begun: false, has_omitted: false }
+    }
+
+    /// Formats these rows, each with the text below it. The heading precedes the first row.
+    pub(crate) fn format_rows(&mut self, rows: &[(PrintedRow, String)], screen: Screen) -> String {
+        let cells: Vec<PrintedRow> = rows.iter().map(|(row, _)| row.clone()).collect();
+        let mut out = if self.begun || rows.is_empty() { String::new() } else { self.format_heading(&cells, screen) };
+        self.begun |= !rows.is_empty();
+        self.grow(&cells);
+        rows.iter().for_each(|(row, under)| out.extend([self.format_row(row, screen), under.clone()]));
+        out
+    }
+
+    /// Widens the columns to fit these rows.
+    fn grow(&mut self, rows: &[PrintedRow]) {
+        for row in rows {
+            for (width, (text, _)) in self.widths.iter_mut().zip(row) {
+                *width = (*width).max(display_width(&escape(text)));
+            }
+        }
+    }
+
+    /// Formats the heading, sized to fit these rows.
+    fn format_heading(&mut self, rows: &[PrintedRow], screen: Screen) -> String {
+        self.grow(rows);
+        if screen.width.is_some_and(|all| overflow(self.widths.iter().copied(), all) > 0) && !rows.is_empty() {
+            for (at, empty) in self.empty.iter_mut().enumerate() {
+                *empty = rows.iter().all(|row| row.get(at).is_none_or(is_empty));
+            }
+        }
+        self.render_row(&self.heading, screen).0
+    }
+
+    fn format_row(&mut self, row: &[(String, Tone)], screen: Screen) -> String {
+        let (out, lost) = self.render_row(row, screen);
+        self.has_omitted |= lost;
+        out
+    }
+
+    /// Formats a row, and returns whether any of it was omitted.
+    fn render_row(&self, row: &[(String, Tone)], screen: Screen) -> (String, bool) {
+        let columns = || row.iter().zip(&self.widths).zip(&self.heading).zip(&self.empty);
+        let staying = columns().filter(|(_, empty)| !**empty).map(|((((text, tone), width), (title, _)), _)| {
+            let can_fit = screen.width.is_none_or(|all| *width <= all);
+            let is_whole = *width <= SHORT || (can_fit && NEVER_CUT.contains(&title.as_str()));
+            ((escape(text), *tone), ColumnFit { width: *width, is_whole })
+        });
+        let (cells, fits): (PrintedRow, _) = staying.unzip();
+        let (out, drawn) = format_line(&cells, &fit_columns(fits, screen.width.unwrap_or(usize::MAX)), screen);
+        let gone = columns().filter(|(_, empty)| **empty).map(|(((cell, _), _), _)| cell);
+        (out + "\n", !cells.iter().skip(drawn).chain(gone).all(is_empty))
+    }
+}
+
+fn is_empty((text, _): &(String, Tone)) -> bool {
+    matches!(text.as_str(), "" | "-")
+}
+
+struct ColumnFit {
+    width: usize,
+    is_whole: bool,
+}
+
+/// Returns by how many characters these widths exceed `all`.
+fn overflow(widths: impl Iterator<Item = usize>, all: usize) -> usize {
+    widths.map(|width| width + 2).sum::<usize>().saturating_sub(2).saturating_sub(all)
+}
+
+/// Narrows the widest columns that may be truncated, until the table fits or no wide column is left.
+fn fit_columns(mut fits: Vec<ColumnFit>, all: usize) -> Vec<ColumnFit> {
+    for _ in 0..overflow(fits.iter().map(|fit| fit.width), all) {
+        let wide = fits.iter_mut().filter(|fit| !fit.is_whole && fit.width > NARROW);
+        let Some(widest) = wide.max_by_key(|fit| fit.width) else { break };
+        widest.width -= 1;
+    }
+    fits
+}
+
+/// Formats a line, and returns how many cells fit.
+fn format_line(row: &[(String, Tone)], fits: &[ColumnFit], screen: Screen) -> (String, usize) {
+    let mut out = String::new();
+    let (mut used, mut drawn) = (0, 0);
+    for (at, ((text, tone), ColumnFit { width, is_whole })) in row.iter().zip(fits).enumerate() {
+        let gap = if at == 0 { 0 } else { 2 };
+        let room = screen.width.map_or(usize::MAX, |all| all.saturating_sub(used + gap));
+        if room < 3 || (room < *width && *is_whole) {
+            break;
+        }
+        let padded = room.min(*width);
+        let text = truncated(text, padded);
+        out.extend([" ".repeat(gap), paint(&text, *tone, screen), " ".repeat(padded - display_width(&text))]);
+        used += gap + padded;
+        drawn += 1;
+    }
+    (out.trim_end().to_owned(), drawn)
+}
+
+fn truncated(text: &str, room: usize) -> String {
+    if display_width(text) <= room {
+        return text.to_owned();
+    }
+    let mut out = text.to_owned();
+    while display_width(&out) >= room && out.pop().is_some() {}
+    out + "…"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PIPE: Screen = Screen { width: None, colour: false, terminal: false };
+
+    fn row(cells: &[&str]) -> Vec<(String, Tone)> {
+        cells.iter().map(|cell| ((*cell).to_owned(), Tone::Plain)).collect()
+    }
+
+    // spec: CT-9
+    #[test]
+    fn a_table_fits_the_terminal() {
+        let rows = [row(&["web-1", "Online", "10.0.0.5"]), row(&["a", "Stale", "2001:db8::1"])];
+        let heading = ["HOSTNAME", "STATE", "ADDRESS"];
+        assert_eq!(
+            table(&heading, &rows, PIPE),
+            "HOSTNAME  STATE   ADDRESS\nweb-1     Online  10.0.0.5\na         Stale   2001:db8::1\n"
+        );
+        for width in 1..40 {
+            let text = table(&heading, &rows, Screen { width: Some(width), colour: false, terminal: false });
+            assert!(text.lines().all(|line| line.chars().count() <= width), "{width}: {text}");
+        }
+        let narrow = table(&heading, &rows, Screen { width: Some(22), colour: false, terminal: false });
+        assert_eq!(narrow, "HOSTNAME  STATE   ADD…\nweb-1     Online  10.…\na         Stale   200…\n");
+    }
+
+    // spec: CT-9, LC-95
+    #[test]
+    fn widest_column_is_truncated_first_and_never_wraps() {
+        let (key, id) = ("f".repeat(64), "0".repeat(32));
+        let rows = [row(&["alice", "2026-11-30T20:00:00Z", &key, &id])];
+        let heading = ["NAME", "SINCE", "SHA-256", "ABOUT"];
+        let at = |width| table(&heading, &rows, Screen { width, ..PIPE });
+        assert!(at(None).contains(&key) && at(None).contains(&id));
+        for width in 1..140 {
+            let text = at(Some(width));
+            assert!(text.lines().all(|line| line.chars().count() <= width), "{width}: {text}");
+        }
+        for (width, own, owner) in [(127, 64, 32), (120, 57, 32), (100, 37, 32), (80, 25, 24)] {
+            let text = at(Some(width));
+            let cells: Vec<usize> = text.lines().nth(1).unwrap().split("  ").map(|cell| cell.chars().count()).collect();
+            assert_eq!(cells, [5, 20, own, owner], "{width}: {text}");
+        }
+        let narrow = at(Some(60));
+        assert!(narrow.contains("2026-11-30T20:00:00Z"), "{narrow}");
+    }
+
+    // spec: LC-703
+    #[test]
+    fn values_that_other_commands_take_are_never_cut() {
+        let (name, code) = ("a-rather-long-hostname-in-rack-seven", "1a2b-3c4d-5e6f");
+        let rows = [row(&[name, &"x".repeat(40), code])];
+        let at = |width| table(&["HOSTNAME", "STATE", "CODE"], &rows, Screen { width: Some(width), ..PIPE });
+        assert!(at(80).contains(name) && at(80).contains(code), "{}", at(80));
+        assert!(at(30).contains("a-rather"), "{}", at(30));
+        for text in (name.len()..100).map(at) {
+            assert_eq!(text.contains("a-r"), text.contains(name), "{text}");
+            assert_eq!(text.contains("1a"), text.contains(code), "{text}");
+        }
+    }
+
+    // spec: LC-706
+    #[test]
+    fn times_are_relative_on_screen_and_exact_in_pipes() {
+        let (now, offset) = (clock::now(), std::time::Duration::from_secs(330));
+        let screen = Screen { width: Some(80), ..PIPE };
+        assert_eq!([screen.time(now.minus(offset)), screen.time(now.plus(offset))], ["5 min ago", "in 5 min"]);
+        assert_eq!(PIPE.time(now), now.to_string());
+    }
+
+    // spec: LC-102
+    #[test]
+    fn empty_columns_are_dropped_first_and_omissions_noted() {
+        let heading = ["HOSTNAME", "TEMPERATURE", "STORAGE FREE"];
+        let rows = [row(&["web-1", "-", "14.9 GiB of 20.0 GiB"]), row(&["a", "", "1.0 GiB of 20.0 GiB"])];
+        let at = |rows: &[PrintedRow], width| table(&heading, rows, Screen { width: Some(width), ..PIPE });
+        assert!(at(&rows, 80).contains("TEMPERATURE"));
+        let narrow = at(&rows, 32);
+        assert!(!narrow.contains("TEMP") && narrow.contains("14.9 GiB of 20.0 GiB"), "{narrow}");
+        assert!(!narrow.contains(OMITTED_NOTICE), "{narrow}");
+        let rows = [row(&["a-node-with-a-long-name", "55.0 °C of most", "14.9 GiB of 20.0 GiB"])];
+        let text = at(&rows, 38);
+        assert!(!text.contains("14.9") && text.ends_with(OMITTED_NOTICE), "{text}");
+        assert_eq!(text.matches(OMITTED_NOTICE).count(), 1);
+        // A short column is omitted rather than truncated.
+        let rows = [row(&["a-node-with-a-name", "1 h 0 min"])];
+        assert_eq!(
+            table(&["A", "AGE"], &rows, Screen { width: Some(24), ..PIPE }),
+            format!("A\na-node-with-a-name\n{OMITTED_NOTICE}")
+        );
+        // Later content in a dropped column is reported as omitted.
+        let mut list = StreamingTable::new(&["A", "B"]);
+        let narrow = Screen { width: Some(5), ..PIPE };
+        assert_eq!(list.format_heading(&[row(&["12345", ""])], narrow), "A\n");
+        assert_eq!((list.format_row(&row(&["12345", ""]), narrow).as_str(), list.has_omitted), ("12345\n", false));
+        assert_eq!((list.format_row(&row(&["12345", "b"]), narrow).as_str(), list.has_omitted), ("12345\n", true));
+    }
+
+    // spec: LC-95
+    #[test]
+    fn terminal_has_a_width_and_pipe_needs_columns() {
+        for (terminal, reported, columns, want) in [
+            (true, Some(120), None, Some(120)),
+            (true, Some(120), Some(60), Some(120)),
+            (true, Some(0), Some(100), Some(100)),
+            (true, None, Some(100), Some(100)),
+            (true, Some(0), Some(0), Some(80)),
+            (true, None, None, Some(80)),
+            (false, None, Some(100), Some(100)),
+            (false, Some(120), None, None),
+            (false, None, None, None),
+        ] {
+            assert_eq!(choose_width(terminal, reported, columns), want, "{terminal} {reported:?} {columns:?}");
+        }
+    }
+
+    // spec: CT-10
+    #[test]
+    fn control_characters_in_cells_are_escaped() {
+        let rows = [row(&["\u{1b}[31mred\u{1b}[0m", "line\nbreak"])];
+        for colour in [false, true] {
+            let text = table(&["A", "B"], &rows, Screen { width: None, colour, terminal: false });
+            assert!(!text.contains('\u{1b}'), "{text:?}");
+            assert_eq!(text.lines().count(), 2, "{text:?}");
+        }
+        let rows = [vec![("\u{1b}[2J".to_owned(), Tone::Bad)]];
+        let text = table(&["A"], &rows, Screen { width: None, colour: true, terminal: false });
+        assert_eq!(text, "A\n\u{1b}[31m\\u{1b}[2J\u{1b}[0m\n");
+    }
+}

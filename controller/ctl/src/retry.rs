@@ -1,0 +1,105 @@
+//! Waits out the controller's rate limit, and shows progress meanwhile.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::Once;
+use std::time::Duration;
+
+use http::{HeaderMap, StatusCode, header};
+
+use crate::output::note;
+use crate::output::spinner;
+
+/// The longest total wait for one call.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// No progress is shown for up to this many steps.
+const QUIET_STEPS_MAX: usize = 20;
+
+/// Returns how long to wait before retrying; `None` if the call must not be retried or has waited long enough.
+pub(crate) fn retry_delay(status: StatusCode, headers: &HeaderMap, waited: Duration) -> Option<Duration> {
+    if status != StatusCode::TOO_MANY_REQUESTS {
+        return None;
+    }
+    let seconds: u64 = headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    let pause = Duration::from_secs(seconds.max(1));
+    (waited.saturating_add(pause) <= WAIT_MAX).then_some(pause)
+}
+
+/// Prints a notice about the wait, only once.
+pub(crate) fn warn_rate_limited() {
+    static PRINTED: Once = Once::new();
+    PRINTED.call_once(|| note("The controller is limiting requests. Waiting to retry."));
+}
+
+/// A progress line on standard error for work that takes many calls. It is erased when the work is done.
+pub(crate) struct Progress {
+    what: &'static str,
+    total: usize,
+    done: usize,
+    /// Steps between redraws.
+    every: usize,
+    shown: bool,
+}
+
+impl Progress {
+    /// Shows nothing without a terminal, or for short work.
+    pub(crate) fn new(what: &'static str, total: usize) -> Self {
+        Self {
+            what,
+            total,
+            done: 0,
+            every: (total / 200).max(1),
+            shown: total > QUIET_STEPS_MAX && io::stderr().is_terminal(),
+        }
+    }
+
+    pub(crate) fn step(&mut self) {
+        self.done += 1;
+        if self.shown {
+            spinner::turn_off();
+        }
+        if self.shown && self.done.is_multiple_of(self.every) {
+            let _ = write!(io::stderr(), "\r{}: {} of {}", self.what, self.done, self.total);
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.shown {
+            // Erase the line.
+            let blank = " ".repeat(self.what.len() + 48);
+            let _ = write!(io::stderr(), "\r{blank}\r");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: LC-40
+    #[test]
+    fn retry_after_is_honored_up_to_one_minute() {
+        let headers = |value: &str| HeaderMap::from_iter([(header::RETRY_AFTER, value.parse().unwrap())]);
+        let many = StatusCode::TOO_MANY_REQUESTS;
+        let seconds = Duration::from_secs;
+        for (status, value, waited, want) in [
+            (many, "1", 0, Some(1)),
+            (many, "0", 0, Some(1)),
+            (many, "7", 53, Some(7)),
+            (many, "7", 54, None),
+            (many, "61", 0, None),
+            (many, "18446744073709551615", 1, None),
+            (many, "soon", 0, None),
+            (StatusCode::SERVICE_UNAVAILABLE, "1", 0, None),
+            (StatusCode::OK, "1", 0, None),
+        ] {
+            assert_eq!(
+                retry_delay(status, &headers(value), seconds(waited)),
+                want.map(seconds),
+                "{status} {value} {waited}"
+            );
+        }
+        assert_eq!(retry_delay(many, &HeaderMap::new(), Duration::ZERO), None);
+    }
+}

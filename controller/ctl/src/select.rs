@@ -1,0 +1,185 @@
+//! Chooses the nodes of an order by name and by label.
+
+pub(crate) mod find;
+pub(crate) mod hostnames;
+pub(crate) mod prefix;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use lucia_people::host_api::NodeLine;
+use lucia_people::labels::{BadLabels, LabelSelector, Labels};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_NODES_MAX;
+use lucia_proto::base::text::escape;
+
+use crate::client::{Client, OwnerIdentity};
+use crate::orders::confirmed::Confirmations;
+use crate::orders::verified_names::ResolvedNode;
+use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
+use crate::select::find::{by_prefix, is_named};
+
+problems! {
+    /// Why no nodes were chosen.
+    pub(crate) enum SelectionError {
+        UnknownNode(text: String) = "not_found", NOT_FOUND, ["unknown node \"{}\"", escape(text)], ["see luciactl nodes"];
+        NoMatch(labels: Labels) = "not_found", NOT_FOUND, ["no node has the label {labels}"],
+            ["see luciactl nodes, or set it with luciactl nodes label NODE {labels}"];
+        NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl machines approve"];
+        Misplaced = "", USAGE, ["nodes were chosen before the command"], ["put their names, --node, --label and --all after it"];
+        Invalid(why: BadLabels) = "", USAGE, ["invalid labels: {why}"];
+        TooMany(count: usize) = "", USAGE, ["{count} nodes were chosen, and one order can name at most {ORDER_NODES_MAX}"],
+            ["choose fewer with --label"];
+    }
+}
+
+// The arguments that choose nodes, the same in every command. A doc comment here would become their help.
+#[derive(Debug, Args)]
+pub(crate) struct NodeChoice {
+    /// The nodes, by hostname, id or verification code. Separate several with commas.
+    #[arg(value_name = "NODES")]
+    pub(crate) nodes: Vec<String>,
+    /// The same as NODES. Can be repeated.
+    #[arg(long, alias = "nodes", value_name = "NODE", value_delimiter = ',')]
+    pub(crate) node: Vec<String>,
+    /// Choose the nodes that have this label. Repeat it to require several labels.
+    #[arg(long, alias = "node-label", value_name = "KEY=VALUE")]
+    pub(crate) label: Vec<LabelSelector>,
+    /// Choose every node.
+    #[arg(long, conflicts_with = "label")]
+    pub(crate) all: bool,
+}
+
+impl NodeChoice {
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.node.is_empty() && self.label.is_empty() && !self.all
+    }
+
+    /// Selects nodes for reading. An empty choice selects every node.
+    pub(crate) async fn select_for_reading(&self, client: &Client) -> Result<Vec<NodeLine>, Failure> {
+        select_for_reading(client, &if self.all { Vec::new() } else { self.names() }, &self.label).await
+    }
+}
+
+/// The nodes that were named, and those that have all of the given labels.
+pub(crate) struct Selection {
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// What must be checked before signing.
+    pub(crate) resolved: Vec<ResolvedNode>,
+    wanted: Labels,
+    /// Every node's labels according to the controller; empty if no label was given.
+    current: BTreeMap<NodeId, Labels>,
+}
+
+impl Selection {
+    pub(crate) async fn new(
+        client: &Client,
+        me: &OwnerIdentity,
+        fleet: &[NodeLine],
+        names: &[String],
+        selectors: &[LabelSelector],
+    ) -> Result<Self, Failure> {
+        let mut resolved = names.iter().map(|text| resolve_by_name(fleet, text)).collect::<Result<Vec<_>, _>>()?;
+        let mut nodes: BTreeSet<_> = resolved.iter().map(|resolved| resolved.node.clone()).collect();
+        let wanted = merge_selectors(selectors)?;
+        let mut current = BTreeMap::new();
+        if !wanted.is_empty() {
+            current = client.labels().await?;
+            let confirmed = Confirmations::load(me)?.labels;
+            let leaving = leaving_nodes(fleet);
+            let mut matching = current
+                .iter()
+                .filter(|(node, labels)| has_all_labels(labels, &wanted) && !leaving.contains(*node))
+                .peekable();
+            matching.peek().ok_or_else(|| SelectionError::NoMatch(wanted.clone()))?;
+            for (node, _) in matching {
+                if nodes.insert(node.clone())
+                    && !confirmed.get(node).is_some_and(|labels| has_all_labels(labels, &wanted))
+                {
+                    resolved.push(ResolvedNode::new_under_label(&wanted.to_string(), node));
+                }
+            }
+        }
+        if nodes.len() > ORDER_NODES_MAX {
+            return Err(SelectionError::TooMany(nodes.len()).into());
+        }
+        Ok(Self { nodes, resolved, wanted, current })
+    }
+
+    /// Adds every node that is still in the fleet.
+    pub(crate) fn add_all(&mut self, fleet: &[NodeLine]) -> Result<(), SelectionError> {
+        let members = fleet.iter().filter(|node| !node.is_leaving());
+        self.nodes.extend(members.map(|node| node.node_id.clone()));
+        match self.nodes.len() {
+            0 => Err(SelectionError::NoNodes),
+            count if count > ORDER_NODES_MAX => Err(SelectionError::TooMany(count)),
+            _ => Ok(()),
+        }
+    }
+
+    /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.
+    pub(crate) fn remember(&self, me: &OwnerIdentity) {
+        if self.wanted.is_empty() {
+            return;
+        }
+        Confirmations::update(me, |confirmed| {
+            for (node, labels) in &mut confirmed.labels {
+                labels.retain(|key, value| self.current.get(node).and_then(|now| now.get(key)) == Some(&*value));
+            }
+            for new in self.resolved.iter().filter(|resolved| resolved.new_under_label) {
+                confirmed.labels.entry(new.node.clone()).or_default().extend((*self.wanted).clone());
+            }
+        });
+    }
+}
+
+/// Returns the nodes that `--all` and labels leave out.
+pub(crate) fn leaving_nodes(fleet: &[NodeLine]) -> BTreeSet<NodeId> {
+    fleet.iter().filter(|node| node.is_leaving()).map(|node| node.node_id.clone()).collect()
+}
+
+fn merge_selectors(selectors: &[LabelSelector]) -> Result<Labels, SelectionError> {
+    selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().map_err(SelectionError::Invalid)
+}
+
+/// Selects nodes for reading, where nothing is signed. Without names or labels, selects every node.
+pub(crate) async fn select_for_reading(
+    client: &Client,
+    names: &[String],
+    selectors: &[LabelSelector],
+) -> Result<Vec<NodeLine>, Failure> {
+    let (mut fleet, wanted) = (client.nodes().await?.nodes, merge_selectors(selectors)?);
+    let named = names.iter().map(|text| resolve_for_reading(&fleet, text));
+    let mut chosen = named.collect::<Result<BTreeSet<_>, _>>()?;
+    if !wanted.is_empty() {
+        let mut matching = client.labels().await?;
+        matching.retain(|_, labels| has_all_labels(labels, &wanted));
+        if matching.is_empty() {
+            return Err(SelectionError::NoMatch(wanted).into());
+        }
+        chosen.extend(matching.into_keys());
+    }
+    fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
+    Ok(fleet)
+}
+
+/// Returns the node that the controller lists under this hostname, id or code.
+pub(crate) fn resolve_by_name(fleet: &[NodeLine], text: &str) -> Result<ResolvedNode, SelectionError> {
+    let found = fleet.iter().find(|node| is_named(node, text));
+    found.map(|node| ResolvedNode::new(text, &node.node_id)).ok_or_else(|| SelectionError::UnknownNode(text.to_owned()))
+}
+
+/// Like [`resolve_by_name`], but also takes a unique prefix of an id or code.
+pub(crate) fn resolve_for_reading(fleet: &[NodeLine], text: &str) -> Result<NodeId, Failure> {
+    resolve_by_name(fleet, text)
+        .map(|resolved| resolved.node)
+        .or_else(|unknown| Ok(by_prefix(fleet, text)?.ok_or(unknown)?))
+}
+
+fn has_all_labels<K: Ord, V: PartialEq>(labels: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> bool {
+    wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
+}

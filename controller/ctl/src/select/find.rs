@@ -1,0 +1,128 @@
+//! Finds a node or machine by hostname, id or code.
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::{MachineView, NodeLine, NodeView, OnboardingView};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::pki::key::VerificationCode;
+
+use crate::client::Client;
+use crate::orders::verified_names::has_code;
+use crate::output::names;
+use crate::output::note;
+use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
+use crate::select::prefix::IdPrefix;
+
+problems! {
+    pub(crate) enum FindError {
+        NoMachine(code: VerificationCode) = "not_found", NOT_FOUND, ["no machine has the code {code}"],
+            ["see luciactl machines"];
+        NoNode(text: String) = "not_found", NOT_FOUND, ["unknown node or machine \"{}\"", escape(text)],
+            ["see luciactl nodes and luciactl machines"];
+        OtherNode = "node_mismatch", FAILED,
+            ["nothing was ordered: the controller replied about a different node. It is faulty or compromised"];
+    }
+}
+
+/// Finds the machine with this code.
+pub(crate) async fn machine(client: &Client, code: VerificationCode) -> Result<MachineView, Failure> {
+    Ok(machine_by_code(client.call(PeopleCall::Onboarding, &"").await?, code)?)
+}
+
+pub(crate) fn machine_by_code(view: OnboardingView, code: VerificationCode) -> Result<MachineView, FindError> {
+    let found = view.machines.into_iter().find(|machine| machine.verification_code == code);
+    found.ok_or(FindError::NoMachine(code))
+}
+
+/// Finds a node by hostname, id or code.
+pub(crate) async fn find_node(client: &Client, text: &str) -> Result<Option<NodeLine>, Failure> {
+    let view = client.nodes().await?;
+    Ok(view.nodes.into_iter().find(|node| is_named(node, text)))
+}
+
+/// Returns whether `text` is this node's hostname, id or code.
+pub(crate) fn is_named(node: &NodeLine, text: &str) -> bool {
+    node.has_name(text)
+        || node.node_id.as_str() == text
+        || text.parse().is_ok_and(|code: VerificationCode| code == node.verification_code)
+}
+
+/// Finds a node or machine by hostname, id or code. Returns its id and the name to confirm it with.
+pub(crate) async fn find_node_or_machine(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
+    if let Some(node) = find_node(client, text).await? {
+        return Ok((node.node_id, node.hostname.to_string()));
+    }
+    let (machine, _) = find_machine(client, text).await?.ok_or_else(|| FindError::NoNode(text.to_owned()))?;
+    let code = machine.verification_code.as_str().to_owned();
+    Ok((machine.machine_id, code))
+}
+
+/// Finds a machine by its approved hostname, id or code. Also returns the controller's time.
+async fn find_machine(client: &Client, text: &str) -> Result<Option<(MachineView, UnixTime)>, Failure> {
+    let code = text.parse::<VerificationCode>().ok();
+    let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
+    let is_match = |machine: &MachineView| {
+        machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == text)
+            || machine.machine_id.as_str() == text
+            || Some(&machine.verification_code) == code.as_ref()
+    };
+    let now = view.server_time;
+    Ok(view.machines.into_iter().find(is_match).map(|machine| (machine, now)))
+}
+
+/// The result of [`lookup`].
+pub(crate) enum NodeLookup {
+    /// A node, possibly a removed one. In that case the controller's refusal says what happened to it.
+    Node(NodeId),
+    /// A machine that is not a node yet, and the controller's time.
+    Machine(Box<MachineView>, UnixTime),
+}
+
+/// Finds the node or machine that `text` names, for viewing only.
+pub(crate) async fn lookup(client: &Client, text: &str) -> Result<NodeLookup, Failure> {
+    let fleet = client.nodes().await?.nodes;
+    if let Some(node) = fleet.iter().find(|node| is_named(node, text)) {
+        return Ok(NodeLookup::Node(node.node_id.clone()));
+    }
+    if let Some((machine, now)) = find_machine(client, text).await? {
+        // It may have become a node between the two calls.
+        let is_node = machine.phase == MachinePhase::Managed;
+        return Ok(if is_node {
+            NodeLookup::Node(machine.machine_id)
+        } else {
+            NodeLookup::Machine(Box::new(machine), now)
+        });
+    }
+    if let Some(id) = find_removed_node(client, text).await? {
+        return Ok(NodeLookup::Node(id));
+    }
+    Ok(by_prefix(&fleet, text)?.map(NodeLookup::Node).ok_or_else(|| FindError::NoNode(text.to_owned()))?)
+}
+
+/// Finds the node whose id or code starts with `text`. Only for reading: a mistyped name such as `db01` is a valid
+/// prefix too.
+pub(crate) fn by_prefix(fleet: &[NodeLine], text: &str) -> Result<Option<NodeId>, Failure> {
+    let Ok(prefix) = text.parse::<IdPrefix>() else { return Ok(None) };
+    let found = prefix.pick(fleet, |node| node.node_id.as_str())?;
+    Ok(found
+        .inspect(|node| note(&format!("{text} matches the id of {}.", node.hostname)))
+        .map(|node| node.node_id.clone()))
+}
+
+/// Searches the controller's events for a removed node that had this name, id or code.
+pub(crate) async fn find_removed_node(client: &Client, text: &str) -> Result<Option<NodeId>, Failure> {
+    let is_match = |id: &NodeId, name: Option<&Hostname>| {
+        name.is_some_and(|name| name.as_str() == text) || id.as_str() == text || has_code(id, text)
+    };
+    let removals = names::removals(client).await?;
+    Ok(removals.into_iter().rev().find(|(id, name)| is_match(id, name.as_ref())).map(|(id, _)| id))
+}
+
+/// Fetches a node's details, and checks that they are for the requested node.
+pub(crate) async fn fetch_node(client: &Client, id: &NodeId) -> Result<NodeView, Failure> {
+    let view: NodeView = client.call(PeopleCall::Node, id).await?;
+    if view.node.node_id == *id { Ok(view) } else { Err(FindError::OtherNode.into()) }
+}

@@ -1,0 +1,361 @@
+//! Updates, rollouts, logs and services.
+
+use std::time::Duration;
+
+use lucia_people::jobs::QueryForm;
+use lucia_people::owner_api::DraftView;
+use lucia_people::waves::RolloutDrafts;
+use lucia_proto::base::json;
+use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, SignedOrder, UpdateScope};
+use lucia_proto::test_support::{OrderWorld, TestNode};
+
+use crate::jobs::{answer, exited_stage, output_json, serve, serve_labels, summary_json, waiting_stage};
+use crate::orders::{accept_signature, assert_accepted, serve_node, serve_nodes, serve_roster};
+use crate::server::{Caller, HANG_UP, Step, refusal, respond_with, step};
+use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, world};
+
+const ROLLOUT: &str = "GET /api/host/rollouts/*";
+const RULES: &str = r#""rules":{"pauseSeconds":900,"stopAfter":1}"#;
+const KEPT_BACK: &str = r#""keptBack":{"count":3,"first":[{"name":"docker.io","why":"engine"}]},"servicesToRestart":{"count":1,"first":["ssh.service"]}"#;
+
+fn parse_json<T: serde::de::DeserializeOwned>(text: &str) -> T {
+    json::from_str(text, 1 << 16, 12).unwrap()
+}
+
+fn node_fields(node: &TestNode) -> String {
+    format!(r#""nodeId":"{}","hostname":"{}""#, node.node_id, node.hostname)
+}
+
+/// The fleet's table: the first node checked `age` seconds ago, and the other is offline.
+fn serve_updates(world: &OrderWorld, activity: &str, count: u32, age: u64) -> Step {
+    let (one, two, now, at) =
+        (node_fields(&world.node), node_fields(&world.other), world.now, world.now.minus(Duration::from_secs(age)));
+    let text = format!(
+        r#"{{"serverTime":"{now}","nodes":[{{{one},"state":"Online","activity":"{activity}","checkedAt":"{at}","count":{count},
+        "securityCount":1,"keptBack":3,"restartRequired":true,"otherUpgraders":["unattended-upgrades"],"message":"A source is gone."}},
+        {{{two},"state":"Stale","count":0,"securityCount":0,"keptBack":0,"restartRequired":false}}]}}"#
+    );
+    answer("GET /api/host/updates", text)
+}
+
+fn serve_query(node: &TestNode, status: u16, text: impl Into<String>) -> Step {
+    let text = text.into();
+    step(format!("POST /api/host/nodes/{}/asks", node.node_id), Caller::Alice, move |_, _| (status, text))
+}
+
+fn install_draft(world: &OrderWorld, node: &TestNode, held_too: bool) -> Draft {
+    let head = OrderHead { nodes: vec![node.node_id.clone()], ..world.head(OrderKind::InstallUpdates) };
+    Draft::new(head, &Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too })).unwrap()
+}
+
+fn order_id(draft: &Draft) -> OrderId {
+    OrderId::from_head_json(&draft.head_json)
+}
+
+fn wave_json(world: &OrderWorld, order: OrderId, number: usize, state: &str, stage: &str) -> String {
+    let (node, now) = (node_fields([&world.node, &world.other][number - 1]), world.now);
+    let why = if state == "started" { String::new() } else { format!(r#","why":"It is {state}.\u202e""#) };
+    format!(
+        r#"{{"serverTime":"{now}","version":1,"order":"{order}","kind":"install-updates","state":"signed","nodes":[{{{node},{stage}}}],
+        "wave":{{"rollout":"1a2b-3c4d-5e6f","number":{number},"of":2,"state":"{state}"{why}}}}}"#
+    )
+}
+
+fn rollout_json(waves: &[&str]) -> String {
+    format!(r#"{{"code":"1a2b-3c4d-5e6f",{RULES},"waves":[{}]}}"#, waves.join(","))
+}
+
+// spec: CP-1
+#[test]
+fn updates_services_and_usage_are_shown() {
+    let world = world();
+    let (site, one, now) = (Workstation::alice(&world, 1), &world.node, world.now);
+    let more = format!(
+        r#","hasEngine":true,"usage":{{"disks":[{{"mount":"/var","totalBytes":4096,"availableBytes":1024,"inodesPercent":7}}],
+        "network":[{{"name":"eth0","receivedPerSecond":2048,"sentPerSecond":1}}]}},"updates":{{"state":"Idle","checkedAt":"{now}",
+        "count":2,"securityCount":1,"restartRequired":true,"packages":[{{"name":"openssl","current":"1","candidate":"2","security":true}}],
+        "detail":{{"listsFrom":"{now}",{KEPT_BACK},"otherUpgraders":["unattended-upgrades"]}}}}"#
+    );
+    let units = r#"{"services":{"units":{"count":2,"first":[{"name":"backup.service","active":"failed","sub":"failed"},
+        {"name":"ssh.service","active":"active","sub":"running","restarts":0,"memoryBytes":4096}]}}}"#;
+    let containers = r#"{"containers":{"containers":{"count":1,"first":[{"name":"web","image":"nginx","state":"running","restarts":2}]}}}"#;
+    let (name, view, units) =
+        (one.hostname.as_str(), || serve_node(&world, "", &more), || serve_query(one, 200, units));
+    let cases: [(&[&str], _, _); 8] = [
+        (&["updates"], vec![serve_updates(&world, "Idle", 2, 60)], 0),
+        (
+            &["updates", "--label", "role=db"],
+            vec![serve_labels(&[&world.other]), serve_updates(&world, "Idle", 2, 60)],
+            0,
+        ),
+        (&["updates"], vec![step("GET /api/host/updates", Caller::Alice, |_, _| (404, refusal("not_found")))], 1),
+        (&["updates"], vec![serve_updates(&world, "Failed", 0, 60)], 0),
+        (&["updates", "--node", name], vec![view()], 0),
+        (&["services", name], vec![units(), view(), serve_query(one, 200, containers)], 0),
+        (&["services", name, "--json"], vec![units(), serve_node(&world, "", "")], 0),
+        (&["services", "--all"], vec![units(), serve_query(&world.other, 409, refusal("ask_failed"))], 2),
+    ];
+    let mut text = String::new();
+    for (args, steps, status) in cases {
+        let server = serve(&world, &site, [serve_nodes(&world)].into_iter().chain(steps).collect());
+        let run = site.run(args);
+        assert_exit(&run, status, "");
+        server.finish();
+        text += &format!("$ luciactl {}\n{}\n", args.join(" "), output_text(&run));
+    }
+    expect_test::expect_file!["snapshots/care.txt"].assert_eq(&normalize_output(&world, &text, &[]));
+    serve(&world, &site, vec![serve_nodes(&world), view()]);
+    assert_exit(&site.run(&["node", name]), 0, "/var: 75 %");
+}
+
+// spec: CP-2
+#[test]
+fn check_waits_for_the_new_count() {
+    let world = world();
+    let (site, before) = (Workstation::alice(&world, 1), world.now.minus(Duration::from_secs(60)));
+    let old = || serve_updates(&world, "Idle", 2, 60);
+    for (started, polls, status, count) in [
+        (true, vec![old(), serve_updates(&world, "Idle", 7, 0)], 0, 7),
+        (true, vec![serve_updates(&world, "Failed", 2, 60)], 2, 2),
+        (false, vec![old()], 0, 2),
+    ] {
+        let check = serve_query(
+            &world.node,
+            200,
+            format!(r#"{{"checkUpdates":{{"started":{started},"checkedAt":"{before}"}}}}"#),
+        );
+        let server = serve(&world, &site, [serve_nodes(&world), old(), check].into_iter().chain(polls).collect());
+        assert_exit(
+            &site.run(&["updates", "check", "--node", world.node.hostname.as_str(), "--json"]),
+            status,
+            &format!(r#""count":{count}"#),
+        );
+        server.finish();
+    }
+}
+
+// spec: CP-3
+#[test]
+fn waves_are_confirmed_once_and_offline_nodes_go_last() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let with = || {
+        let added = answer("POST /api/host/rollouts", rollout_json(&[]));
+        serve(
+            &world,
+            &site,
+            vec![
+                serve_roster(&world),
+                serve_nodes(&world),
+                serve_updates(&world, "Idle", 2, 0),
+                added,
+                accept_signature(),
+                accept_signature(),
+            ],
+        )
+    };
+    let args = ["updates", "install", "--all", "--security", "--pause", "15m", "--no-wait"];
+    let server = with();
+    assert!(!site.on_terminal(&args, &["no"]).0 && server.requests().len() == 3);
+    site.assert_refused(&["updates", "--label", "role=db", "install", "--all", "--yes"], 64, "usage");
+
+    let server = with();
+    let (done, text) = site.on_terminal(&args, &["yes"]);
+    assert!(done, "{text}");
+    let calls = server.finish();
+    assert!(calls[3].body.contains(RULES));
+    for ((draft, call), node) in
+        parse_json::<RolloutDrafts>(&calls[3].body).drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other])
+    {
+        assert!(text.split_once("Type yes").unwrap().0.contains(order_id(&draft).code().as_str()), "{text}");
+        assert_eq!(draft.parse().unwrap().head().nodes, std::slice::from_ref(&node.node_id));
+        assert_eq!(draft.body, r#"{"scope":"security","heldToo":false}"#);
+        let order =
+            SignedOrder { head_json: draft.head_json, body: draft.body, signatures: vec![parse_json(&call.body)] };
+        if node.node_id == world.node.node_id {
+            assert_accepted(&world, &order, OrderKind::InstallUpdates);
+        }
+    }
+}
+
+// spec: CP-4
+#[test]
+fn controller_cannot_slip_an_order_into_a_rollout() {
+    let world = world();
+    let (site, first) = (Workstation::alice(&world, 1), install_draft(&world, &world.node, false));
+    let (second, code) = (install_draft(&world, &world.other, false), order_id(&first).code());
+    for (other, flags, signatures) in [
+        (second.clone(), "", 2),
+        (second, "--yes", 1),
+        (install_draft(&world, &world.other, true), "", 0),
+        (world.draft(OrderKind::Exec, |head| head.nodes = vec![world.other.node_id.clone()]), "", 0),
+        (first.clone(), "", 0),
+    ] {
+        let view = |draft: &Draft| {
+            respond_with("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures: Vec::new() })
+        };
+        let [one, two] = [(&first, 1), (&other, 2)]
+            .map(|(draft, number)| wave_json(&world, order_id(draft), number, "waiting", &waiting_stage("unsigned")));
+        let waves = answer(ROLLOUT, rollout_json(&[&one, &two]));
+        let server = serve(
+            &world,
+            &site,
+            vec![
+                serve_roster(&world),
+                view(&first),
+                waves,
+                view(&first),
+                view(&other),
+                accept_signature(),
+                accept_signature(),
+            ],
+        );
+        let (done, text) = site.on_terminal(&["sign", code.as_str(), flags], &["yes"]);
+        assert_eq!((done, server.requests().len() - 5), (signatures > 0, signatures), "{text}");
+    }
+}
+
+// spec: CP-5
+#[test]
+fn result_follows_all_waves_and_says_why_they_stopped() {
+    let world = world();
+    let (site, orders) = (Workstation::alice(&world, 1), [OrderId::from_head_json("1"), OrderId::from_head_json("2")]);
+    let result = |order: OrderId, node: &TestNode| {
+        let (id, now, summary, output) =
+            (&node.node_id, world.now, summary_json(r#""done""#), output_json(b"apt says\n"));
+        let text = format!(
+            r#"{{"nodeId":"{id}","receivedAt":"{now}","result":{{"order":"{order}",{summary},"output":{output},"updates":{{{KEPT_BACK},
+            "upgraded":{{"count":1,"first":[{{"name":"openssl","from":"1","to":"2"}}]}},"added":{{"count":0,"first":[]}},
+            "configFiles":{{"count":1,"first":["/etc/a.dpkg-dist"]}},"restartRequired":true}}}}}}"#
+        );
+        answer(format!("GET /api/host/orders/{}/results/{id}", order.code()), text)
+    };
+    let (first, paused) = (
+        wave_json(&world, orders[0], 1, "started", &exited_stage(0, true)),
+        wave_json(&world, orders[1], 2, "waiting", &waiting_stage("wave")),
+    );
+    let mut text = String::new();
+    for (state, stage) in
+        [("started", exited_stage(100, true).as_str()), ("stopped", r#""stage":"skipped","hasResult":false"#)]
+    {
+        let second = wave_json(&world, orders[1], 2, state, stage);
+        let steps = vec![
+            answer("GET /api/host/orders/*/progress", first.clone()),
+            answer(ROLLOUT, rollout_json(&[&first, &paused])),
+            result(orders[0], &world.node),
+            answer("GET /api/host/orders/*/progress?after=1&wait=25", second.clone()),
+            answer(ROLLOUT, rollout_json(&[&first, &second])),
+            result(orders[1], &world.other),
+        ];
+        serve(&world, &site, steps);
+        let run = site.run(&["result", orders[0].code().as_str(), "--wait"]);
+        assert_exit(&run, 1, "It is waiting.");
+        text += &format!("--- {state}\n{}", output_text(&run));
+    }
+    expect_test::expect_file!["snapshots/waves.txt"].assert_eq(&text);
+    serve(
+        &world,
+        &site,
+        vec![answer(
+            "DELETE /api/host/rollouts/*",
+            rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]),
+        )],
+    );
+    assert_exit(&site.run(&["updates", "cancel", orders[0].code().as_str()]), 0, "1 wave ");
+}
+
+// spec: WV-50
+#[test]
+fn stopped_rollout_prints_retry_command_for_remaining_nodes() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let head = OrderHead { nodes: vec![world.node.node_id.clone()], ..world.head(OrderKind::InstallUpdates) };
+    let body = Body::InstallUpdates(InstallUpdates { scope: UpdateScope::Security, held_too: true });
+    let ordered = Draft::new(head, &body).unwrap();
+    let command = |draft: Draft| {
+        let first = wave_json(&world, order_id(&ordered), 1, "started", &exited_stage(100, false));
+        let second =
+            wave_json(&world, OrderId::from_head_json("2"), 2, "stopped", r#""stage":"skipped","hasResult":false"#);
+        let steps = vec![
+            answer("GET /api/host/orders/*/progress", first.clone()),
+            answer(ROLLOUT, rollout_json(&[&first, &second])),
+            respond_with("GET /api/host/orders/*", &DraftView { draft, signatures: Vec::new() }),
+        ];
+        let server = serve(&world, &site, steps);
+        let run = site.run(&["result", order_id(&ordered).code().as_str()]);
+        assert_exit(&run, 1, "It is stopped.");
+        server.finish();
+        output_text(&run).split_once(": luciactl ").map(|(_, command)| command.to_owned())
+    };
+    assert_eq!(command(install_draft(&world, &world.node, false)), None, "the controller answered with another order");
+
+    let command = command(ordered.clone()).unwrap();
+    let added = answer("POST /api/host/rollouts", rollout_json(&[]));
+    let server = serve(
+        &world,
+        &site,
+        vec![
+            serve_roster(&world),
+            serve_nodes(&world),
+            serve_updates(&world, "Idle", 2, 0),
+            added,
+            accept_signature(),
+            accept_signature(),
+        ],
+    );
+    let (done, text) = site.on_terminal(&command.split_whitespace().chain(["--no-wait"]).collect::<Vec<_>>(), &["yes"]);
+    assert!(done, "{text}");
+    let sent = &server.finish()[3].body;
+    let drafts = parse_json::<RolloutDrafts>(sent).drafts;
+    assert!(sent.contains(RULES) && drafts.iter().all(|draft| draft.body == ordered.body), "{sent}");
+    let waves: Vec<_> = drafts.iter().map(|draft| draft.parse().unwrap().head().nodes.clone()).collect();
+    assert_eq!(waves, [[world.node.node_id.clone()], [world.other.node_id.clone()]]);
+}
+
+// spec: CP-6
+#[test]
+fn follow_prints_each_line_once_across_outages() {
+    let world = world();
+    let (site, one) = (Workstation::alice(&world, 1), &world.node);
+    let line = |text: &str| format!(r#"{{"at":"2026-01-01T00:00:00Z","text":"{text}"}}"#);
+    let page = |text, position: &str, restarted: bool| {
+        let lines = [line(text), line("other")].join(",");
+        serve_query(
+            one,
+            200,
+            format!(r#"{{"logs":{{"lines":[{lines}],"position":"{position}","more":true,"restarted":{restarted}}}}}"#),
+        )
+    };
+    let steps = vec![
+        serve_nodes(&world),
+        page("GET 1", "a", false),
+        serve_query(one, HANG_UP, ""),
+        serve_query(one, 503, refusal("node_unreachable")),
+        page(r"GET \u202e[2J\n", "b", true),
+        serve_query(one, 404, refusal("unknown_node")),
+    ];
+    let server = serve(&world, &site, steps);
+    let run = site.run(&[
+        "logs",
+        one.hostname.as_str(),
+        "nginx",
+        "-f",
+        "--since",
+        "2026-01-01 08:30",
+        "--grep",
+        "get",
+        "--json",
+    ]);
+    assert_exit(&run, 66, "unknown_node");
+    let printed = String::from_utf8(run.stdout).unwrap();
+    assert_eq!(
+        printed.lines().collect::<Vec<_>>(),
+        [&line("GET 1"), r#"{"restarted":true}"#, &line(r"GET \\u{202e}[2J\\u{a}")]
+    );
+    for (call, position) in server.finish()[2..].iter().zip(["a", "a", "a", "b"]) {
+        let wanted = format!(
+            r#"{{"source":"nginx.service","lines":5000,"since":"2026-01-01T08:30:00Z","position":"{position}"}}"#
+        );
+        assert_eq!(parse_json::<QueryForm>(&call.body).body, wanted);
+    }
+}

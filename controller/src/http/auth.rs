@@ -1,0 +1,205 @@
+//! Authenticates `/api/host` calls over the network, by proof of an owner key or by a session of the page.
+
+use std::net::IpAddr;
+
+use http::request::Parts;
+use http::{HeaderMap, Method, header};
+use lucia_people::audit::AuditVia;
+use lucia_people::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredCredential, on};
+use lucia_people::read_only::ReadScope;
+use lucia_people::sign_in::SESSION_COOKIE;
+use lucia_proto::base::code::Code;
+use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::orders::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
+use lucia_proto::pki::key::Fingerprint;
+
+use super::checks;
+use super::route::{Route, RouteTarget};
+use super::state::AppState;
+use crate::parts::{OwnerCall, Requester};
+use crate::refusal::Refusal;
+
+/// Authenticates and authorises a member of the roster. A proof takes precedence over a cookie. A returned scope means
+/// a read-only session.
+///
+/// # Errors
+/// As [`authenticate_by_proof`]; `actor_required` for an invalid session, a cross-site change, or the confirmation of a passkey;
+/// `too_many_requests` for changes; `role_required`; `owners_sign` for other calls that need the owner key.
+pub(super) fn authenticate(
+    state: &AppState,
+    route: &RouteTarget,
+    required: MemberAccess,
+    parts: &Parts,
+    body: &[u8],
+    from: IpAddr,
+) -> Result<(Requester, Option<ReadScope>), Refusal> {
+    let MemberAccess { role, credential: takes, .. } = required;
+    let Some(token) = session_token(&parts.headers).filter(|_| !parts.headers.contains_key(OWNER_PROOF_HEADER)) else {
+        return authenticate_by_proof(state, route, required, parts, body, from);
+    };
+    if matches!(takes, RequiredCredential::Proof) {
+        return Err(Refusal::actor_required("a session tried a call that requires an owner key"));
+    }
+    let uses = parts.method != Method::GET || !parts.headers.contains_key(super::pages::BACKGROUND);
+    let session = state.shared.parts.people.authenticate_session(token, uses)?;
+    if parts.method != Method::GET {
+        check_origin(state.shared.origin.as_ref(), &parts.headers)?;
+        state.shared.parts.people.check_change_rate(&session.id, from)?;
+    }
+    if session.role < role {
+        let message = "only owners can do this; viewers have read-only access";
+        return Err(Refusal::new(Code::RoleRequired, message).log(format!("{} is a viewer", session.name)));
+    }
+    if let RequiredCredential::Key(command) = takes {
+        let message = format!("Signing in is not enough: this requires an owner key. Run: {command}");
+        return Err(Refusal::new(Code::OwnersSign, message));
+    }
+    if replaces_a_node(route.row, body) {
+        let message = "Signing in is not enough: this removes a node, so it requires an owner key. Run: luciactl \
+             machines approve CODE --fingerprint HEX --hostname NAME --disk ID --replaces NODE";
+        return Err(Refusal::new(Code::OwnersSign, message));
+    }
+    Ok((Requester::Owner { id: session.id, name: session.name, from, via: AuditVia::Session }, None))
+}
+
+/// Verifies the proof of this exact call, and authorises the caller.
+///
+/// # Errors
+/// As `checks::owner_proof` and `People::authenticate_owner`; `role_required`.
+fn authenticate_by_proof(
+    state: &AppState,
+    route: &RouteTarget,
+    required: MemberAccess,
+    parts: &Parts,
+    body: &[u8],
+    from: IpAddr,
+) -> Result<(Requester, Option<ReadScope>), Refusal> {
+    let proof = checks::owner_proof(&parts.headers)?;
+    let unknown = || Refusal::not_found();
+    let method = ProofMethod::from_name(parts.method.as_str()).ok_or_else(unknown)?;
+    let target = parts.uri.path_and_query().ok_or_else(unknown)?.as_str();
+    let (verified, scope) =
+        state.shared.parts.people.authenticate_owner(&OwnerCall { proof: &proof, method, target, body }, from)?;
+    let owner = verified.owner();
+    verified.require_role(required.role).map_err(|code| {
+        Refusal::new(code, "only owners can do this; viewers have read-only access")
+            .log(format!("{} is a viewer", owner.name))
+    })?;
+    let via = match scope {
+        None => AuditVia::Key,
+        Some(scope) if may_read(route, body, scope, &proof.key) => AuditVia::Session,
+        Some(_) => {
+            let message = "This read-only session may not make this call. Sign it with the owner key.";
+            return Err(Refusal::new(Code::RoleRequired, message).log(format!("a read-only session of {}", owner.name)));
+        }
+    };
+    Ok((Requester::Owner { id: owner.id.clone(), name: owner.name.clone(), from, via }, scope))
+}
+
+/// Whether the read-only session with this scope and key may make a call.
+fn may_read(route: &RouteTarget, body: &[u8], scope: ReadScope, key: &Fingerprint) -> bool {
+    let Route::People(call) = route.row else { return false };
+    call.member_access().is_some_and(|person| match person.read_only {
+        ReadOnlyRule::Never => false,
+        ReadOnlyRule::OwnCode => route.code == Some(key.verification_code()),
+        ReadOnlyRule::With(_) | ReadOnlyRule::ByQuery => call.read_scope(body).is_some_and(|needed| needed <= scope),
+    })
+}
+
+/// Whether the call has credentials: a live session, or a proof, which is verified once the body has arrived.
+pub(super) fn has_credentials(state: &AppState, headers: &HeaderMap) -> bool {
+    headers.contains_key(OWNER_PROOF_HEADER)
+        || session_token(headers).is_some_and(|token| state.shared.parts.people.is_session_live(token))
+}
+
+/// Whether an approval replaces a node, and so removes it. The handler rejects a malformed body.
+fn replaces_a_node(row: Route, body: &[u8]) -> bool {
+    let form = || checks::parse_json::<on::Approve>(body);
+    row == Route::People(PeopleCall::Approve) && form().is_ok_and(|form| form.replaces.is_some())
+}
+
+/// Checks that the browser reports the page itself as the origin of this call.
+///
+/// # Errors
+/// `actor_required` if it reports another origin, or none.
+pub(super) fn check_origin(page: Option<&PageOrigin>, headers: &HeaderMap) -> Result<(), Refusal> {
+    let mut origins = headers.get_all(header::ORIGIN).iter();
+    match (origins.next(), origins.next(), page) {
+        (Some(one), None, Some(page)) if one.as_bytes() == page.as_str().as_bytes() => Ok(()),
+        _ => Err(Refusal::actor_required("the call comes from another origin")),
+    }
+}
+
+/// Returns the session token, if there is exactly one well-formed session cookie.
+pub(super) fn session_token(headers: &HeaderMap) -> Option<&str> {
+    let mut found = None;
+    for line in headers.get_all(header::COOKIE) {
+        for pair in line.to_str().ok()?.split("; ") {
+            let Some(value) = pair.strip_prefix(SESSION_COOKIE).and_then(|rest| rest.strip_prefix('=')) else {
+                continue;
+            };
+            let formed =
+                value.len() == 43 && value.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+            if !formed || found.is_some() {
+                return None;
+            }
+            found = Some(value);
+        }
+    }
+    found
+}
+
+/// Builds the session cookie. Without a token, it clears the cookie.
+pub(super) fn session_cookie(token: Option<&str>) -> String {
+    let fate = if token.is_some() { "" } else { "; Max-Age=0" };
+    format!("{SESSION_COOKIE}={}; Path=/; Secure; HttpOnly; SameSite=Strict{fate}", token.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(name: header::HeaderName, lines: &[&str]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for line in lines {
+            headers.append(&name, line.parse().unwrap());
+        }
+        headers
+    }
+
+    // spec: PG-7
+    #[test]
+    fn session_cookie_and_origin_are_checked_strictly() {
+        let token_of = |lines: &[&str]| session_token(&headers(header::COOKIE, lines)).map(str::to_owned);
+        let good = "A".repeat(43);
+        let line = format!("{SESSION_COOKIE}={good}");
+        assert_eq!(token_of(&[&line]), Some(good.clone()));
+        assert_eq!(token_of(&[&format!("a=b; {line}; c=d")]), Some(good));
+        for lines in [
+            vec![],
+            vec!["lucia-session=x"],
+            vec![line.as_str(), line.as_str()],
+            vec!["__Host-lucia-session="],
+            vec!["__Host-lucia-session=AAAA"],
+        ] {
+            assert_eq!(token_of(&lines), None, "{lines:?}");
+        }
+        assert_eq!(token_of(&[&format!("{line}; {line}")]), None);
+        assert_eq!(token_of(&[&format!("{line}!")]), None);
+        let page: PageOrigin = "https://controller.test:8443".parse().unwrap();
+        for (lines, ok) in [
+            (vec!["https://controller.test:8443"], true),
+            (vec!["https://controller.test"], false),
+            (vec!["https://evil.test"], false),
+            (vec!["null"], false),
+            (vec![], false),
+            (vec!["https://controller.test:8443", "https://controller.test:8443"], false),
+        ] {
+            assert_eq!(check_origin(Some(&page), &headers(header::ORIGIN, &lines)).is_ok(), ok, "{lines:?}");
+            assert!(check_origin(None, &headers(header::ORIGIN, &lines)).is_err());
+        }
+        let begun = session_cookie(Some("x"));
+        assert_eq!(begun, "__Host-lucia-session=x; Path=/; Secure; HttpOnly; SameSite=Strict");
+        assert!(session_cookie(None).ends_with("; Max-Age=0"));
+    }
+}

@@ -1,0 +1,126 @@
+//! A call whose head, body and caller have been checked, and helpers shared by handlers.
+
+use std::net::IpAddr;
+use std::pin::Pin;
+
+use http::{HeaderMap, Response, StatusCode};
+use lucia_people::read_only::ReadScope;
+use lucia_people::scripts::ScriptName;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::calls::Call;
+use lucia_proto::files::journal::EventActor;
+use lucia_proto::node::report::HeaderProof;
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::query::QueryParams;
+use crate::http::answer::{HttpAnswer, into_response};
+use crate::http::checks;
+use crate::http::route::RouteTarget;
+use crate::http::state::{AppState, blocking};
+use crate::http::wire::body::ResponseBody;
+use crate::parts::{AuditedChange, Parts, Requester};
+use crate::refusal::Refusal;
+
+/// The caller.
+pub(in crate::http) enum Caller {
+    /// Not identified as a member of the roster: a machine, or a person making a public call.
+    Stranger(IpAddr),
+    /// The operator, or a member of the roster.
+    Person(Requester),
+    /// A read-only session of a person in the roster.
+    ReadOnly(Requester, ReadScope),
+    /// A program with an automation token, which has no identity and can change nothing.
+    Token,
+}
+
+/// How a call is answered.
+pub(in crate::http) enum Reply {
+    /// Immediately.
+    Now(Response<ResponseBody>),
+    /// Once there is something to report.
+    Later(Later<Result<Response<ResponseBody>, Refusal>>),
+}
+
+/// A pending result.
+pub(in crate::http) type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// A call whose head, body and caller have been checked.
+pub(in crate::http) struct CheckedCall<'a> {
+    pub(in crate::http) target: &'a RouteTarget,
+    pub(in crate::http) headers: &'a HeaderMap,
+    pub(in crate::http) body: &'a [u8],
+    pub(in crate::http) caller: &'a Caller,
+}
+
+impl CheckedCall<'_> {
+    pub(super) fn id(&self) -> Result<&NodeId, Refusal> {
+        self.target.id.as_ref().ok_or_else(Refusal::not_found)
+    }
+
+    pub(super) fn code(&self) -> Result<&VerificationCode, Refusal> {
+        self.target.code.as_ref().ok_or_else(Refusal::not_found)
+    }
+
+    pub(super) fn name(&self) -> Result<&ScriptName, Refusal> {
+        self.target.name.as_ref().ok_or_else(Refusal::not_found)
+    }
+
+    /// Parses the query string.
+    pub(super) fn query_params(&self) -> Result<QueryParams<'_>, Refusal> {
+        QueryParams::parse(self.target.row.query(), self.target.query.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn json_body<C: Call<Request: DeserializeOwned>>(&self) -> Result<C::Request, Refusal> {
+        checks::parse_json::<C>(self.body)
+    }
+
+    pub(super) fn proof(&self) -> Result<HeaderProof, Refusal> {
+        checks::proof(self.headers)
+    }
+
+    pub(super) fn actor(&self) -> Result<&Requester, Refusal> {
+        match self.caller {
+            Caller::Person(by) | Caller::ReadOnly(by, _) => Ok(by),
+            Caller::Stranger(_) | Caller::Token => Err(not_found_and_close()),
+        }
+    }
+
+    pub(super) fn source_address(&self) -> Result<IpAddr, Refusal> {
+        match self.caller {
+            Caller::Stranger(from) => Ok(*from),
+            Caller::Person(_) | Caller::ReadOnly(..) | Caller::Token => Err(not_found_and_close()),
+        }
+    }
+}
+
+pub(super) fn not_found_and_close() -> Refusal {
+    Refusal::not_found().closing()
+}
+
+/// Makes a change and audits it in one step, so that a caller who disconnects interrupts neither.
+pub(super) async fn audited<T, F>(state: &AppState, request: &CheckedCall<'_>, call: F) -> Result<T, Refusal>
+where
+    T: Send + 'static,
+    F: FnOnce(&Parts, &EventActor) -> Result<T, Refusal> + Send + 'static,
+{
+    let (by, id) = (request.actor()?.clone(), request.target.id.clone());
+    let act = request.target.row.person().and_then(|person| person.action).ok_or_else(not_found_and_close)?;
+    let act = AuditedChange::new(act, id);
+    blocking(state, move |parts| parts.audit.run_audited(&by, &act, || call(parts, &by.actor()))).await
+}
+
+/// Serializes a response of the type given in the call's row.
+pub(super) fn json_ok<C: Call<Response: Serialize>>(
+    answer: Result<C::Response, Refusal>,
+) -> Result<HttpAnswer, Refusal> {
+    answer.map(|answer| HttpAnswer::json(StatusCode::OK, &answer))
+}
+
+/// Builds a long-poll response. The request's data is released while it waits.
+pub(super) fn long_poll<C: Call<Response: Serialize>>(
+    later: impl Future<Output = Result<C::Response, Refusal>> + Send + 'static,
+) -> Reply {
+    Reply::Later(Box::pin(async { json_ok::<C>(later.await).map(into_response) }))
+}

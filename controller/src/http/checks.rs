@@ -1,0 +1,235 @@
+//! Checks that run before any handler: the head, then the body as it arrives.
+
+use http::request::Parts;
+use http::{HeaderMap, Method, Version, header};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::json;
+use lucia_proto::base::limits::JSON_DEPTH_MAX;
+use lucia_proto::calls::Call;
+use lucia_proto::node::report::{HeaderProof, PROOF_HEADER};
+use lucia_proto::orders::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::route::{ListenerKind, NoRoute, Route, RouteTarget, find};
+use super::wire::head::Framing;
+use crate::refusal::Refusal;
+
+/// Checks the head and finds the route.
+///
+/// # Errors
+/// `invalid_request`, `not_found`, `method_not_allowed`, `unsupported_content`, `body_too_large`.
+pub(super) fn check_and_route(side: ListenerKind, verdict: Framing, parts: &Parts) -> Result<RouteTarget, Refusal> {
+    let malformed = |reason: &str| {
+        Refusal::new(Code::InvalidRequest, "this is not a well-formed HTTP/1.1 request").log(reason).closing()
+    };
+    let length = match verdict {
+        Framing::Bad(reason) => return Err(malformed(reason.as_str())),
+        Framing::Length(length) => Some(length),
+        Framing::Chunked => None,
+    };
+    if parts.version != Version::HTTP_11 {
+        return Err(malformed("malformed HTTP/1.1"));
+    }
+    if parts.method == Method::CONNECT || parts.uri.authority().is_some() || parts.uri.scheme().is_some() {
+        return Err(malformed("the request target is not in origin form"));
+    }
+    if !parts.headers.get(header::HOST).is_some_and(|host| is_valid_host(host.as_bytes())) {
+        return Err(malformed("invalid Host header"));
+    }
+    let mut target = find(side, parts.method.as_str(), parts.uri.path()).map_err(|none| match none {
+        NoRoute::Path => Refusal::not_found().closing(),
+        NoRoute::Method(methods) => {
+            let mut error = Refusal::new(Code::MethodNotAllowed, "this path does not support that method").closing();
+            error.allow = Some(methods.join(", "));
+            error
+        }
+    })?;
+    let row = target.row;
+    if parts.uri.query().is_some() && !row.accepts_query() {
+        return Err(Refusal::not_found().log("query string").closing());
+    }
+    check_content(row, length, &parts.headers)?;
+    target.query = parts.uri.query().map(str::to_owned);
+    Ok(target)
+}
+
+/// A host with or without a port: no user, no path, no list.
+pub(super) fn is_valid_host(text: &[u8]) -> bool {
+    !text.is_empty()
+        && text.len() <= 255 + 6
+        && text.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':' | b'[' | b']'))
+}
+
+fn check_content(row: Route, length: Option<u64>, headers: &HeaderMap) -> Result<(), Refusal> {
+    let max = row.body_max();
+    match length {
+        Some(0) if max == 0 => return Ok(()),
+        Some(length) if usize::try_from(length).is_ok_and(|length| length <= max) => {}
+        // The length of a chunked body is not known yet, so it is counted as it arrives.
+        None if max > 0 => {}
+        Some(_) | None => return Err(too_large(max)),
+    }
+    let unsupported = |log: &str| {
+        Refusal::new(Code::UnsupportedContent, "the body must be plain application/json").log(log).closing()
+    };
+    if headers.contains_key(header::CONTENT_ENCODING) {
+        return Err(unsupported("Content-Encoding"));
+    }
+    let mut types = headers.get_all(header::CONTENT_TYPE).iter();
+    match (types.next(), types.next()) {
+        (Some(one), None) if is_json(one.as_bytes()) => Ok(()),
+        _ => Err(unsupported("Content-Type")),
+    }
+}
+
+fn is_json(content_type: &[u8]) -> bool {
+    let spellings = ["application/json", "application/json; charset=utf-8", "application/json;charset=utf-8"];
+    spellings.iter().any(|json| content_type.trim_ascii().eq_ignore_ascii_case(json.as_bytes()))
+}
+
+fn too_large(max: usize) -> Refusal {
+    Refusal::new(Code::BodyTooLarge, format!("the body of this call must be at most {max} bytes")).closing()
+}
+
+/// Returns the body length that the head announces, or the row's limit if it announces none.
+pub(super) fn announced_length(row: Route, body: &Incoming) -> usize {
+    let max = row.body_max();
+    body.size_hint().exact().map_or(max, |length| usize::try_from(length).map_or(max, |length| length.min(max)))
+}
+
+/// Reads a body of at most `max` bytes, until `until` at the latest.
+///
+/// # Errors
+/// `body_too_large`, `request_timeout`, `invalid_request`.
+pub(super) async fn read_body(body: Incoming, max: usize, until: Instant) -> Result<Vec<u8>, Refusal> {
+    if max == 0 {
+        return Ok(Vec::new());
+    }
+    tokio::time::timeout_at(until, collect_body(body, max))
+        .await
+        .unwrap_or_else(|_| Err(Refusal::new(Code::RequestTimeout, "timed out while reading the request").closing()))
+}
+
+async fn collect_body(mut body: Incoming, max: usize) -> Result<Vec<u8>, Refusal> {
+    let mut bytes = Vec::with_capacity(max);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| {
+            Refusal::new(Code::InvalidRequest, "the body is incomplete").log(error.to_string()).closing()
+        })?;
+        if let Some(data) = frame.data_ref() {
+            if bytes.len() + data.len() > max {
+                return Err(too_large(max));
+            }
+            bytes.extend_from_slice(data);
+        }
+    }
+    Ok(bytes)
+}
+
+/// Reads a body as strict JSON.
+///
+/// # Errors
+/// `invalid_body`, with the location of the error but never a value.
+pub(super) fn parse_json<C: Call<Request: DeserializeOwned>>(bytes: &[u8]) -> Result<C::Request, Refusal> {
+    json::from_user_input(bytes, C::BODY_MAX, JSON_DEPTH_MAX)
+        .map_err(|error| Refusal::new(Code::InvalidBody, format!("invalid body: {error}")))
+}
+
+/// The proof in the header of a GET.
+///
+/// # Errors
+/// `invalid_body` unless there is exactly one well-formed proof.
+pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, Refusal> {
+    let mut values = headers.get_all(PROOF_HEADER).iter();
+    let refused = |log: String| {
+        Refusal::new(Code::InvalidBody, format!("this call requires exactly one proof in {PROOF_HEADER}")).log(log)
+    };
+    match (values.next(), values.next()) {
+        (Some(one), None) => HeaderProof::from_header(one.as_bytes()).map_err(|error| refused(error.to_string())),
+        (None, _) => Err(refused("no proof header".to_owned())),
+        (Some(_), Some(_)) => Err(refused("more than one proof header".to_owned())),
+    }
+}
+
+/// Parses the proof of a member of the roster.
+///
+/// # Errors
+/// `actor_required` if it is missing, `invalid_request` if it is repeated or malformed.
+pub(super) fn owner_proof(headers: &HeaderMap) -> Result<OwnerProof, Refusal> {
+    let mut values = headers.get_all(OWNER_PROOF_HEADER).iter();
+    match (values.next(), values.next()) {
+        (Some(one), None) => OwnerProof::from_header(one.as_bytes()).map_err(|error| {
+            Refusal::new(error.code(), format!("{OWNER_PROOF_HEADER}: {error}")).log(error.to_string())
+        }),
+        (None, _) => Err(Refusal::actor_required("no owner proof")),
+        (Some(_), Some(_)) => {
+            let message = format!("this call requires exactly one proof in {OWNER_PROOF_HEADER}");
+            Err(Refusal::new(Code::InvalidRequest, message))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::wire::head::BadHead;
+    use lucia_proto::calls::Endpoint;
+
+    const ID: &str = "0123456789abcdef0123456789abcdef";
+
+    #[track_caller]
+    fn check(length: Framing, request: http::request::Builder, want: Result<Endpoint, Code>) {
+        let want = want.map(Route::Node);
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        let got = check_and_route(ListenerKind::Network, length, &parts);
+        assert_eq!(got.as_ref().map(|target| target.row).map_err(|error| error.code), want, "{parts:?}");
+        assert!(got.is_ok() || got.is_err_and(|error| error.close), "what was refused is not read on");
+    }
+
+    fn post(path: &str) -> http::request::Builder {
+        http::Request::post(path).header("host", "c.example:8443")
+    }
+
+    // spec: HT-12
+    #[test]
+    fn only_plain_json_within_the_body_limit_is_accepted() {
+        let heartbeat = format!("/api/nodes/{ID}/heartbeat");
+        let challenge = format!("/api/nodes/{ID}/challenge");
+        let json = || post(&heartbeat).header("content-type", "application/json");
+        let max = u64::try_from(Endpoint::Heartbeat.body_max()).unwrap();
+        check(Framing::Length(2), json(), Ok(Endpoint::Heartbeat));
+        check(Framing::Length(max), json(), Ok(Endpoint::Heartbeat));
+        check(Framing::Length(max + 1), json(), Err(Code::BodyTooLarge));
+        check(Framing::Length(u64::MAX), json(), Err(Code::BodyTooLarge));
+        check(Framing::Chunked, json(), Ok(Endpoint::Heartbeat));
+        check(Framing::Length(2), json().header("content-encoding", "gzip"), Err(Code::UnsupportedContent));
+        check(Framing::Length(2), json().header("content-encoding", "identity"), Err(Code::UnsupportedContent));
+        check(Framing::Length(2), post(&heartbeat), Err(Code::UnsupportedContent));
+        check(Framing::Length(2), post(&heartbeat).header("content-type", "text/json"), Err(Code::UnsupportedContent));
+        check(Framing::Length(2), json().header("content-type", "application/json"), Err(Code::UnsupportedContent));
+        let get = || http::Request::get(&challenge).header("host", "c.example");
+        check(Framing::Length(0), get(), Ok(Endpoint::NodeChallenge));
+        check(Framing::Length(1), get(), Err(Code::BodyTooLarge));
+        check(Framing::Chunked, get(), Err(Code::BodyTooLarge));
+    }
+
+    // spec: HT-4
+    #[test]
+    fn h_4_requires_origin_form_and_one_plain_host() {
+        let path = format!("/api/nodes/{ID}/challenge");
+        let get = |uri: &str, host: &str| http::Request::get(uri).header("host", host);
+        check(Framing::Length(0), get(&path, "[2001:db8::1]:8443"), Ok(Endpoint::NodeChallenge));
+        for host in ["user@c.example", "a, b", "c.example/x", "", "c example"] {
+            check(Framing::Length(0), get(&path, host), Err(Code::InvalidRequest));
+        }
+        check(Framing::Length(0), get(&format!("https://c.example{path}"), "c.example"), Err(Code::InvalidRequest));
+        check(Framing::Length(0), get(&format!("{path}?a=b"), "c.example"), Err(Code::NotFound));
+        check(Framing::Length(0), get(&format!("{path}?"), "c.example"), Err(Code::NotFound));
+        check(Framing::Bad(BadHead::Hosts), get(&path, "c.example"), Err(Code::InvalidRequest));
+        check(Framing::Length(0), get(&path, "c.example").version(Version::HTTP_10), Err(Code::InvalidRequest));
+        check(Framing::Length(0), post(&path), Err(Code::MethodNotAllowed));
+    }
+}

@@ -1,0 +1,154 @@
+//! State shared by all connections, and the peer of each.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hyper::body::Bytes;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::owner::PageOrigin;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use super::hub::Hub;
+use super::refusals::RefusalLog;
+use super::wire::budget::{Budget, BudgetAccount, Reservation};
+use super::wire::gate::{ConnectionGate, Permit};
+use super::wire::timeouts::Timeouts;
+use crate::config::{Config, Network};
+use crate::metrics::Readiness;
+use crate::parts::Parts;
+use crate::refusal::Refusal;
+use crate::source::Source;
+use crate::tls::EndpointCertificate;
+
+/// State shared by all connections.
+#[derive(Clone)]
+pub struct AppState {
+    pub(super) shared: Arc<Shared>,
+    /// The budget held for the body of the current call.
+    pub(super) reservation: Option<Arc<Reservation>>,
+}
+
+pub(super) struct Shared {
+    pub(super) parts: Arc<Parts>,
+    pub(super) certificate: Arc<EndpointCertificate>,
+    pub(super) started_at: UnixTime,
+    pub(super) gate: Arc<ConnectionGate>,
+    pub(super) budget: Arc<Budget>,
+    pub(super) refusals: RefusalLog,
+    /// The cached metrics and health, and when they were read.
+    pub(super) observed: Arc<Mutex<Option<(Instant, Bytes, Readiness)>>>,
+    /// The subscribers of the live stream.
+    pub(super) hub: Arc<Hub>,
+    pub(super) proxies: Vec<Network>,
+    pub(super) allowed: Vec<Network>,
+    /// The page's origin, or `None` if the page cannot be served.
+    pub(super) origin: Option<PageOrigin>,
+    pub(super) login_address: Option<PageOrigin>,
+    pub(super) timeouts: Timeouts,
+    pub(super) stop: watch::Receiver<bool>,
+}
+
+impl AppState {
+    /// Creates the edge of `controller`, started at `now`. It shuts down cleanly when `stop` becomes true.
+    #[must_use]
+    pub fn new(
+        parts: Arc<Parts>,
+        certificate: Arc<EndpointCertificate>,
+        config: &Config,
+        now: UnixTime,
+        timeouts: Timeouts,
+        stop: watch::Receiver<bool>,
+    ) -> Self {
+        let gate = ConnectionGate::new(config.connections, config.trusted_proxies.clone());
+        gate.remember(parts.fleet.node_addresses(), Instant::now());
+        let shared = Shared {
+            parts,
+            certificate,
+            started_at: now,
+            gate,
+            budget: Arc::default(),
+            refusals: RefusalLog::new(Instant::now()),
+            observed: Arc::default(),
+            hub: Arc::default(),
+            proxies: config.trusted_proxies.clone(),
+            allowed: config.allowed_networks.clone(),
+            origin: config.page_origin(),
+            login_address: config.login_address(),
+            timeouts,
+            stop,
+        };
+        Self { shared: Arc::new(shared), reservation: None }
+    }
+
+    /// Returns the page's origin, which passkeys require.
+    pub(super) fn origin(&self) -> Result<&PageOrigin, Refusal> {
+        let message = "the page is disabled: set page-origin, or add a DNS name to names, in the controller's settings";
+        self.shared.origin.as_ref().ok_or_else(|| Refusal::new(Code::NotFound, message))
+    }
+
+    /// Returns a clone for work that outlives the body of its call.
+    pub(super) fn without_body(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), reservation: None }
+    }
+
+    /// Logs the refused connections and calls that were only counted since the last report.
+    pub(crate) fn log_suppressed_refusals(&self) {
+        let refused = self.shared.gate.take_refused();
+        if refused > 0 {
+            tracing::warn!(refused, "rejected connections: too many at once");
+        }
+        if let Some(counted) = self.shared.refusals.take_suppressed() {
+            tracing::warn!("further refusals, not logged individually: {counted}");
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Peer {
+    /// A client on the network.
+    Network(Arc<Permit>, IpAddr),
+    /// The operator, by user id.
+    Operator(u32),
+    /// A local reader of metrics and health.
+    Observer,
+}
+
+/// Waits until the controller is stopped or the sender is dropped.
+pub async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Runs a function that may block on the disk on the blocking pool.
+pub(super) async fn blocking<T, F>(state: &AppState, call: F) -> Result<T, Refusal>
+where
+    T: Send + 'static,
+    F: FnOnce(&Parts) -> Result<T, Refusal> + Send + 'static,
+{
+    let parts = Arc::clone(&state.shared.parts);
+    // If the caller disconnects, the call keeps waiting and keeps its body in memory.
+    let reservation = state.reservation.clone();
+    let call = move || {
+        let result = call(&parts);
+        drop(reservation);
+        result
+    };
+    let joined = tokio::task::spawn_blocking(call).await;
+    joined.map_err(|error| Refusal::logged(Code::Busy, "the controller is stopping", error.to_string()))?
+}
+
+/// Returns whose budget a call is charged to.
+pub(super) fn budget_account(peer: &Peer, source: Option<IpAddr>) -> BudgetAccount {
+    match (peer, source) {
+        (Peer::Network(permit, _), Some(source)) => match permit.principal_number() {
+            Some(number) => BudgetAccount::Proven(number),
+            None if permit.is_known_source(source, Instant::now()) => {
+                BudgetAccount::Known(Source::from_address(source))
+            }
+            None => BudgetAccount::Stranger(Source::from_address(source)),
+        },
+        (Peer::Network(_, peer), None) => BudgetAccount::Stranger(Source::from_address(*peer)),
+        (Peer::Operator(_) | Peer::Observer, _) => BudgetAccount::Operator,
+    }
+}

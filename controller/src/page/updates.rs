@@ -1,0 +1,100 @@
+//! Updates, logs, and a server's history.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use lucia_people::history::HistoryView;
+use lucia_people::host_api::NodeLine;
+use lucia_people::labels::Labels;
+use lucia_people::owner_api::DraftLine;
+use lucia_people::update_text::describe_totals;
+use lucia_people::updates::UpdatesLine;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::escape;
+
+use super::chart::{Chart, history_charts};
+use super::order_list::{rollout, wave_rank};
+use super::words::spaced;
+use super::{Frame, Tone};
+
+/// A broken mirror gives every node a message, so only the first are shown in the table.
+const MESSAGES_MAX: usize = 10;
+
+/// The fleet's updates.
+#[derive(Template)]
+#[template(path = "updates.html")]
+pub(crate) struct UpdatesPage<'a> {
+    pub(crate) frame: Frame,
+    pub(crate) nodes: &'a [UpdatesLine],
+    pub(crate) labels: &'a BTreeMap<NodeId, Labels>,
+    /// The `install-updates` orders, newest first.
+    pub(crate) orders: &'a [DraftLine],
+}
+
+impl UpdatesPage<'_> {
+    /// Each node with its labels and its message.
+    fn rows(&self) -> impl Iterator<Item = (&UpdatesLine, Option<String>, Option<String>)> {
+        let mut messages = 0;
+        self.nodes.iter().map(move |node| {
+            let message = node.message.as_ref().map(|message| {
+                messages += 1;
+                if messages <= MESSAGES_MAX { escape(message.as_str()) } else { "see its page".to_owned() }
+            });
+            (node, self.labels.get(&node.node_id).map(spaced), message)
+        })
+    }
+
+    /// The latest installations. A rollout is represented by its first open wave, else by a failed one, else by its last.
+    fn latest(&self) -> Vec<&DraftLine> {
+        let firsts = self.orders.iter().filter(|line| *rollout(line) == line.code).take(3);
+        firsts
+            .filter_map(|first| {
+                self.orders.iter().filter(|line| *rollout(line) == first.code).min_by_key(|line| wave_rank(line))
+            })
+            .collect()
+    }
+}
+
+/// The log reader.
+#[derive(Template)]
+#[template(path = "logs.html")]
+pub(crate) struct LogsPage<'a> {
+    pub(crate) frame: Frame,
+    pub(crate) nodes: &'a [NodeLine],
+}
+
+/// A server's charts over days.
+pub(crate) struct ServerHistory {
+    pub(super) days: u16,
+    pub(super) charts: Vec<Chart>,
+    /// What to say if there are no charts.
+    pub(super) empty: &'static str,
+}
+
+impl ServerHistory {
+    /// Points of one chart.
+    pub(crate) const POINTS: usize = 144;
+    pub(crate) const DAYS_MAX: u16 = 30;
+    pub(super) const RANGES: [(u16, &'static str); 3] = [(1, "24 h"), (7, "7 d"), (Self::DAYS_MAX, "30 d")];
+
+    /// The shortest range that shows all of `view`, which covers the longest.
+    pub(crate) fn shortest_range_days(view: Option<&HistoryView>) -> u16 {
+        let age = view.and_then(|view| Some(view.server_time.since(view.points.first()?.at))).unwrap_or_default();
+        let mut ranges = Self::RANGES.iter().map(|(days, _)| *days);
+        ranges.find(|days| age.as_secs() <= u64::from(*days) * 86_400).unwrap_or(Self::DAYS_MAX)
+    }
+
+    pub(super) fn range(&self) -> String {
+        format!("{} d", self.days)
+    }
+
+    /// `view` is absent if the history cannot be read.
+    pub(crate) fn new(days: u16, view: Option<&HistoryView>) -> Self {
+        let empty = match view.map(|view| view.keep_days) {
+            None => "Cannot read the history. Run luciactl nodes history to see why.",
+            Some(0) => "History is turned off. Set keep-days under [history] in controller.toml.",
+            Some(_) => "No history for this time yet. The controller adds a point every 5 minutes.",
+        };
+        Self { days, charts: view.map(|view| history_charts(view, days)).unwrap_or_default(), empty }
+    }
+}

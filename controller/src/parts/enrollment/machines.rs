@@ -1,0 +1,157 @@
+//! The calls under `/api/boot`, which take an unknown machine to its first certificate.
+
+use std::net::IpAddr;
+
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{CHAIN_PEM_MAX, PUBLIC_KEY_PEM_MAX};
+use lucia_proto::node::challenge::{Challenge, Scope};
+use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState};
+use lucia_proto::node::report::{
+    BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, Progress, Proof,
+    Purpose, Verified,
+};
+use lucia_proto::pki::key::NodePublicKey;
+
+use super::{CertificateStatus, Enrollment};
+use crate::lock::lock;
+use crate::parts::challenges::ChallengeUser;
+use crate::parts::fleet::{check_form, proof_refusal};
+use crate::parts::journal::{self, Discovery};
+use crate::refusal::Refusal;
+use crate::source::Source;
+
+impl Enrollment {
+    /// Checks, before the body is read, whether any first contact from this address can be accepted.
+    ///
+    /// # Errors
+    /// `admission_closed`, `registry_full`.
+    pub fn check_discovery_allowed(&self, from: IpAddr) -> Result<(), Refusal> {
+        self.check_window_open()?;
+        journal::check_capacity(&self.journal.read(), from.to_canonical(), self.limits.machines, self.clock.now())
+    }
+
+    /// A challenge for first contact.
+    ///
+    /// # Errors
+    /// `admission_closed`.
+    pub fn boot_challenge(&self, from: IpAddr) -> Result<Challenge, Refusal> {
+        self.check_window_open()?;
+        Ok(self.challenges.issue(&Scope::Boot, from).challenge())
+    }
+
+    /// Handles first contact. Idempotent for the same key and inventory.
+    ///
+    /// # Errors
+    /// See [`Refusal`]; nothing is changed then.
+    pub fn discover(&self, call: DiscoverCall, from: IpAddr) -> Result<Discovered, Refusal> {
+        self.check_window_open()?;
+        if call.public_key_pem.len() > PUBLIC_KEY_PEM_MAX {
+            return Err(Refusal::new(
+                Code::BadKey,
+                format!("publicKeyPem: longer than {PUBLIC_KEY_PEM_MAX} characters."),
+            ));
+        }
+        let proof = Proof { challenge_id: call.challenge_id, report_json: call.report_json, signature: call.signature };
+        check_form::<Discover>(&proof)?;
+        let nonce = self.challenges.verify(&proof.challenge_id, &Scope::Boot, from)?;
+        let key = NodePublicKey::from_pem(&call.public_key_pem)
+            .map_err(|error| Refusal::new(Code::BadKey, format!("publicKeyPem: {error}.")))?;
+        let id = key.fingerprint().node_id();
+        self.verifier.count_operation();
+        let verified: Verified<Discover> =
+            proof.verify(&nonce, &key, &id, Purpose::Discover).map_err(|error| proof_refusal(&id, &error))?;
+        let is_known = self.fleet.contains(&id);
+        let whose =
+            if is_known { ChallengeUser::Machine(&id) } else { ChallengeUser::Stranger(Source::from_address(from)) };
+        self.challenges.consume(&proof.challenge_id, whose)?;
+        let now = self.clock.now();
+        let Discover { inventory, running, .. } = verified.into_report();
+        let limits = self.limits;
+        let known = self.journal.read();
+        let is_new = known.machine(&id).is_some_and(|known| known.inventory != inventory || known.running != running);
+        if is_new && !lock(&self.changes).take(&id, self.clock.since_boot()) {
+            return Err(Refusal::new(
+                Code::TooManyRequests,
+                "This machine already changed its inventory in the last minute. Try again in 1 min.",
+            ));
+        }
+        let answer = self.journal.change(|journal| {
+            journal::discover(journal, Discovery { key: &key, inventory, running, address: from, limits }, now)
+        })?;
+        self.fleet.add(key);
+        self.fleet.sync_with_journal();
+        Ok(answer)
+    }
+
+    /// Returns a machine's state.
+    ///
+    /// # Errors
+    /// See [`Refusal`].
+    pub fn machine_state(&self, id: &NodeId, header: &HeaderProof, from: IpAddr) -> Result<MachineState, Refusal> {
+        self.fleet.authenticate_machine::<BareReport>(id, Purpose::MachineState, header_proof(header)?, from)?;
+        let journal = self.journal.read();
+        let machine =
+            journal.machine(id).ok_or_else(|| Refusal::invalid_identity(format!("machine {id} was removed")))?;
+        Ok(MachineState {
+            machine_id: id.clone(),
+            phase: machine.phase,
+            verification_code: machine.verification_code.clone(),
+            inventory_revision: machine.inventory_revision,
+            expires_at: machine.expires_at,
+            hostname: machine.hostname.clone(),
+            task_id: machine.task_id.clone(),
+            message: machine.message.as_ref().map(ToString::to_string),
+        })
+    }
+
+    /// Returns the installation approved for a machine.
+    ///
+    /// # Errors
+    /// See [`Refusal`].
+    pub fn installation(&self, id: &NodeId, header: &HeaderProof, from: IpAddr) -> Result<Installation, Refusal> {
+        self.fleet.authenticate_machine::<BareReport>(id, Purpose::Installation, header_proof(header)?, from)?;
+        journal::installation(&self.journal.read(), id, self.clock.now())
+    }
+
+    /// Grants the one-time permission to install.
+    ///
+    /// # Errors
+    /// See [`Refusal`]; nothing is changed then.
+    pub fn issue_grant(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Grant, Refusal> {
+        let request = self.fleet.authenticate_machine::<GrantRequest>(id, Purpose::Grant, &call.proof, from)?;
+        let now = self.clock.now();
+        self.journal.change(|journal| journal::grant(journal, &request, now))
+    }
+
+    /// Records the installer's progress.
+    ///
+    /// # Errors
+    /// See [`Refusal`]; nothing is changed then.
+    pub fn report_progress(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Accepted, Refusal> {
+        let report = self.fleet.authenticate_machine::<Progress>(id, Purpose::Progress, &call.proof, from)?;
+        let now = self.clock.now();
+        self.journal.change(|journal| journal::record_progress(journal, &report, now))?;
+        Ok(Accepted { accepted: true })
+    }
+
+    /// Requests the first certificate.
+    ///
+    /// # Errors
+    /// See [`Refusal`].
+    pub fn enroll(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<CertificateStatus, Refusal> {
+        let request = self.fleet.authenticate_machine::<EnrollRequest>(id, Purpose::Enroll, &call.proof, from)?;
+        self.request_certificate(id, &request)
+    }
+}
+
+/// Returns the proof in a header. Any certificate with it is ignored.
+fn header_proof(header: &HeaderProof) -> Result<&Proof, Refusal> {
+    if header.certificate_pem.as_ref().is_some_and(|pem| pem.len() > CHAIN_PEM_MAX) {
+        return Err(Refusal::new(
+            Code::InvalidBody,
+            format!("certificatePem: longer than {CHAIN_PEM_MAX} characters."),
+        ));
+    }
+    Ok(&header.proof)
+}

@@ -1,0 +1,123 @@
+//! Frozen identities: recording them in the journal, and applying the operator's decision.
+
+use lucia_people::host_api::KeepInstanceForm;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::{CloneDecisionRow, EventActor};
+use lucia_proto::node::enrollment::Lineage;
+use lucia_proto::node::heartbeat::Heartbeat;
+use lucia_proto::node::report::NodeCall;
+
+use super::Fleet;
+use super::clones::{self, HeartbeatEffect, HeartbeatVerdict, InstanceClaim, KeepError};
+use super::nodes::NodeState;
+use crate::lock::lock;
+use crate::parts::{challenges, journal};
+use crate::random;
+use crate::refusal::Refusal;
+
+impl Fleet {
+    /// Identifies the sender of a heartbeat from the node's starts.
+    pub(super) fn identify_instance(
+        &self,
+        id: &NodeId,
+        state: &mut NodeState,
+        call: &NodeCall,
+        heartbeat: &Heartbeat,
+        from: std::net::IpAddr,
+        now: UnixTime,
+    ) -> Option<HeartbeatEffect> {
+        let NodeState { record, chain_state: thread, has_priority_write: first, .. } = state;
+        let record = record.as_mut()?;
+        let claim = InstanceClaim::from_heartbeat(heartbeat, from, challenges::issue_order(&call.proof.challenge_id));
+        // Without randomness the chain does not advance, but the heartbeat is still accepted.
+        let fresh = random::bytes().ok().map(|bytes: [u8; 32]| Digest::of(&bytes));
+        let is_new = clones::is_new_start(record.lineage.as_ref(), &claim);
+        let heard = clones::apply_heartbeat(&mut record.lineage, thread, &claim, fresh, now);
+        if is_new && !*first {
+            *first = true;
+            lock(&self.new_starts).push_back(id.clone());
+        }
+        if let HeartbeatVerdict::Frozen(evidence) = heard.verdict {
+            let instances = record.lineage.as_ref().map(clones::conflicting_instances).unwrap_or_default();
+            tracing::error!(node = %id, ?evidence, instances = %escape(&format!("{instances:?}")), "an identity was seen twice");
+            lock(&self.to_freeze).insert(id.clone());
+        }
+        Some(heard)
+    }
+
+    /// Whether a freeze has yet to be written to the journal.
+    pub fn has_pending_freezes(&self) -> bool {
+        !lock(&self.to_freeze).is_empty()
+    }
+
+    /// Writes the pending freezes (see [`Fleet::has_pending_freezes`]). On failure the identity stays frozen in memory and
+    /// pending.
+    pub fn write_freezes(&self) {
+        let waiting: Vec<NodeId> = lock(&self.to_freeze).iter().cloned().collect();
+        for id in waiting {
+            let instances = self.nodes.get(&id).and_then(|known| {
+                let state = lock(&known.state);
+                state.lineage().filter(|lineage| lineage.frozen_at.is_some()).map(clones::conflicting_instances)
+            });
+            let written = instances.map_or(Ok(()), |instances| {
+                self.journal.change(|journal| journal::freeze(journal, &id, instances, self.clock.now()))
+            });
+            match written {
+                Ok(()) => {
+                    lock(&self.to_freeze).remove(&id);
+                }
+                Err(refusal) => {
+                    tracing::error!(node = %id, code = refusal.code.as_str(), "cannot save a frozen identity: {refusal}");
+                }
+            }
+        }
+    }
+
+    /// Returns what the journal knows of a node's starts, for a node with a new record.
+    pub(super) fn lineage_from_journal(&self, id: &NodeId) -> Option<Lineage> {
+        let journal = self.journal.read();
+        let machine = journal.machine(id)?;
+        let mut lineage = None;
+        clones::reconcile(&mut lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref());
+        lineage
+    }
+
+    /// Keeps one instance of a frozen identity. The others learn that they are frozen.
+    ///
+    /// # Errors
+    /// `not_frozen`, `unknown_node`, `invalid_onboarding_request` unless exactly one instance has that start.
+    pub fn keep_clone(&self, id: &NodeId, form: &KeepInstanceForm, actor: &EventActor) -> Result<(), Refusal> {
+        let now = self.clock.now();
+        let unknown = || Refusal::unknown_node(id);
+        let known = self.nodes.get(id).ok_or_else(unknown)?;
+        self.write_freezes();
+        let decision: CloneDecisionRow = {
+            let state = lock(&known.state);
+            let lineage = state.record.as_ref().ok_or_else(unknown)?.lineage.as_ref();
+            clones::choose_instance(lineage, &form.start_id, now).map_err(|why| keep_refusal(id, form, why))?
+        };
+        self.journal.change(|journal| journal::keep_instance(journal, id, decision.clone(), actor, now))?;
+        let mut state = lock(&known.state);
+        let NodeState { record: Some(record), chain_state: thread, dirty, .. } = &mut *state else { return Ok(()) };
+        clones::apply_decision(&mut record.lineage, thread, &decision);
+        *dirty = true;
+        Ok(())
+    }
+}
+
+fn keep_refusal(id: &NodeId, form: &KeepInstanceForm, why: KeepError) -> Refusal {
+    let start = &form.start_id;
+    match why {
+        KeepError::NotFrozen => journal::not_frozen(id),
+        KeepError::UnknownStart => Refusal::invalid(format!(
+            "startId: node {id} has no instance with start id {start}. List its instances with luciactl nodes show."
+        )),
+        KeepError::AmbiguousStart => Refusal::invalid(format!(
+            "startId: two instances of node {id} have the start id {start}. Restart the agent on the one to keep, \
+             which gives it a new start id, or use luciactl nodes clone split."
+        )),
+    }
+}

@@ -1,0 +1,100 @@
+//! The `requests` and `results` calls, which only the current instance of an undisputed identity may make.
+//!
+//! While an identity is frozen either instance may be an attacker's, and the first result of an order is final. So
+//! results wait on the node until an owner has decided.
+
+use std::net::IpAddr;
+
+use lucia_people::jobs::WaitReason;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::json;
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
+use lucia_proto::node::agent::SupportedKinds;
+use lucia_proto::node::feature::Features;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::report::{BodyCall, BodyProof, NodeCall, Purpose};
+use lucia_proto::node::requests::RequestsReport;
+use lucia_proto::node::results::ResultsBody;
+
+use super::Fleet;
+use super::nodes::ExpiredCertificate;
+use crate::lock::lock;
+use crate::refusal::Refusal;
+
+impl Fleet {
+    /// Verifies a `requests` call.
+    pub(crate) fn verify_requests_call(
+        &self,
+        id: &NodeId,
+        call: &NodeCall,
+        from: IpAddr,
+    ) -> Result<RequestsReport, Refusal> {
+        let (_, report, _) = self.authenticate_node::<RequestsReport>(
+            id,
+            Purpose::Requests,
+            call,
+            ExpiredCertificate::Refused,
+            from,
+            self.clock.now(),
+        )?;
+        self.supported_kinds_if_current(id, &report.start_id).ok_or_else(not_current)?;
+        Ok(report.into_report())
+    }
+
+    /// Verifies a `results` call. Nothing of the body is read before its hash matches the signed one.
+    pub(crate) fn verify_results_call(
+        &self,
+        id: &NodeId,
+        call: BodyCall,
+        from: IpAddr,
+    ) -> Result<ResultsBody, Refusal> {
+        let BodyCall { certificate_pem, proof, body } = call;
+        let (call, now) = (NodeCall { certificate_pem, proof }, self.clock.now());
+        let (_, proof, _) = self.authenticate_node::<BodyProof>(
+            id,
+            Purpose::RequestResult,
+            &call,
+            ExpiredCertificate::Refused,
+            from,
+            now,
+        )?;
+        if !proof.covers(&body) {
+            return Err(Refusal::invalid_identity(format!("the body does not match what node {id} signed")));
+        }
+        let body: ResultsBody = json::from_str(&body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map_err(|error| {
+            // The error could quote output.
+            Refusal::logged(Code::InvalidBody, format!("body: {error}."), "the results are malformed")
+        })?;
+        self.supported_kinds_if_current(id, &body.start_id).ok_or_else(not_current)?;
+        Ok(body)
+    }
+
+    /// The kinds of order that this instance carries out, if it is the node's current one and the node is not frozen.
+    pub(crate) fn supported_kinds_if_current(&self, id: &NodeId, start: &StartId) -> Option<SupportedKinds> {
+        let known = self.nodes.get(id).filter(|_| !self.is_refused(id))?;
+        let state = lock(&known.state);
+        let present = state.lineage().filter(|lineage| lineage.frozen_at.is_none())?.heard.first()?;
+        let features = &state.heartbeat()?.features;
+        (present.start_id.as_ref() == Some(start)).then(|| SupportedKinds::from_features(features))
+    }
+
+    /// Returns what prevents an order or ask from reaching this node. `is_supported` says whether an agent with given features
+    /// supports it.
+    pub(crate) fn wait_reason(&self, id: &NodeId, is_supported: impl Fn(&Features) -> bool) -> Option<WaitReason> {
+        let known = self.nodes.get(id)?;
+        let state = lock(&known.state);
+        if state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+            Some(WaitReason::Frozen)
+        } else if state.heartbeat().is_some_and(|heartbeat| !is_supported(&heartbeat.features)) {
+            Some(WaitReason::OldAgent)
+        } else {
+            (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
+                .then_some(WaitReason::Offline)
+        }
+    }
+}
+
+fn not_current() -> Refusal {
+    Refusal::new(Code::Busy, "The node is frozen, or this is not its current instance. Retry after the next heartbeat.")
+}

@@ -1,0 +1,136 @@
+//! Nodes that wait in a held `requests` call, and the asks that wait for them. All of it is in memory.
+//!
+//! Each entry belongs to a guard in the future of its call, so a caller who hangs up leaves nothing behind. Several
+//! controllers would have to forward rings and asks to the one that holds the node's call.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::{NodeId, RequestId, StartId};
+use lucia_proto::base::limits::QUERIES_MAX;
+use lucia_proto::node::queries::{Query, QueryAnswer};
+use tokio::sync::{Notify, oneshot};
+
+use crate::lock::lock;
+use crate::refusal::Refusal;
+
+/// No other lock is taken while one of these is held.
+#[derive(Debug, Default)]
+pub(crate) struct LongPolls {
+    calls: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
+    queries: Mutex<BTreeMap<NodeId, Vec<OpenQuery>>>,
+}
+
+#[derive(Debug)]
+struct OpenQuery {
+    id: RequestId,
+    unsent: Option<Query>,
+    reply_to: Option<oneshot::Sender<QueryAnswer>>,
+}
+
+/// A node's held call.
+#[derive(Debug)]
+pub(crate) struct OpenPoll {
+    long_polls: Arc<LongPolls>,
+    notify: Arc<Notify>,
+    pub(super) node: NodeId,
+    pub(super) start: StartId,
+}
+
+/// An ask whose answer is awaited.
+#[derive(Debug)]
+pub(crate) struct QueryTicket {
+    long_polls: Arc<LongPolls>,
+    node: NodeId,
+    id: RequestId,
+    pub(crate) answer: oneshot::Receiver<QueryAnswer>,
+}
+
+impl LongPolls {
+    /// Holds a call in place of the node's previous one.
+    pub(super) fn register(self: &Arc<Self>, node: NodeId, start: StartId) -> OpenPoll {
+        let notify = Arc::new(Notify::new());
+        if let Some(previous) = lock(&self.calls).insert(node.clone(), Arc::clone(&notify)) {
+            previous.notify_one();
+        }
+        OpenPoll { long_polls: Arc::clone(self), notify, node, start }
+    }
+
+    /// Makes the node's held call check whether it has a reply now.
+    pub(super) fn wake(&self, node: &NodeId) {
+        if let Some(notify) = lock(&self.calls).get(node) {
+            notify.notify_one();
+        }
+    }
+
+    pub(super) fn send_query(self: &Arc<Self>, node: &NodeId, ask: Query) -> Result<QueryTicket, Refusal> {
+        let (id, (reply_to, answer)) = (ask.id.clone(), oneshot::channel());
+        let mut queries = lock(&self.queries);
+        let open = queries.entry(node.clone()).or_default();
+        if open.len() >= QUERIES_MAX {
+            let message = format!("The node already has {QUERIES_MAX} open queries. Try again in a few seconds.");
+            return Err(Refusal::new(Code::TooManyRequests, message));
+        }
+        open.push(OpenQuery { id: id.clone(), unsent: Some(ask), reply_to: Some(reply_to) });
+        drop(queries);
+        self.wake(node);
+        Ok(QueryTicket { long_polls: Arc::clone(self), node: node.clone(), id, answer })
+    }
+
+    /// Each ask is sent once.
+    pub(super) fn take_queries(&self, node: &NodeId) -> Vec<Query> {
+        lock(&self.queries).get_mut(node).into_iter().flatten().filter_map(|open| open.unsent.take()).collect()
+    }
+
+    /// Passes an answer on, if this node was asked.
+    pub(super) fn deliver_answer(&self, node: &NodeId, answer: &QueryAnswer) {
+        let mut queries = lock(&self.queries);
+        let open = queries.get_mut(node).into_iter().flatten().find(|open| open.id == answer.id);
+        if let Some(reply_to) = open.and_then(|open| open.reply_to.take()) {
+            // The asker may have hung up.
+            let _ = reply_to.send(answer.clone());
+        }
+    }
+
+    /// How many calls are held, and how many asks are open.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        let calls = lock(&self.calls).len();
+        (calls, lock(&self.queries).values().map(Vec::len).sum())
+    }
+}
+
+impl OpenPoll {
+    /// Waits for a ring. One that came since the last wait counts too, so none is lost.
+    pub(crate) async fn woken(&self) {
+        self.notify.notified().await;
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        !self.is_registered_in(&lock(&self.long_polls.calls))
+    }
+
+    fn is_registered_in(&self, calls: &BTreeMap<NodeId, Arc<Notify>>) -> bool {
+        calls.get(&self.node).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify))
+    }
+}
+
+impl Drop for OpenPoll {
+    fn drop(&mut self) {
+        let mut calls = lock(&self.long_polls.calls);
+        if self.is_registered_in(&calls) {
+            calls.remove(&self.node);
+        }
+    }
+}
+
+impl Drop for QueryTicket {
+    fn drop(&mut self) {
+        let mut queries = lock(&self.long_polls.queries);
+        let Some(open) = queries.get_mut(&self.node) else { return };
+        open.retain(|open| open.id != self.id);
+        if open.is_empty() {
+            queries.remove(&self.node);
+        }
+    }
+}

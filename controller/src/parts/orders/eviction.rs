@@ -1,0 +1,132 @@
+//! Making room for a new order: what may be evicted, and the limit on each person's unsigned drafts.
+//!
+//! An unsigned draft, which anyone may submit, never evicts anything that is still needed. That means waiting orders
+//! and the last issued order of each subject, which is in force and from whose revision the next one counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lucia_proto::base::bounded::Label;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{
+    DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX, OWNERS_MAX,
+};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::orders::{OrderId, OrderKind, Terms};
+
+use super::book::OrderBook;
+use super::progress::TrackedOrder;
+use crate::refusal::Refusal;
+
+// Even with a full roster, plus root and the controller's own user on the socket, room is left for signed orders.
+const _: () = assert!((OWNERS_MAX + 2) * DRAFTS_UNSIGNED_PER_PERSON_MAX <= DRAFTS_MAX - DRAFTS_MAX / 8);
+
+impl OrderBook {
+    /// Makes room for an order of `bytes` that `by` submits in the name of `owner`.
+    ///
+    /// # Errors
+    /// `registry_full`; nothing that is still needed has been evicted.
+    pub(super) fn make_room(
+        &mut self,
+        by: &Label,
+        (owner, kind): (&OwnerId, OrderKind),
+        bytes: usize,
+        now: UnixTime,
+        node_exists: impl Fn(&NodeId) -> bool + Copy,
+    ) -> Result<(), Refusal> {
+        let is_ended = |entry: &TrackedOrder| entry.is_finished(now, node_exists);
+        let signed = self.all().filter(|entry| entry.row.signed_at.is_some() && entry.kind().is_job() == kind.is_job());
+        let is_own = |entry: &&TrackedOrder| entry.head.owner == *owner;
+        if kind.is_job() {
+            // Jobs count apart and fill at most half of the book, so a stop or a revocation always has room.
+            let jobs = signed.filter(|entry| entry.is_undelivered(now, node_exists)).collect::<Vec<_>>().into_iter();
+            if jobs.clone().filter(is_own).count() >= ORDERS_PER_OWNER_MAX
+                || jobs.len() >= DRAFTS_MAX / 2
+                || Self::memory_bytes(jobs) >= DRAFTS_BYTES_MAX / 2
+            {
+                let message = "Too many jobs are waiting for nodes that have not received them (luciactl orders). Bring those nodes \
+                               back, remove them, or wait until the jobs expire. Give frequent jobs a shorter --valid-for.";
+                return Err(Refusal::new(Code::RegistryFull, message));
+            }
+        } else if signed.filter(is_own).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
+            let message = format!(
+                "This owner has reached the limit of {ORDERS_PER_OWNER_MAX} pending orders; drop some first \
+                 (luciactl orders)."
+            );
+            return Err(Refusal::new(Code::RegistryFull, message));
+        }
+        self.enforce_draft_limit(by, is_ended)?;
+        while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
+            let Some(leaves) = self.next_to_evict(now, node_exists) else {
+                let message = "Too many orders are pending; sign or drop some first (luciactl orders).";
+                return Err(Refusal::new(Code::RegistryFull, message));
+            };
+            self.retire(&leaves, now)?;
+        }
+        Ok(())
+    }
+
+    /// Limits one person's unsigned drafts, evicting expired ones first.
+    fn enforce_draft_limit(&mut self, by: &Label, is_ended: impl Fn(&TrackedOrder) -> bool) -> Result<(), Refusal> {
+        let mut own: Vec<(bool, &TrackedOrder)> = self
+            .all()
+            .filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by == *by)
+            .map(|entry| (is_ended(entry), entry))
+            .collect();
+        let Some(over) = (own.len() + 1).checked_sub(DRAFTS_UNSIGNED_PER_PERSON_MAX) else { return Ok(()) };
+        own.retain(|(ended, _)| *ended);
+        own.sort_by_key(|(_, entry)| (entry.row.at, entry.id));
+        if own.len() < over {
+            let message = format!(
+                "{by} has reached the limit of {DRAFTS_UNSIGNED_PER_PERSON_MAX} unsigned drafts; sign or drop some \
+                 first (luciactl sign --list, luciactl orders drop CODE)."
+            );
+            return Err(Refusal::new(Code::RegistryFull, message));
+        }
+        let leave: Vec<OrderId> = own.iter().take(over).map(|(_, entry)| entry.id).collect();
+        leave.iter().try_for_each(|id| self.remove(id))
+    }
+
+    /// Picks what to evict, oldest first within each group: expired drafts, then done or refused orders, then jobs that
+    /// every node has received. The last orders of subjects go only when nothing else is left, from the owner who has
+    /// most of them, so that one owner cannot push out another's.
+    fn next_to_evict(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> Option<OrderId> {
+        let may_leave = |entry: &&TrackedOrder| {
+            if self.is_rollout_pending(entry, now) {
+                return false;
+            }
+            if entry.kind().is_job() && entry.row.signed_at.is_some() {
+                return !entry.is_undelivered(now, node_exists);
+            }
+            // A stop may be what withholds its script.
+            let script = entry.stopped_script().and_then(|id| self.get(&id));
+            entry.is_finished(now, node_exists) && !script.is_some_and(|script| script.is_undelivered(now, node_exists))
+        };
+        let mut ended: Vec<&TrackedOrder> = self.all().filter(may_leave).collect();
+        ended.sort_by_cached_key(|entry| {
+            (!entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
+        });
+        if let Some(entry) = ended.iter().find(|entry| !self.is_latest_revision(entry, node_exists)) {
+            return Some(entry.id);
+        }
+        let mut of: BTreeMap<&OwnerId, usize> = BTreeMap::new();
+        ended.iter().for_each(|entry| *of.entry(&entry.head.owner).or_default() += 1);
+        let most = of.into_iter().max_by_key(|(_, count)| *count).map(|(owner, _)| owner)?;
+        ended.iter().find(|entry| entry.head.owner == *most).map(|entry| entry.id)
+    }
+
+    /// Whether it was issued and has not been superseded on all of its existing nodes.
+    fn is_latest_revision(&self, entry: &TrackedOrder, node_exists: impl Fn(&NodeId) -> bool) -> bool {
+        if entry.row.signed_at.is_none() || matches!(entry.head.terms, Terms::Once { .. }) {
+            return false;
+        }
+        let mut nodes: BTreeSet<&NodeId> = entry.head.nodes.iter().filter(|node| node_exists(node)).collect();
+        for later in self.all().filter(|later| later.row.signed_at.is_some() && entry.is_earlier_revision_of(later)) {
+            later.head.nodes.iter().for_each(|node| {
+                nodes.remove(node);
+            });
+        }
+        !nodes.is_empty()
+    }
+}

@@ -1,0 +1,185 @@
+//! Eviction: no one can push out what another person needs.
+
+use lucia_people::owner_api::DraftState;
+use lucia_proto::base::limits::{
+    DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
+};
+use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::orders::{Draft, OrderId, OrderKind, Terms};
+use lucia_proto::test_support::OrderWorld;
+
+use super::super::super::tests::bench::World;
+use super::{OPERATOR, SECOND, assert_refused, code_of, draft_line, nth_draft, world_with_owners};
+use crate::lock::lock;
+use crate::parts::Requester;
+use lucia_proto::base::code::Code;
+
+/// The n-th person who drafts something.
+fn person(fleet: &OrderWorld, n: usize) -> Requester {
+    Requester::Owner {
+        id: fleet.alice.id.clone(),
+        name: format!("p{n}").parse().unwrap(),
+        from: std::net::Ipv4Addr::LOCALHOST.into(),
+        via: lucia_people::audit::AuditVia::Session,
+    }
+}
+
+/// Adds the n-th draft, from a person who is below their limit.
+fn add_nth_draft(world: &World, fleet: &OrderWorld, n: u64) {
+    let by = person(fleet, usize::try_from(n).unwrap() / DRAFTS_UNSIGNED_PER_PERSON_MAX);
+    world.parts.orders.add_draft(nth_draft(fleet, n), &by).unwrap();
+}
+
+/// An order about alice's keys that was issued and carried out.
+fn executed_key_order(world: &World, fleet: &OrderWorld, revision: u64) -> Draft {
+    let draft = fleet.draft(OrderKind::SshKey, |head| {
+        head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+    });
+    let code = code_of(&draft);
+    world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
+    world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    let mut orders = lock(&world.parts.orders.book);
+    let mut entry = orders.get(&OrderId::from_head_json(&draft.head_json)).unwrap().clone();
+    assert!(entry.record_node_outcome(Outcome { node_id: fleet.node.node_id.clone(), at: world.now(), refused: None }));
+    orders.write(entry).unwrap();
+    drop(orders);
+    assert_eq!(draft_line(world, &draft).state, DraftState::Done);
+    draft
+}
+
+/// What `luciactl` and the page rely on for pagination.
+// spec: CO-97
+#[test]
+fn truncated_listing_reports_more_pages() {
+    let (world, fleet) = world_with_owners();
+    let drafts: Vec<Draft> = (1..=20).map(|revision| executed_key_order(&world, &fleet, revision)).collect();
+    for draft in drafts {
+        let mut orders = lock(&world.parts.orders.book);
+        let mut entry = orders.get(&OrderId::from_head_json(&draft.head_json)).unwrap().clone();
+        entry.row.nodes = (0..500)
+            .map(|n| Outcome { node_id: format!("{n:032x}").parse().unwrap(), at: world.now(), refused: None })
+            .collect();
+        orders.write(entry).unwrap();
+    }
+    let (mut after, mut seen, mut answers) = (None, 0, 0);
+    loop {
+        let view = world.parts.orders.drafts(after.as_ref()).unwrap();
+        (seen, answers) = (seen + view.drafts.len(), answers + 1);
+        after = view.drafts.last().map(|line| line.code.clone());
+        if !view.may_have_more() {
+            break;
+        }
+    }
+    assert_eq!((seen, answers), (20, 3));
+}
+
+// spec: CO-11
+#[test]
+fn full_book_evicts_oldest_finished_drafts() {
+    let (world, fleet) = world_with_owners();
+    let most = u64::try_from(DRAFTS_MAX).unwrap();
+    (0..most).for_each(|n| add_nth_draft(&world, &fleet, n));
+    assert_refused(world.parts.orders.add_draft(nth_draft(&fleet, most), &OPERATOR), Code::RegistryFull, "");
+    // Page by page, newest first, each once.
+    let mut seen = std::collections::BTreeSet::new();
+    let mut after = None;
+    loop {
+        let page = world.parts.orders.drafts(after.as_ref()).unwrap().drafts;
+        assert!(page.len() <= DRAFTS_PER_ANSWER_MAX);
+        let Some(last) = page.last() else { break };
+        after = Some(last.code.clone());
+        for line in page {
+            assert!(seen.insert(line.order_id), "twice");
+        }
+    }
+    assert_eq!(seen.len(), DRAFTS_MAX);
+    world.parts.orders.drop_draft(&code_of(&nth_draft(&fleet, 9)), &OPERATOR).unwrap();
+    world.advance(1);
+    world.parts.orders.add_draft(nth_draft(&fleet, most), &OPERATOR).unwrap();
+    // A day later, all but the last have expired.
+    world.advance(ORDER_LIFETIME_MAX.as_secs());
+    world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &OPERATOR).unwrap();
+    assert_eq!(
+        std::fs::read_dir(world.file("orders")).unwrap().count(),
+        DRAFTS_MAX + 4,
+        "and the mark and three directories"
+    );
+    let known = |draft: &Draft| world.parts.orders.draft(&code_of(draft)).is_ok();
+    assert!(known(&nth_draft(&fleet, most)));
+    let gone = (0..most).filter(|n| *n != 9 && !known(&nth_draft(&fleet, *n))).count();
+    assert_eq!(gone, 1, "no more than was needed");
+}
+
+// spec: CO-40
+#[test]
+fn unsigned_drafts_cannot_evict_other_peoples() {
+    let (world, fleet) = world_with_owners();
+    let most = u64::try_from(DRAFTS_UNSIGNED_PER_PERSON_MAX).unwrap();
+    let one = person(&fleet, 1);
+    (0..most).for_each(|n| drop(world.parts.orders.add_draft(nth_draft(&fleet, n), &one).unwrap()));
+    assert_refused(world.parts.orders.add_draft(nth_draft(&fleet, most), &one), Code::RegistryFull, "owner:p1");
+    // Repeating a draft does not count, and other people can still draft.
+    world.parts.orders.add_draft(nth_draft(&fleet, 0), &one).unwrap();
+    world.parts.orders.add_draft(nth_draft(&fleet, most), &person(&fleet, 2)).unwrap();
+    // A signed order does not count against the limit.
+    let first = nth_draft(&fleet, 0);
+    world.parts.orders.sign(&code_of(&first), fleet.alice.sign(&first), &one).unwrap();
+    world.parts.orders.add_draft(nth_draft(&fleet, most + 1), &one).unwrap();
+    assert_refused(world.parts.orders.add_draft(nth_draft(&fleet, most + 2), &one), Code::RegistryFull, "owner:p1");
+    // A person's own expired drafts make room for their new ones, oldest first and only as needed.
+    world.advance(ORDER_LIFETIME_MAX.as_secs() + 1);
+    world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &one).unwrap();
+    let known = |n: u64| world.parts.orders.draft(&code_of(&nth_draft(&fleet, n))).is_ok();
+    assert_eq!((1..most).chain([most + 1]).filter(|n| !known(*n)).count(), 1);
+    assert!(known(0) && known(most));
+}
+
+// spec: CO-40
+#[test]
+fn pending_orders_are_limited_per_owner() {
+    let (world, fleet) = world_with_owners();
+    let most = u64::try_from(ORDERS_PER_OWNER_MAX).unwrap();
+    for n in 0..most {
+        let draft = nth_draft(&fleet, n);
+        world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
+        world.parts.orders.sign(&code_of(&draft), fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    }
+    let more = nth_draft(&fleet, most);
+    assert_refused(
+        world.parts.orders.add_draft(more, &OPERATOR),
+        Code::RegistryFull,
+        "This owner has reached the limit of 256",
+    );
+    let bobs = fleet.draft(OrderKind::SshKey, |head| head.owner = fleet.bob.id.clone());
+    world.parts.orders.add_draft(bobs, &OPERATOR).unwrap();
+}
+
+// spec: CO-41
+#[test]
+fn latest_order_of_a_subject_is_evicted_last() {
+    let (world, fleet) = world_with_owners();
+    let executed: Vec<Draft> = (1..=3)
+        .map(|revision| {
+            world.advance(1);
+            executed_key_order(&world, &fleet, revision)
+        })
+        .collect();
+    let most = u64::try_from(DRAFTS_MAX).unwrap();
+    let known = |draft: &Draft| world.parts.orders.draft(&code_of(draft)).is_ok();
+    world.advance(1);
+    (3..most).for_each(|n| add_nth_draft(&world, &fleet, n));
+    // Superseded orders are evicted before a new draft is refused. The one in force is not.
+    world.parts.orders.add_draft(nth_draft(&fleet, most), &person(&fleet, 90)).unwrap();
+    world.parts.orders.add_draft(nth_draft(&fleet, most + 1), &person(&fleet, 90)).unwrap();
+    assert_eq!(executed.iter().map(known).collect::<Vec<_>>(), [false, false, true]);
+    // If nothing else can be evicted it is after all, so that the list is never permanently full.
+    world.parts.orders.add_draft(nth_draft(&fleet, most + 2), &person(&fleet, 90)).unwrap();
+    assert!(!known(&executed[2]));
+    // It stays if there are expired drafts, which go first.
+    world.advance(ORDER_LIFETIME_MAX.as_secs() + SECOND.as_secs());
+    let executed = executed_key_order(&world, &fleet, 4);
+    world.advance(1);
+    let later = fleet.draft(OrderKind::SshKey, |head| head.issued_at = fleet.now.plus(SECOND));
+    world.parts.orders.add_draft(later, &OPERATOR).unwrap();
+    assert!(known(&executed));
+}

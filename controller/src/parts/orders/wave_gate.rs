@@ -1,0 +1,95 @@
+//! Whether a wave may start: a pure function of its rollout's orders, the nodes' heartbeats and the time.
+
+use lucia_people::jobs::{NodeStage, WaitReason};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::{OrderCode, OrderId};
+
+use super::progress::TrackedOrder;
+use crate::store::drafts::{WaveRow, WaveStop};
+
+/// What a wave that has not started does next.
+#[derive(Debug)]
+pub(super) enum WaveGate {
+    /// Some wave lacks a signature.
+    Unsigned,
+    /// The wave before it has not started.
+    Behind,
+    /// These nodes of the wave before it have not finished.
+    Running(Vec<NodeId>),
+    /// The wave before it has just ended, so the pause begins.
+    PreviousEnded,
+    /// It does not start before this time.
+    Paused(UnixTime),
+    /// These nodes of earlier waves were updated, and are offline or have sent no heartbeat since the last wave ended.
+    AwaitingHeartbeats(Vec<NodeId>),
+    Start,
+    Stop(WaveStop),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaveOutcome {
+    Pending,
+    Succeeded,
+    Failed,
+}
+
+/// A node with a stricter policy still takes the order once a second owner signs, so it has not failed.
+pub(super) fn needs_signature(entry: &TrackedOrder, node: &NodeId) -> Option<WaitReason> {
+    (entry.node_outcome(node)?.refused == Some(OrderCode::SecondOwnerNeeded)).then_some(WaitReason::Unsigned)
+}
+
+pub(super) fn evaluate_gate<'a>(
+    (id, wave): (OrderId, &WaveRow),
+    order: impl Fn(&OrderId) -> Option<&'a TrackedOrder>,
+    node_exists: impl Fn(&NodeId) -> bool + Copy,
+    last_seen: impl Fn(&NodeId) -> Option<UnixTime>,
+    now: UnixTime,
+) -> WaveGate {
+    let Some(all) = wave.orders.iter().map(order).collect::<Option<Vec<&TrackedOrder>>>() else {
+        return WaveGate::Stop(WaveStop::Incomplete);
+    };
+    let earlier: Vec<&TrackedOrder> = all.iter().copied().take_while(|entry| entry.id != id).collect();
+    if let Some(stop) = earlier.iter().find_map(|entry| entry.wave_stop()) {
+        return WaveGate::Stop(stop.clone());
+    }
+    if all.iter().any(|entry| entry.row.signed_at.is_none()) {
+        return WaveGate::Unsigned;
+    }
+    let Some(former) = earlier.last() else { return WaveGate::Start };
+    if former.is_unstarted_wave() {
+        return WaveGate::Behind;
+    }
+    let outcome = |entry: &TrackedOrder, node: &NodeId| match entry.node_stage(node, now, node_exists) {
+        NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => WaveOutcome::Pending,
+        NodeStage::Refused if needs_signature(entry, node).is_some() && node_exists(node) => WaveOutcome::Pending,
+        NodeStage::Done => WaveOutcome::Succeeded,
+        NodeStage::Ended if entry.job_summary(node).is_some_and(JobSummary::succeeded) => WaveOutcome::Succeeded,
+        // A removed node has proved nothing about the update.
+        NodeStage::Ended | NodeStage::Refused | NodeStage::Expired | NodeStage::Gone | NodeStage::Skipped => {
+            WaveOutcome::Failed
+        }
+    };
+    let nodes = |entry: &TrackedOrder, wanted| -> Vec<NodeId> {
+        entry.head.nodes.iter().filter(|node| outcome(entry, node) == wanted).cloned().collect()
+    };
+    let failed: Vec<NodeId> = earlier.iter().flat_map(|entry| nodes(entry, WaveOutcome::Failed)).collect();
+    if failed.len() >= wave.rules.stop_after as usize {
+        return WaveGate::Stop(WaveStop::Failed(failed.into_iter().collect()));
+    }
+    let pending = nodes(former, WaveOutcome::Pending);
+    if !pending.is_empty() {
+        return WaveGate::Running(pending);
+    }
+    let Some(ended) = wave.former_ended_at else { return WaveGate::PreviousEnded };
+    let until = ended.plus(wave.rules.pause());
+    if now < until {
+        return WaveGate::Paused(until);
+    }
+    let is_alive = |seen| seen > Some(ended) && Liveness::from_last_seen(seen, now) == Liveness::Online;
+    let mut unheard: Vec<NodeId> = earlier.iter().flat_map(|entry| nodes(entry, WaveOutcome::Succeeded)).collect();
+    unheard.retain(|node| node_exists(node) && !is_alive(last_seen(node)));
+    if unheard.is_empty() { WaveGate::Start } else { WaveGate::AwaitingHeartbeats(unheard) }
+}

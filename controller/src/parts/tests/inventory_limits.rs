@@ -1,0 +1,86 @@
+//! Large inventories, and many of them.
+
+use lucia_proto::base::bounded::Text;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::limits::{DISCOVER_REPORT_MAX, INVENTORY_ASSURED};
+use lucia_proto::files::journal::inventory_capacity;
+use lucia_proto::node::inventory::{Disk, HardwareInventory};
+
+use super::bench::{Machine, World, inventory, refusal_code};
+
+/// An inventory with this many disks of just over a kilobyte each.
+fn inventory_with_disks(count: usize) -> HardwareInventory {
+    let mut fields = (*inventory(1 << 30)).clone();
+    let text = |n: usize| Text::try_from("\u{1f980}".repeat(100) + &n.to_string()).ok();
+    fields.disks = (0..count)
+        .map(|n| Disk {
+            id: format!("disk{n}").parse().unwrap(),
+            path: format!("/dev/disk/by-id/{n}").parse().unwrap(),
+            model: text(n),
+            serial: text(n),
+            size_bytes: 1,
+            is_removable: false,
+            is_read_only: false,
+        })
+        .collect();
+    HardwareInventory::try_from(fields).unwrap()
+}
+
+fn size(inventory: &HardwareInventory) -> usize {
+    serde_json::to_vec(inventory).unwrap().len()
+}
+
+// spec: JO-47
+#[test]
+fn large_inventories_leave_room_for_other_machines() {
+    // So many machines that the space left is less than one large inventory.
+    let machines = (1..6000).rev().find(|most| inventory_capacity(*most, *most).is_some()).unwrap();
+    let spare = |machines| inventory_capacity(machines, machines).unwrap() - machines * INVENTORY_ASSURED;
+    assert!(
+        spare(machines) < size(&inventory_with_disks(100)) && size(&inventory_with_disks(100)) < DISCOVER_REPORT_MAX
+    );
+    let world = World::with(&format!("[limits]\ndevices = {machines}\ntasks = {machines}"));
+    world.open_window();
+    let (mut large, small) = (Machine::new(1), Machine::new(2));
+    large.discover(&world).unwrap();
+    large.inventory = inventory_with_disks(100);
+    let journal = world.journal_bytes();
+    assert_eq!(refusal_code(large.discover(&world)), Some(Code::RegistryFull));
+    let mut other = Machine::new(3);
+    other.inventory = inventory_with_disks(100);
+    assert_eq!(refusal_code(other.discover(&world)), Some(Code::RegistryFull));
+    assert_eq!(world.journal_bytes(), journal);
+    small.discover(&world).unwrap();
+    // A site that is not configured for thousands has room for the largest inventory of every machine.
+    assert!(inventory_capacity(128, 256).unwrap() > 128 * DISCOVER_REPORT_MAX);
+    let world = World::new();
+    world.open_window();
+    other.discover(&world).unwrap();
+}
+
+// spec: JO-48
+#[test]
+fn inventory_changes_are_limited_to_one_per_minute() {
+    let world = World::new();
+    world.open_window();
+    let (mut machine, other) = (Machine::new(1), Machine::new(2));
+    machine.discover(&world).unwrap();
+    machine.inventory = inventory(2 << 30);
+    machine.discover(&world).unwrap();
+    let journal = world.journal_bytes();
+    // Changed hardware and changed addresses alone both cause a write.
+    let mut moved = (*machine.inventory).clone();
+    moved.interfaces[0].addresses = vec!["192.0.2.99".parse().unwrap()];
+    for changed in [inventory(3 << 30), HardwareInventory::try_from(moved).unwrap()] {
+        let original = std::mem::replace(&mut machine.inventory, changed);
+        assert_eq!(refusal_code(machine.discover(&world)), Some(Code::TooManyRequests));
+        machine.inventory = original;
+    }
+    assert_eq!(world.journal_bytes(), journal);
+    // Repeats and other machines do not count against the limit.
+    machine.discover(&world).unwrap();
+    other.discover(&world).unwrap();
+    world.advance(60);
+    machine.inventory = inventory(3 << 30);
+    machine.discover(&world).unwrap();
+}

@@ -1,0 +1,218 @@
+//! Updates, logs and history as people see them.
+
+use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use lucia_durable::crash_point::{crash_at, fail_at, record};
+use lucia_people::history::HistoryPoint;
+use lucia_people::jobs::QueryForm;
+use lucia_proto::base::ids::RequestId;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::queries::QueryKind;
+use lucia_proto::node::usage::DETAILS;
+use serde_json::{Value, json as value};
+
+use super::*;
+use crate::parts::read_answer;
+
+const USAGE: &str = r#""usage":{"disks":[{"mount":"/srv","totalBytes":100,"availableBytes":5,"inodesPercent":7}],
+    "network":[{"name":"a","receivedPerSecond":1,"sentPerSecond":2},{"name":"b","receivedPerSecond":3,"sentPerSecond":4}]}"#;
+
+impl JobFixture {
+    fn report_usage(&self, node: &Machine, more: &str) {
+        send_heartbeat(
+            &self.world,
+            node,
+            &up_to_date_report(&self.fleet),
+            &format!(r#","startId":"{}",{USAGE},{more}"#, start(1)),
+        );
+    }
+
+    fn report_cpu(&self, percent: u8) {
+        self.report_usage(&self.node, &format!(r#""cpuPercent":{percent},"cpuTemperatureCelsius":-0.001"#));
+    }
+
+    fn history_points(&self, limit: usize) -> Vec<HistoryPoint> {
+        self.world.parts.history.view(self.node.id(), Some(UnixTime::EPOCH), limit).unwrap().points
+    }
+
+    fn history_file(&self) -> PathBuf {
+        self.world.file(&format!("history/{}.v1.csv", self.node.id()))
+    }
+
+    /// Replaces the file: one mean for each of these days ago, then `tail`.
+    fn write_history(&self, days: Range<u64>, tail: &str) {
+        let lines = days.rev().map(|day| format!("{},1,,,,,,,,\n", self.world.now().secs() - day * DAY + 3600));
+        fs::write(self.history_file(), lines.collect::<String>() + tail).unwrap();
+    }
+}
+
+// spec: WV-10, WV-11
+#[test]
+fn updates_sort_worst_first_and_details_are_not_persisted() {
+    let story = JobFixture::new();
+    let parts = &story.world.parts;
+    assert!(story.beat_as(&story.node, 1, &up_to_date_report(&story.fleet)).extensions.get(DETAILS).is_some());
+    let mut best_first = vec![story.node.id().clone()];
+    for (number, state, count, security, reboot) in
+        [(10, "Idle", 90, 0, false), (11, "Idle", 0, 0, true), (12, "Idle", 1, 1, false), (13, "Failed", 0, 0, false)]
+    {
+        let node = story.world.node(number);
+        let updates = value!({
+            "state": state, "count": count, "securityCount": security, "restartRequired": reboot, "checkedAt": story.world.now(),
+            "message": "x".repeat(500), "detail": {"keptBack": {"count": 2, "first": []}, "otherUpgraders": ["unattended-upgrades"]},
+        });
+        story.report_usage(&node, &format!(r#""updates":{updates},"runtime":{{"state":"Ready"}}"#));
+        parts.flush();
+        let view = parts.node(node.id()).unwrap();
+        assert!(view.has_engine && view.usage.is_some() && value!(view.updates) == updates);
+        let record = fs::read_to_string(story.world.file(&format!("nodes/identities/{}.json", node.id()))).unwrap();
+        assert_eq!(
+            ["securityCount", "\"usage\"", "\"detail\""].map(|word| record.contains(word)),
+            [true, false, false]
+        );
+        best_first.push(node.id().clone());
+    }
+    let lines = parts.fleet.updates().nodes;
+    assert!(lines.iter().rev().map(|line| &line.node_id).eq(&best_first));
+    assert!(300 * json::to_string(&lines[0]).unwrap().len() < 120 * 1024);
+    let n = parts.readings().nodes;
+    assert_eq!(
+        [n.updates_pending, n.updates_security, n.updates_failed, n.updates_unchecked, n.reboot_required, n.disk_full],
+        [2, 1, 1, 2, 1, 4]
+    );
+}
+
+// spec: WV-12
+#[test]
+fn following_a_log_writes_one_audit_line() {
+    let story = JobFixture::new();
+    let ask = |source: &str, position: &str| {
+        let body = value!({"source": source, "lines": 10, "position": position}).to_string();
+        refusal_code(story.world.parts.jobs.send_query(
+            story.node.id(),
+            QueryForm { kind: QueryKind::Logs, body },
+            ROOT,
+        ))
+    };
+    assert_eq!([ask("ssh.service", "1"), ask("ssh.service", "2"), ask("container:web", "2")], [None; 3]);
+    story.world.advance(200);
+    assert_eq!(ask("ssh.service", "3"), Some(Code::NodeUnreachable));
+    let logs: Vec<_> =
+        story.audit_lines(AuditAction::NodeQueried).into_iter().map(|line| line.log.unwrap().to_string()).collect();
+    assert_eq!(logs, ["ssh.service", "container:web"]);
+}
+
+// spec: WV-13
+#[test]
+fn answers_are_validated_and_refusals_have_hints() {
+    let read = |kind, mut answer: Value| {
+        answer["id"] = value!(RequestId::from_random([1; 16]));
+        read_answer(kind, serde_json::from_value(answer).unwrap())
+    };
+    // "7 ", escape, "[m" and a line end.
+    let page = value!({"body": r#"{"text":"NyAbW20K","position":"p","more":true,"restarted":false}"#});
+    let log = read(QueryKind::Logs, page.clone()).unwrap().logs.unwrap();
+    assert_eq!((log.lines.len(), log.lines[0].at.secs(), log.more, log.restarted), (1, 7, true, false));
+    assert!(log.lines[0].text.ends_with("[m") && !log.lines[0].text.contains('\x1b'));
+    for kind in QueryKind::ALL.iter().filter(|kind| **kind != QueryKind::Logs) {
+        assert_eq!(refusal_code(read(*kind, page.clone())), Some(Code::AskFailed));
+    }
+    let failed = read(QueryKind::Logs, value!({"refused": "failed", "message": "no such container"})).unwrap_err();
+    assert!(failed.message.contains("no such container") && !failed.log.contains("container"));
+    assert!(read(QueryKind::Logs, value!({"refused": "forbidden"})).unwrap_err().message.contains("logs = ["));
+}
+
+// spec: WV-20
+#[test]
+fn history_survives_restart_and_is_deleted_with_node() {
+    let story = JobFixture::with("[history]\nkeep-days = 1");
+    let armed = record(&story.world.file("history"));
+    story.report_cpu(10);
+    story.report_cpu(21);
+    story.world.advance(600);
+    story.report_cpu(50);
+    assert!(armed.steps().is_empty(), "a heartbeat touches no file");
+    drop(armed);
+    let points = story.history_points(288);
+    let first = value!({
+        "at": points[1].at.minus(std::time::Duration::from_secs(600)), "cpuPercent": 15.5, "memoryPercent": 50.0, "loadAverage": 0.5,
+        "fullestDiskPercent": 95.0, "inodesPercent": 7.0, "receivedPerSecond": 4.0, "sentPerSecond": 6.0, "cpuTemperatureCelsius": 0.0,
+    });
+    assert_eq!(value!(points[0]).to_string(), first.to_string());
+    assert_eq!(story.history_points(1).iter().map(|point| point.cpu_percent).collect::<Vec<_>>(), [Some(32.75)]);
+    story.world.parts.tick();
+    let file = fs::read_to_string(story.history_file()).unwrap();
+    assert!(file.split_once("offline,").unwrap().0.ends_with(",15.5,50,0.5,,95,7,4,6,0\n"), "{file}");
+    story.world.parts.flush();
+    let mut story = story.restart();
+    assert_eq!(story.history_points(288), points);
+    story.advance_and_tick(DAY - 300);
+    assert_eq!(story.history_points(288), points[1..]);
+    story.world.parts.enrollment.remove(story.node.id(), OPERATOR).unwrap();
+    story.advance_and_tick(1);
+    assert!(!story.history_file().exists());
+    let off = JobFixture::with("[history]\nkeep-days = 0");
+    assert!(off.history_points(288).is_empty() && !off.history_file().exists());
+}
+
+// spec: PG-505
+#[test]
+fn history_records_node_outages_but_not_controller_downtime() {
+    let story = JobFixture::new();
+    let outages = |story: &JobFixture| -> Vec<u64> {
+        let outages = story.world.parts.history.outages(story.node.id());
+        outages.iter().map(|outage| outage.until.since(outage.from).as_secs()).collect()
+    };
+    for silence in [30, 599, 600, 30, 4000] {
+        // A heartbeat of this story takes a second.
+        story.world.advance(silence - 1);
+        story.report_cpu(1);
+    }
+    assert_eq!(outages(&story), [600, 4000]);
+    story.world.parts.flush();
+    assert_eq!(outages(&story), [600, 4000]);
+    story.world.advance(5000);
+    let story = story.restart();
+    story.report_cpu(1);
+    assert_eq!(outages(&story), [600, 4000]);
+}
+
+// spec: WV-21
+#[test]
+fn history_is_trimmed_and_survives_damage_and_crashes() {
+    let mut story = JobFixture::new();
+    let write = |story: &JobFixture| {
+        story.report_cpu(9);
+        story.world.parts.flush();
+    };
+    for days in [31, 40] {
+        for nth in 0.. {
+            story.write_history(1..days, "\0\0\n1795982400,inf,,,,,,,,\n1795982400,7");
+            let armed = crash_at(&story.world.file("history"), nth);
+            write(&story);
+            let crashed = armed.crashed();
+            drop(armed);
+            story = story.restart();
+            write(&story);
+            let cpu: Vec<_> = story.history_points(2016).iter().map(|point| point.cpu_percent.unwrap()).collect();
+            assert_eq!(cpu, [&[1.0; 30][..], &[9.0]].concat(), "{crashed:?}");
+            assert_eq!(fs::read_to_string(story.history_file()).unwrap().matches(",1,").count(), 30);
+            if crashed.is_none() {
+                break;
+            }
+        }
+    }
+    story.write_history(1..2, &"1795982400,9,,,,,,,,\n".repeat(2_000_000 / 21 - 1));
+    write(&story);
+    assert!((1_700_000..2_000_000).contains(&story.history_file().metadata().unwrap().len()));
+    assert_eq!(story.history_points(2016).len(), 1);
+
+    let _full = fail_at(&story.world.file("history"), "append/write", 0, nix::libc::ENOSPC);
+    write(&story);
+    assert_eq!(story.world.parts.readings().history_failures, 1);
+    fs::write(story.history_file(), vec![b'\n'; 2_000_001]).unwrap();
+    let report = crate::store::doctor(&story.world.config).unwrap();
+    assert!(report.healthy && report.hints.concat().contains(".v1.csv"), "{report:?}");
+}

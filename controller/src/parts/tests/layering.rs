@@ -1,0 +1,74 @@
+//! Each part opens with only its own directory and the parts before it.
+
+use std::sync::Arc;
+
+use lucia_people::host_api::Minutes;
+use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::time::{Clock, ManualClock, UnixTime};
+use lucia_proto::files::journal::EventActor;
+use lucia_proto::test_support::TestCa;
+
+use super::bench::{Scratch, config};
+use crate::bridge::owners::OwnerQueue;
+use crate::bridge::queue::EnrollmentQueue;
+use crate::parts::{
+    Audit, AuditedChange, Challenges, Enrollment, Fleet, JournalStore, Orders, People, Requester, Verifier, read_root,
+};
+use crate::store::audit_log::AuditLog;
+use crate::store::drafts::OrderFiles;
+use crate::store::journal_file::JournalFile;
+use crate::store::layout::Layout;
+use crate::store::records::RecordFiles;
+use crate::store::results::ResultFiles;
+
+// spec: PA-400
+#[test]
+fn each_part_needs_only_the_parts_below_it() {
+    let scratch = Scratch::new();
+    let clock: Arc<dyn Clock> = Arc::new(ManualClock::at(UnixTime::from_secs(1_795_982_400)));
+    std::fs::write(scratch.path().join("root.pem"), TestCa::new(clock.now()).root_pem()).unwrap();
+    let config = config(scratch.path(), "");
+    let layout = Layout::open(&config).unwrap();
+    let challenges = Arc::new(Challenges::new(&[7; 32], config.source_binding, Arc::clone(&clock)));
+    let verifier = Arc::new(Verifier::new(read_root(&config.root_file).unwrap()).unwrap());
+
+    let (file, journal) = JournalFile::open(layout.onboarding).unwrap();
+    let journal = Arc::new(JournalStore::new(file, journal));
+    assert!(journal.owns_lease() && journal.is_writable());
+
+    let owner_queue = Arc::new(OwnerQueue::new(layout.owner_requests, layout.owner_responses));
+    let log = AuditLog::open(layout.audit, clock.now()).unwrap();
+    let records = RecordFiles::new(layout.identities);
+    let audit =
+        Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records.clone()));
+    let act = AuditedChange::new(AuditAction::WindowClosed, None);
+    audit.run_audited(&Requester::Operator(0), &act, || Ok(())).unwrap();
+    assert_eq!(audit.size().0, 1);
+
+    let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
+    let fleet = Arc::new(Fleet::open(below.clone(), records).unwrap());
+    assert_eq!(fleet.node_lines(clock.now()), []);
+
+    let dir = Arc::new(layout.orders);
+    let people = People::open(
+        (Arc::clone(&clock), challenges, Arc::clone(&verifier)),
+        (Arc::clone(&audit), Arc::clone(&fleet)),
+        (Arc::clone(&owner_queue), Arc::clone(&dir)),
+        (layout.passkeys, layout.tokens),
+    );
+    let people = Arc::new(people.unwrap());
+    people.tick();
+    assert!(people.verified_roster().is_none());
+
+    let queue = EnrollmentQueue::new(layout.requests, layout.removals, layout.responses);
+    let settings = (config.names.clone(), config.limits);
+    let enrollment = Arc::new(Enrollment::open(below, Arc::clone(&fleet), settings, queue).unwrap());
+    enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
+    assert!(enrollment.onboarding().window_expires_at.is_some());
+
+    let parts = (audit, fleet, people, enrollment);
+    let files = (OrderFiles::new(dir), Arc::new(ResultFiles::open(layout.results, config.results).unwrap()));
+    let orders = Orders::open((clock, verifier, journal), parts, (owner_queue, Arc::default()), files).unwrap();
+    orders.tick();
+    assert_eq!(orders.drafts(None).unwrap().drafts, []);
+}

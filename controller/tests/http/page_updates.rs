@@ -1,0 +1,256 @@
+//! Updates in waves, services and logs on the page, in a real browser.
+
+use std::time::Duration;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::DraftView;
+use lucia_people::waves::RolloutView;
+use lucia_proto::base::bytes::Base64;
+use lucia_proto::calls::Endpoint;
+use lucia_proto::node::agent;
+use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
+use lucia_proto::node::logs::LogPage;
+use lucia_proto::node::requests::{RequestsReply, RequestsReport};
+use lucia_proto::orders::{OrderId, OrderKind, OrderPolicy, Rule};
+use lucia_proto::test_support::OrderWorld;
+use serde_json::{Value, json};
+
+use crate::axe::{findings_now, load_axe};
+use crate::machine::Machine;
+use crate::owners::{call, site_with_owners};
+use crate::page_jobs::{HOSTILE, START, hostile_output, report, take_screenshots};
+use crate::page_orders::{element_text, sign};
+use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
+use crate::site::Site;
+use crate::slow::wait_until;
+use crate::webdriver::{self, Browser};
+
+/// A fleet with alice signed in.
+struct UpdatesSite {
+    browser: Browser,
+    site: Site,
+    world: OrderWorld,
+    axe: String,
+}
+
+impl UpdatesSite {
+    fn new(test: &str) -> Option<Self> {
+        let axe = load_axe(test).filter(|_| webdriver::is_available(test))?;
+        let (site, world) = site_with_owners();
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        Some(Self { browser, site, world, axe })
+    }
+
+    /// A heartbeat with so many security updates. Returns the order in the reply.
+    fn beat(&self, node: &Machine, security: u32, accepted: &[OrderId]) -> Option<OrderId> {
+        let Self { site, world, .. } = self;
+        let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
+        let more = json!({
+            "startId": START, "features": agent::features(), "runtime": {"state": "Ready"},
+            "extensions": agent::extensions("0.3.0", &OrderPolicy::forbid_all().with(OrderKind::InstallUpdates, Rule::Allow)),
+            "orders": {"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes},
+            "updates": {"state": "Idle", "checkedAt": site.now(), "count": security + 1, "securityCount": security, "restartRequired": security == 1,
+                "packages": [{"name": "openssl", "current": "3.5.1-1", "candidate": "3.5.4-1", "security": security > 0}]},
+            "usage": {"disks": [{"mount": "/", "totalBytes": 1 << 30, "availableBytes": 1 << 28}],
+                "network": [{"name": "eth0", "receivedPerSecond": 9000, "sentPerSecond": 300}]},
+        });
+        let mut beat = json!(node.heartbeat_report());
+        beat.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
+        let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
+        Some(reply.orders?.order?.id())
+    }
+
+    /// Answers the node's next ask, or fails it if `body` is null. Returns what was asked.
+    fn answer_query(&self, node: &Machine, kind: &str, body: Value) -> Value {
+        let waits = json!({"nodeId": node.id(), "purpose": "requests", "startId": START, "running": []});
+        let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
+        let wait =
+            |_| node.node_call(&self.site, Endpoint::Requests, node.sign(&self.site, &waits)).read::<RequestsReply>();
+        let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
+        assert_eq!(ask.kind.as_str(), kind);
+        let answer = match body {
+            Value::Null => json!({"id": ask.id, "refused": "failed", "message": "no such container"}),
+            body => json!({"id": ask.id, "body": body.to_string()}),
+        };
+        report(&self.site, node, "answers", answer);
+        serde_json::from_str(&ask.body).unwrap()
+    }
+
+    /// The page as it is now fits a phone, passes axe, and has run nothing of a node's.
+    fn assert_page_is_clean(&self, name: &str) {
+        take_screenshots(&self.browser, name);
+        assert_eq!(findings_now(&self.browser, &self.axe), json!([]), "{name}");
+        assert!(self.browser.is_true("!window.hacked && !document.querySelector('main img, main script')"));
+    }
+
+    /// Submits the form, and signs every wave.
+    fn roll_out(&self) -> Vec<OrderId> {
+        self.browser.click("#install-form [type=submit]");
+        self.browser.wait_for_element("#waves");
+        let get = |path: String| call(&self.site, &self.world.alice, "GET", &path, "");
+        let rollout: RolloutView =
+            get(PeopleCall::Rollout.path_for(&self.browser.path().replace("/orders/", ""))).read();
+        let signed = rollout.waves.iter().map(|wave| {
+            let view: DraftView = get(PeopleCall::Draft.path_for(&wave.order.code())).read();
+            assert_eq!(view.draft.body, r#"{"scope":"security","heldToo":true}"#);
+            sign(&self.site, &self.world, &wave.order.code(), &view)
+        });
+        signed.collect()
+    }
+}
+
+// spec: CP-12, WV-50, WV-51
+#[test]
+fn updates_are_checked_and_installed_in_waves_until_one_fails() {
+    let Some(care) = UpdatesSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else { return };
+    let UpdatesSite { site, browser, .. } = &care;
+    let [other, third, second, first] = [0, 1, 2, 3].map(|security: u8| {
+        let node = Machine::managed(site, security + 1);
+        let labels = json!({"set": {"role": if security > 0 { "web" } else { "db" }}});
+        assert_eq!(
+            site.operator_call("POST", &PeopleCall::SetLabels.path_for(node.id()), &labels.to_string()).status,
+            200
+        );
+        care.beat(&node, security.into(), &[]);
+        node
+    });
+    browser.go("/updates");
+    browser.type_in("#list-filter", "role=web");
+    let check = |nodes: &[&Machine], started: bool| {
+        browser.click("[data-act=check-chosen]");
+        for node in nodes {
+            care.answer_query(node, "check-updates", json!({"started": started}));
+        }
+        browser.wait_for_element("[data-act=check-chosen]:enabled");
+        let names: Vec<_> = nodes.iter().map(|node| node.node.hostname.as_str()).collect();
+        browser.wait_for_text(&format!("{}: {}", names.join(", "), if started { "Check started" } else { "Already" }));
+    };
+    check(&[&first, &second, &third], false);
+    browser.click(&format!("[data-node='{}'] input", second.id()));
+    check(&[&second], true);
+    browser.click("[data-act=choose-shown]");
+    browser.wait_for_text("3 selected");
+    care.beat(&first, 4711, &[]);
+    browser.wait_for_text("4711");
+    browser.click("[data-act=plan]");
+    assert!(
+        browser.is_true("!!document.querySelector('#install-form:has([value=all]:checked) #held-too:not(:checked)')")
+    );
+    browser.click("#held-too");
+    browser.click("#scope [value=security]");
+    care.assert_page_is_clean("updates");
+
+    let waves = care.roll_out();
+    let install = |node: &Machine, order: OrderId, exit: u8| {
+        wait_until("its wave", || {
+            // The next wave waits for a later heartbeat from the first.
+            site.advance_clock(Duration::from_secs(1));
+            care.beat(&first, 0, &[]).or_else(|| care.beat(node, 0, &[])) == Some(order)
+        });
+        care.beat(node, 0, &[order]);
+        let none = json!({"count": 0, "first": []});
+        let updates = json!({"upgraded": {"count": 1, "first": [{"name": "openssl", "from": "3.5.1-1", "to": "3.5.4-1"}]}, "added": none,
+            "keptBack": none, "configFiles": {"count": 1, "first": ["/etc/ssl/openssl.cnf.dpkg-dist"]}, "restartRequired": true});
+        let summary = json!({"end": "done", "exitCode": exit, "startedAt": site.now(), "endedAt": site.now()});
+        report(
+            site,
+            node,
+            "results",
+            json!({"order": order, "summary": summary, "output": hostile_output(), "updates": updates}),
+        );
+    };
+    install(&first, waves[0], 0);
+    browser.wait_for_text("openssl 3.5.1-1 → 3.5.4-1");
+    install(&second, waves[1], 100);
+    browser.wait_for_text(&format!("failed on {}", second.node.hostname));
+    browser.wait_for_text("1 done, 1 failed, 1 skipped");
+    assert!(
+        browser.is_true("document.querySelectorAll('.jobs pre').length === 1"),
+        "apt's output, of the failure only"
+    );
+    care.assert_page_is_clean("waves");
+
+    browser.click("[data-key=retry] a");
+    browser.wait_for_text("2 selected");
+    let is_chosen = |node: &Machine| {
+        browser.is_true(&format!("!!document.querySelector('[data-node=\"{}\"] :checked')", node.id()))
+    };
+    assert_eq!([&first, &second, &third, &other].map(is_chosen), [false, true, true, false]);
+    browser.wait_for_text("wave 2 of 3");
+    care.roll_out();
+    browser.wait_for_text("Wave 2: ");
+    browser.run("window.confirm = () => true");
+    browser.click("[data-act=cancel-rollout]");
+    browser.wait_for_text("1 skipped, 1 waiting");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+// spec: UP-50, LC-780, PG-571
+#[test]
+fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
+    let Some(care) = UpdatesSite::new("a_failed_update_check_needs_attention_until_a_check_succeeds") else { return };
+    let (browser, site, node) = (&care.browser, &care.site, &Machine::managed(&care.site, 1));
+    let mut beat = json!(node.heartbeat_report());
+    beat["updates"] = json!({"state": "Failed", "count": 0, "securityCount": 0, "restartRequired": false,
+        "message": "dpkg was interrupted; run `dpkg --configure -a` on the node"});
+    let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
+    node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read::<HeartbeatReply>();
+    browser.go(&format!("/servers/{}", node.id()));
+    browser.wait_for_text(&format!("luciactl updates check {}", node.node.hostname));
+    assert!(browser.is_true(
+        "[...document.querySelectorAll('.why code')].some((code) => code.textContent === 'dpkg --configure -a')"
+    ));
+    let listed: lucia_people::host_api::NodesView = site.operator_call("GET", "/api/host/nodes", "").read();
+    assert!(listed.nodes[0].attention.as_ref().unwrap().as_str().contains("update check failed"), "{listed:?}");
+    browser.go("/");
+    browser.wait_for_text("update check failed");
+    care.beat(node, 0, &[]);
+    browser
+        .until("no attention", |browser| browser.is_true("!document.body.innerText.includes('update check failed')"));
+}
+
+// spec: CP-13
+#[test]
+fn container_log_is_followed_escaped_ordered_and_bounded() {
+    let Some(care) = UpdatesSite::new("container_log_is_followed_escaped_ordered_and_bounded") else { return };
+    let (browser, node) = (&care.browser, &Machine::managed(&care.site, 1));
+    care.beat(node, 1, &[]);
+    browser.go(&format!("/servers/{}?days=30", node.id()));
+    let units = json!([{"name": "backup.service", "active": "failed", "sub": "failed"}, {"name": "ssh.service", "active": "active", "sub": "running"}]);
+    care.answer_query(node, "services", json!({"units": {"count": 2, "first": units}}));
+    let web = json!({"name": "web", "image": "<img src=x>", "state": "running", "health": "healthy", "restarts": 2});
+    care.answer_query(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
+    browser.wait_for_text("backup.service");
+    browser.run("document.getElementById('updates').scrollIntoView()");
+    care.assert_page_is_clean("services");
+
+    let log = |text: &[u8], position: &str, restarted| {
+        let page =
+            LogPage { text: Base64::truncated(text), position: position.parse().unwrap(), more: false, restarted };
+        care.answer_query(node, "logs", json!(page))
+    };
+    browser.click("#running a[href$=web]");
+    let text = [b"60 {\"a\":1}\n \xff\0\n ", HOSTILE.replace('\n', "").as_bytes(), b"\n"].concat();
+    assert_eq!(log(&text, "a", false), json!({"source": "container:web", "lines": 200}));
+    browser.wait_for_text(r"1970-01-01 00:01:00  \xff\u{0}");
+    browser.wait_for_text(r"\u{1b}[2J\u{202e}<script>");
+    care.assert_page_is_clean("logs");
+    browser.click("#follow");
+    assert_eq!(log(b"61 one\n", "b", false)["position"], "a");
+    care.answer_query(node, "logs", Value::Null);
+    browser.wait_for_text("no such container");
+    assert_eq!(log(b"62 two\n", "c", true)["position"], "b");
+    browser.wait_for_text("6 lines");
+    let text = element_text(browser, "log");
+    assert!(text.lines().skip(3).zip(["one", "recreated", "two"]).all(|(line, word)| line.contains(word)), "{text}");
+
+    for batch in 0..3 {
+        log((0..5000).map(|line| format!(" Line {batch}-{line}.\n")).collect::<String>().as_bytes(), "d", false);
+    }
+    browser.wait_for_text("Line 2-4999.");
+    browser.type_in("#search", "-4999.");
+    browser.wait_for_text("2 of 9906 lines");
+}

@@ -1,0 +1,553 @@
+//! Diagnoses a node from what the controller knows, and suggests fixes. Shared by `luciactl why` and the page, so that
+//! both agree.
+
+mod clone_cause;
+mod next_step;
+mod readiness;
+mod removed;
+mod renaming;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
+use crate::owner_api::DraftLine;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
+use lucia_proto::base::names::{AccountName, Hostname};
+use lucia_proto::base::text::{escape, format_duration};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, UpdateState, Updates};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::pki::key::VerificationCode;
+
+pub use clone_cause::likely_clone_cause;
+pub use next_step::NextStep;
+pub use readiness::Readiness;
+pub use removed::{KeyRevocation, RemovalSummary, WipeState};
+pub use renaming::PendingRename;
+
+/// A node renews with six days left, so less than this means that renewal is blocked.
+const CERTIFICATE_LOW: Duration = Duration::from_secs(5 * 24 * 3600);
+/// How long a node has after its first certificate to send a heartbeat and request the worker time.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// The percentage at which memory or storage counts as nearly full.
+const NEARLY_FULL_PERCENT: u64 = 90;
+/// The CPU temperature that counts as hot, in degrees Celsius.
+const HOT_CELSIUS: f64 = 85.0;
+
+/// A problem with a node. Its text includes the fix.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Finding {
+    /// The worker bars its key, but the controller's journal predates its removal.
+    Revoked(Hostname),
+    /// It announced that it is leaving the fleet.
+    Left(Hostname),
+    /// It has never sent a heartbeat.
+    NeverSeen,
+    /// Its last heartbeat was this long ago.
+    Offline(Duration),
+    /// It has no certificate yet.
+    NoCertificate,
+    /// Its certificate expired this long ago.
+    Lapsed(Hostname, Duration),
+    /// Its certificate should have been renewed and has this long left.
+    NotRenewed(Duration),
+    /// Its directory message, and whether directory setup failed.
+    Directory(Option<String>, bool),
+    /// Its root file system is this full, in percent.
+    StorageFull(u64),
+    /// Its memory is this full, in percent.
+    MemoryFull(u64),
+    /// Its CPU is this hot, in degrees Celsius.
+    Hot(f64),
+    /// Orders for it are paused, with the reason and the fix.
+    NoOrders(Readiness, String),
+    /// The fleet knows it by the first name, but it reports the second.
+    OtherName(Hostname, Hostname),
+    /// It is being renamed.
+    Renaming(PendingRename),
+    /// The worker refuses to issue its certificate, for this reason.
+    Refused(String),
+    /// It does not install the SSH keys that were ordered for this account.
+    KeysSkipped(AccountName),
+    /// Its last update check failed for this reason, such as a half-configured dpkg.
+    UpdateCheckFailed(Hostname, Option<String>),
+    /// This many of its systemd units have failed.
+    FailedUnits(Hostname, u32),
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revoked(name) => write!(
+                f,
+                "its key is barred because the node was removed, but the controller was restored from an older \
+                 backup and still lists it. All its calls are refused. Remove it again: luciactl nodes remove {name}"
+            ),
+            Self::Left(name) => write!(
+                f,
+                "it has left the fleet. Remove it with luciactl nodes remove {name}, or run lucia-node-agent join on it \
+                 and approve it as the replacement with luciactl machines approve"
+            ),
+            Self::NeverSeen => f.write_str("it has never sent a heartbeat. Start the machine and check its console"),
+            Self::Offline(ago) => write!(
+                f,
+                "its last heartbeat was {} ago. Check that it is running, that it can reach the controller and that \
+                 its clock is correct",
+                format_duration(*ago)
+            ),
+            Self::NoCertificate => f.write_str(
+                "it has no certificate yet. To see what the worker is waiting for, run on its host: \
+                     lucia-enrollment-worker pending",
+            ),
+            Self::Lapsed(name, ago) => write!(
+                f,
+                "its certificate expired {} ago. It renews automatically within the worker's grace period; after \
+                 that, run luciactl nodes release-lapse {name}",
+                format_duration(*ago)
+            ),
+            Self::NotRenewed(left) => write!(
+                f,
+                "its certificate expires in {} and renewal is overdue. To check that the worker can sign, run on its \
+                 host: lucia-enrollment-worker status",
+                format_duration(*left)
+            ),
+            Self::Directory(Some(detail), _) => write!(f, "directory: {detail}"),
+            Self::Directory(None, _) => f.write_str(
+                "its directory setup failed and it reported no reason. Run on the node: lucia-node-agent why",
+            ),
+            Self::StorageFull(percent) => {
+                write!(
+                    f,
+                    "its storage is {percent} % full. Free some space, or the agent will be unable to save its state"
+                )
+            }
+            Self::MemoryFull(percent) => {
+                write!(f, "its memory is {percent} % full. Check which processes are using it")
+            }
+            Self::Hot(celsius) => write!(f, "its CPU is at {celsius:.0} °C. Check its fans and its load"),
+            Self::NoOrders(_, why) => f.write_str(why),
+            Self::OtherName(name, other) => write!(
+                f,
+                "it reports the hostname {other}. To accept that, run luciactl nodes rename {name} {other}; otherwise put \
+                 {name} back in its /etc/hostname, or undo lucia-node-agent join --name"
+            ),
+            Self::Renaming(renaming) => renaming.fmt(f),
+            Self::Refused(why) => write!(f, "the worker refuses to issue its certificate: {why}"),
+            Self::KeysSkipped(account) => write!(
+                f,
+                "the SSH keys of {account} are not installed: the account does not exist on the node, or root has not \
+                 allowed keys for it. For a local account, run as root on the node: lucia-node-agent join --ssh-account \
+                 {account}"
+            ),
+            Self::FailedUnits(name, _) => write!(
+                f,
+                "it has {}. See which with luciactl services {name}. To clear one that no longer matters, run on the \
+                 node: systemctl reset-failed UNIT",
+                self.summary()
+            ),
+            Self::UpdateCheckFailed(name, why) => write!(
+                f,
+                "its update check failed: {}. Then check again: luciactl updates check {name}",
+                why.as_deref()
+                    .unwrap_or("run `lucia-node-agent check-updates` on the node to see why")
+                    .trim_end_matches('.')
+            ),
+        }
+    }
+}
+
+impl Finding {
+    /// Returns a short form for lists. Every finding has one, so lists and details show the same count.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Revoked(_) => "removed, key barred".to_owned(),
+            Self::Left(_) => "left the fleet".to_owned(),
+            Self::NeverSeen => "never seen".to_owned(),
+            Self::Offline(ago) => format!("last seen {} ago", format_duration(*ago)),
+            Self::NoCertificate => "no certificate yet".to_owned(),
+            Self::Lapsed(..) => "certificate expired".to_owned(),
+            Self::NotRenewed(left) => format!("certificate expires in {}", format_duration(*left)),
+            Self::Directory(_, true) => "directory setup failed".to_owned(),
+            Self::Directory(_, false) => "directory setup pending".to_owned(),
+            Self::NoOrders(readiness, _) => readiness.to_string(),
+            Self::OtherName(_, other) => format!("reports hostname {other}: rename it"),
+            Self::Renaming(renaming) => renaming.summary(),
+            Self::Refused(_) => "certificate refused by the worker".to_owned(),
+            Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
+            Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
+            Self::FailedUnits(_, count) => format!("{count} failed services"),
+            Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
+            Self::StorageFull(percent) => format!("storage {percent} % full"),
+            Self::MemoryFull(percent) => format!("memory {percent} % full"),
+            Self::Hot(celsius) => format!("{celsius:.0} °C"),
+        }
+    }
+}
+
+/// Returns the percentage of `total` that is in use.
+#[must_use]
+pub fn percent_used(total: u64, available: u64) -> Option<u64> {
+    let used = total.saturating_sub(available);
+    used.saturating_mul(100).checked_div(total)
+}
+
+/// Returns the problems of a listed node, most urgent first. `sample` is its latest sample.
+#[must_use]
+pub fn findings(
+    node: &NodeLine,
+    directory: Option<&DirectoryReport>,
+    sample: Option<&Sample>,
+    now: UnixTime,
+) -> Vec<Finding> {
+    let mut found = Vec::new();
+    match (node.state, node.last_seen_at) {
+        // Any other problem follows from this one, and no other fix helps.
+        (Liveness::Barred, _) => return vec![Finding::Revoked(node.hostname.clone())],
+        (Liveness::Left, _) => return vec![Finding::Left(node.hostname.clone())],
+        (Liveness::Online, _) => (),
+        (Liveness::AwaitingHeartbeat, _) if is_in_grace_period(node, now) => (),
+        (Liveness::AwaitingHeartbeat, _) | (Liveness::Stale, None) => found.push(Finding::NeverSeen),
+        (Liveness::Stale, Some(at)) => found.push(Finding::Offline(now.since(at))),
+    }
+    // A refused rename has its own finding.
+    let refused = node.refused.as_ref().filter(|_| node.rename_step.is_none());
+    found.extend(refused.map(|why| Finding::Refused(escape(why.as_str()))));
+    match node.certificate_expires_at.filter(|_| refused.is_none()) {
+        None if refused.is_some() => (),
+        None => found.push(Finding::NoCertificate),
+        Some(until) if until <= now => found.push(Finding::Lapsed(node.hostname.clone(), now.since(until))),
+        Some(until) if until.since(now) < CERTIFICATE_LOW => found.push(Finding::NotRenewed(until.since(now))),
+        Some(_) => (),
+    }
+    let failed = node.directory == Some(DirectoryState::Failed);
+    let detail = directory.and_then(|report| report.message.as_ref()).map(|message| escape(message.as_str()));
+    if failed || detail.is_some() {
+        found.push(Finding::Directory(detail, failed));
+    }
+    found.extend(node.keys_skipped.iter().cloned().map(Finding::KeysSkipped));
+    let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online);
+    found.extend(failed_units.map(|count| Finding::FailedUnits(node.hostname.clone(), count)));
+    if let Some(sample) = sample {
+        let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL_PERCENT);
+        let storage = sample.storage_total_bytes.zip(sample.storage_available_bytes);
+        found.extend(full(storage.and_then(|(total, left)| percent_used(total, left))).map(Finding::StorageFull));
+        found.extend(
+            full(percent_used(sample.memory_total_bytes, sample.memory_available_bytes)).map(Finding::MemoryFull),
+        );
+        found.extend(sample.cpu_temperature_celsius.filter(|celsius| *celsius >= HOT_CELSIUS).map(Finding::Hot));
+    }
+    found
+}
+
+/// Returns whether its certificate is so new that pending steps are not yet a problem.
+fn is_in_grace_period(node: &NodeLine, now: UnixTime) -> bool {
+    // A certificate's lifetime starts a little before it is issued.
+    let issued = node.certificate_expires_at.map(|until| until.plus(LEAF_BACKDATE).minus(LEAF_LIFETIME));
+    issued.is_some_and(|issued| now < issued.plus(GRACE_PERIOD))
+}
+
+/// A refused order for a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedOrder {
+    /// The order's code.
+    pub code: VerificationCode,
+    /// The kind of order.
+    pub kind: OrderKind,
+    /// When it was refused.
+    pub at: UnixTime,
+    /// The reason, which also determines the fix.
+    pub refused: OrderCode,
+}
+
+/// The controller's data about a node that is needed to diagnose it.
+#[derive(Clone, Copy, Debug)]
+pub struct DiagnosisInput<'a> {
+    /// Its entry in the list of nodes.
+    pub node: &'a NodeLine,
+    /// Its directory state.
+    pub directory: Option<&'a DirectoryReport>,
+    /// Its latest sample.
+    pub sample: Option<&'a Sample>,
+    /// Its readiness for orders.
+    pub orders: Option<&'a NodeOrderStatus>,
+    /// Its last update check. Only a failed one matters here.
+    pub updates: Option<&'a Updates>,
+}
+
+/// The diagnosis of one node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Diagnosis {
+    /// Its problems, most urgent first.
+    pub findings: Vec<Finding>,
+    /// Its refused orders, in the order of the drafts.
+    pub refused: Vec<RefusedOrder>,
+    /// Its identity was seen twice, and that has not been resolved.
+    pub frozen: bool,
+    /// Whether it can accept an order now.
+    pub orders: Readiness,
+    /// Orders that it will receive with its next heartbeats; empty while it is frozen.
+    pub waiting: Vec<VerificationCode>,
+}
+
+impl Diagnosis {
+    /// Diagnoses a node from its view and the outcomes of these orders.
+    #[must_use]
+    pub fn from_view(view: &NodeView, drafts: &[DraftLine]) -> Self {
+        let (node, orders) = (&view.node, view.orders.as_ref());
+        let (directory, updates) = (view.directory.as_ref(), view.updates.as_ref());
+        let input = DiagnosisInput { node, directory, sample: view.samples.last(), orders, updates };
+        let refused = refused_orders(drafts).remove(&node.node_id).unwrap_or_default();
+        Self::from_input(&input, refused, view.server_time)
+    }
+
+    /// Diagnoses a node from list data. `refused` is its entry in [`refused_orders`].
+    #[must_use]
+    pub fn from_input(input: &DiagnosisInput<'_>, refused: Vec<RefusedOrder>, now: UnixTime) -> Self {
+        let node = input.node;
+        let orders = if node.state == Liveness::Left {
+            Readiness::Left
+        } else {
+            Readiness::from_status(input.orders, node.frozen, now)
+        };
+        // A node that sends no heartbeats has a more basic problem.
+        let wrong = orders.problem().filter(|_| {
+            (input.orders.is_some() || node.state == Liveness::Online)
+                && node.state != Liveness::Left
+                && !(orders.is_transient() && is_in_grace_period(node, now))
+        });
+        let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));
+        let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
+        let mut found = findings(node, input.directory, input.sample, now);
+        // Only a node that is online can check again.
+        let failed = input.updates.filter(|last| last.state == UpdateState::Failed && node.state == Liveness::Online);
+        found.extend(failed.map(|failed| {
+            Finding::UpdateCheckFailed(node.hostname.clone(), failed.message.as_ref().map(|why| escape(why.as_str())))
+        }));
+        Self {
+            findings: found.into_iter().chain(wrong.map(|why| Finding::NoOrders(orders, why))).chain(name).collect(),
+            orders,
+            waiting: input.orders.filter(|_| !node.frozen).map(|status| status.waiting.clone()).unwrap_or_default(),
+            refused,
+            frozen: node.frozen,
+        }
+    }
+
+    /// Describes the orders awaiting delivery, which are not a problem.
+    #[must_use]
+    pub fn describe_pending_orders(&self) -> Option<String> {
+        let codes: Vec<&str> = self.waiting.iter().map(VerificationCode::as_str).collect();
+        match codes.as_slice() {
+            [] => None,
+            [code] => Some(format!("order {code} is waiting to be delivered")),
+            codes => Some(format!("orders {} are waiting to be delivered", codes.join(", "))),
+        }
+    }
+
+    /// Returns a short form of everything that needs attention, most urgent first; empty if nothing is wrong.
+    #[must_use]
+    pub fn summaries(&self) -> Vec<String> {
+        let frozen = self.frozen.then(|| "identity seen twice: decision needed".to_owned());
+        let refused = match self.refused.len() {
+            0 => None,
+            1 => Some("an order was refused".to_owned()),
+            count => Some(format!("{count} orders were refused")),
+        };
+        frozen.into_iter().chain(self.findings.iter().map(Finding::summary)).chain(refused).collect()
+    }
+
+    /// Returns whether nothing is wrong.
+    #[must_use]
+    pub const fn is_healthy(&self) -> bool {
+        self.findings.is_empty() && self.refused.is_empty() && !self.frozen
+    }
+}
+
+/// Groups the refusals of these orders by the node concerned. Duplicate deliveries and superseded orders do not count
+/// as refusals.
+#[must_use]
+pub fn refused_orders(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
+    let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
+    for draft in drafts {
+        for outcome in &draft.outcomes {
+            let refused = outcome.refused.filter(|code| !code.is_repeat() && !code.is_superseded());
+            let Some(refused) = refused else { continue };
+            let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
+            orders.entry(outcome.node_id.clone()).or_default().push(order);
+        }
+    }
+    orders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(more: &str, about: &str) -> NodeView {
+        let text = format!(
+            r#"{{"serverTime":"2026-11-29T20:00:00Z","node":{{"nodeId":"{id}","hostname":"web-1",
+            "verificationCode":"1a2b-3c4d-5e6f"{more}}},"fingerprint":"{id}{id}",
+            "taskId":"00000000-0000-4000-8000-000000000000",
+            "orders":{{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":false}}{about}}}"#,
+            id = "1a2b3c4d5e6f00000000000000000000",
+        );
+        lucia_proto::base::json::from_str(&text, 1 << 16, 24).unwrap()
+    }
+
+    const NO_SAMPLES: &str = r#","samples":[]"#;
+    const HEALTHY: &str =
+        r#","state":"Online","lastSeenAt":"2026-11-29T19:59:50Z","certificateExpiresAt":"2026-12-06T20:00:00Z""#;
+
+    // spec: PG-30
+    #[test]
+    fn each_finding_has_a_hint_and_a_summary() {
+        let online = r#","state":"Online","lastSeenAt":"2026-11-29T19:59:50Z""#;
+        let full = r#","samples":[{"at":"2026-11-29T19:59:50Z","memoryTotalBytes":100,"memoryAvailableBytes":9,
+            "storageTotalBytes":100,"storageAvailableBytes":10,"cpuTemperatureCelsius":85.4}]"#;
+        let spare = r#","samples":[{"at":"2026-11-29T19:59:50Z","memoryTotalBytes":100,"memoryAvailableBytes":11,
+            "storageTotalBytes":100,"storageAvailableBytes":11,"cpuTemperatureCelsius":84.9}]"#;
+        let waiting = r#","samples":[],"directory":{"state":"Waiting","message":"sssd starts"}"#;
+        let mut shown = String::new();
+        for (more, about, expected) in [
+            (HEALTHY.to_owned(), NO_SAMPLES, vec![]),
+            (HEALTHY.to_owned(), spare, vec![]),
+            (
+                format!(r#"{online},"certificateExpiresAt":"2026-12-04T19:59:59Z""#),
+                NO_SAMPLES,
+                vec!["lucia-enrollment-worker status"],
+            ),
+            (
+                format!(r#"{online},"certificateExpiresAt":"2026-11-29T19:00:00Z""#),
+                NO_SAMPLES,
+                vec!["luciactl nodes release-lapse web-1"],
+            ),
+            (online.to_owned(), NO_SAMPLES, vec!["lucia-enrollment-worker pending"]),
+            (
+                r#","state":"Stale","lastSeenAt":"2026-11-29T19:00:00Z","certificateExpiresAt":"2026-12-06T20:00:00Z""#
+                    .to_owned(),
+                NO_SAMPLES,
+                vec!["1 h"],
+            ),
+            (
+                r#","state":"AwaitingHeartbeat","certificateExpiresAt":"2026-12-06T19:53:59Z""#.to_owned(),
+                NO_SAMPLES,
+                vec![""],
+            ),
+            (HEALTHY.to_owned(), full, vec!["90 %", "91 %", "85 °C"]),
+            (HEALTHY.to_owned(), waiting, vec!["sssd starts"]),
+            (format!(r#"{HEALTHY},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl nodes rename web-1 web-2"]),
+            (format!(r#"{HEALTHY},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
+            (format!(r#"{HEALTHY},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
+            (format!(r#"{HEALTHY},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
+            (format!(r#"{HEALTHY},"failedUnits":0"#), NO_SAMPLES, vec![]),
+        ] {
+            let why = Diagnosis::from_view(&view(&more, about), &[]);
+            let text: Vec<String> = why.findings.iter().map(ToString::to_string).collect();
+            assert_eq!(text.len(), expected.len(), "{text:?}");
+            assert!(text.iter().zip(&expected).all(|(text, expected)| text.contains(expected)), "{text:?}");
+            assert_eq!((why.is_healthy(), why.summaries().len()), (expected.is_empty(), expected.len()));
+            for (short, text) in why.summaries().iter().zip(&text) {
+                shown.push_str(&format!("{short}\n    {text}\n"));
+            }
+        }
+        expect_test::expect_file!["snapshots/why.txt"].assert_eq(&shown);
+    }
+
+    // spec: UP-50
+    #[test]
+    fn failed_update_check_is_a_finding_while_online() {
+        let text = |node: &str, state: &str, message: &str| {
+            let updates = format!(r#""state":"{state}","count":3,"securityCount":1,"restartRequired":false{message}"#);
+            let why = Diagnosis::from_view(&view(node, &format!(r#"{NO_SAMPLES},"updates":{{{updates}}}"#)), &[]);
+            why.findings.iter().map(ToString::to_string).collect::<String>()
+        };
+        let message = r#","message":"run `dpkg --configure -a`""#;
+        for (message, hint) in [(message, "dpkg --configure -a"), ("", "lucia-node-agent check-updates")] {
+            let text = text(HEALTHY, "Failed", message);
+            assert!(text.contains(hint) && text.ends_with("luciactl updates check web-1"), "{text}");
+        }
+        assert_eq!(text(HEALTHY, "Idle", message), "");
+        assert!(!text(&HEALTHY.replace("Online", "Left"), "Failed", message).contains("dpkg"));
+    }
+
+    // spec: PG-30, PG-96
+    #[test]
+    fn refused_orders_are_reported_except_repeats() {
+        let node = "1a2b3c4d5e6f00000000000000000000";
+        let draft = |outcomes: &str| -> DraftLine {
+            let text = format!(
+                r#"{{"code":"1a2b-3c4d-5e6f","intent":"{node}{node}","kind":"ssh-key","owner":"{node}","signers":[],
+                "state":"refused","at":"2026-11-29T19:00:00Z","draftedBy":"owner:alice","outcomes":[{outcomes}]}}"#
+            );
+            lucia_proto::base::json::from_str(&text, 4096, 8).unwrap()
+        };
+        let outcome =
+            |node: &str, refused: &str| format!(r#"{{"nodeId":"{node}","at":"2026-11-29T19:30:00Z"{refused}}}"#);
+        let other = "0".repeat(32);
+        for (outcomes, refused) in [
+            (outcome(node, r#","refused":"kind_forbidden""#), Some(OrderCode::KindForbidden)),
+            (outcome(node, r#","refused":"already_done""#), None),
+            (outcome(node, r#","refused":"older_revision""#), None),
+            (outcome(node, ""), None),
+            (outcome(&other, r#","refused":"kind_forbidden""#), None),
+        ] {
+            let why = Diagnosis::from_view(&view(HEALTHY, NO_SAMPLES), &[draft(&outcomes)]);
+            assert_eq!(why.refused.iter().map(|order| order.refused).next(), refused, "{outcomes}");
+            assert_eq!((why.is_healthy(), why.summaries().is_empty()), (refused.is_none(), refused.is_none()));
+        }
+        assert_eq!((percent_used(100, 25), percent_used(0, 0), percent_used(1, 2)), (Some(75), None, Some(0)));
+        let mut frozen = view(HEALTHY, NO_SAMPLES);
+        frozen.node.frozen = true;
+        assert!(!Diagnosis::from_view(&frozen, &[]).is_healthy());
+        assert_eq!(Diagnosis::from_view(&frozen, &[]).summaries().len(), 1);
+    }
+
+    // spec: PG-113
+    #[test]
+    fn pending_order_is_reported_but_is_no_finding() {
+        let mut view = view(HEALTHY, NO_SAMPLES);
+        assert_eq!(Diagnosis::from_view(&view, &[]).describe_pending_orders(), None);
+        let status = view.orders.as_mut().unwrap();
+        status.waiting = vec!["1a2b-3c4d-5e6f".parse().unwrap()];
+        let why = Diagnosis::from_view(&view, &[]);
+        assert!(why.is_healthy() && why.describe_pending_orders().unwrap().contains("1a2b-3c4d-5e6f"));
+        view.orders.as_mut().unwrap().waiting.push("0a2b-3c4d-5e6f".parse().unwrap());
+        assert!(
+            Diagnosis::from_view(&view, &[])
+                .describe_pending_orders()
+                .unwrap()
+                .contains("1a2b-3c4d-5e6f, 0a2b-3c4d-5e6f")
+        );
+        // A frozen node shows only the pending decision.
+        view.node.frozen = true;
+        assert_eq!(Diagnosis::from_view(&view, &[]).describe_pending_orders(), None);
+    }
+
+    // spec: PG-84
+    #[test]
+    fn paused_orders_are_the_last_finding() {
+        let mut view = view(HEALTHY, NO_SAMPLES);
+        assert_eq!(
+            (Diagnosis::from_view(&view, &[]).orders, Diagnosis::from_view(&view, &[]).is_healthy()),
+            (Readiness::FreshBeforeRestart, true)
+        );
+        view.orders.as_mut().unwrap().asks = true;
+        view.node.certificate_expires_at = None;
+        let findings = Diagnosis::from_view(&view, &[]).findings;
+        let [Finding::NoCertificate, Finding::NoOrders(Readiness::AwaitingWorkerTime, why)] = findings.as_slice()
+        else {
+            panic!("{findings:?}")
+        };
+        assert_eq!(Some(why), Readiness::AwaitingWorkerTime.problem().as_ref());
+        // An agent that does not report order support, and one that has sent no heartbeat.
+        view.orders = None;
+        assert_eq!(Diagnosis::from_view(&view, &[]).findings.len(), 2);
+        view.node.state = Liveness::AwaitingHeartbeat;
+        let findings = Diagnosis::from_view(&view, &[]).findings;
+        assert_eq!(findings, [Finding::NeverSeen, Finding::NoCertificate]);
+    }
+}

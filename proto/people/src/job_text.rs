@@ -1,0 +1,125 @@
+//! Text for a job's progress, shared by the page and `luciactl`.
+
+use std::collections::BTreeMap;
+
+use lucia_proto::base::text::{escape, format_bytes, format_duration};
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::OrderCode;
+
+use crate::audit::AuditEntry;
+use crate::display::describe_order_refusal;
+use crate::jobs::{NodeProgress, NodeStage, ProgressView};
+
+/// What a node's progress means to the owner who issued the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobVerdict {
+    /// It ended with exit code 0.
+    Succeeded,
+    /// It started and did not succeed.
+    Failed,
+    /// It never started, or its result is unknown.
+    NotDone,
+    /// It has not ended yet.
+    Pending,
+}
+
+impl NodeProgress {
+    /// Returns the node's hostname, or else its id.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.hostname.as_ref().map_or_else(|| self.node_id.to_string(), ToString::to_string)
+    }
+
+    /// Returns the node's own explanation of how the job ended, which often includes a fix. Safe to display.
+    #[must_use]
+    pub fn reason(&self) -> Option<String> {
+        Some(escape(self.summary.as_ref()?.reason.as_ref()?.as_str()))
+    }
+
+    /// Returns a short status and its verdict.
+    #[must_use]
+    pub fn status(&self) -> (&'static str, JobVerdict) {
+        use JobVerdict::{Failed, NotDone, Pending, Succeeded};
+        match (self.stage, &self.summary) {
+            (NodeStage::Waiting, _) => ("waiting", Pending),
+            (NodeStage::Queued, _) => ("queued", Pending),
+            (NodeStage::Running, _) => ("running", Pending),
+            (NodeStage::Done, _) => ("done", Succeeded),
+            (NodeStage::Refused, _) => ("refused", NotDone),
+            (NodeStage::Expired, _) => ("expired", NotDone),
+            (NodeStage::Skipped, _) => ("skipped", NotDone),
+            (NodeStage::Gone, _) => ("removed", NotDone),
+            (NodeStage::Ended, None) => ("ended", NotDone),
+            (NodeStage::Ended, Some(summary)) => match summary.end {
+                JobEnd::Done if summary.succeeded() => ("done", Succeeded),
+                JobEnd::Done => ("failed", Failed),
+                JobEnd::Killed => ("killed", Failed),
+                JobEnd::TimedOut => ("timed out", Failed),
+                JobEnd::Stopped if summary.started_at.is_some() => ("stopped", Failed),
+                JobEnd::Stopped => ("stopped", NotDone),
+                JobEnd::Expired => ("expired", NotDone),
+                JobEnd::Refused => ("refused", NotDone),
+                JobEnd::Lost => ("lost", NotDone),
+            },
+        }
+    }
+}
+
+impl ProgressView {
+    /// Counts the nodes in each state: `2 done, 1 running`.
+    #[must_use]
+    pub fn tally(&self) -> String {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for node in &self.nodes {
+            *counts.entry(node.status().0).or_default() += 1;
+        }
+        counts.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Describes how the job ended on a node, or why it has not and how to fix that. Safe to display; may be empty.
+    #[must_use]
+    pub fn details(&self, node: &NodeProgress) -> String {
+        let refusal = |code: OrderCode| {
+            let hint = code.hint().replace("KIND", self.kind.as_str()).replace("CODE", self.order.code().as_str());
+            format!("{}; {hint}", describe_order_refusal(code))
+        };
+        match (&node.summary, node.waiting, node.refused) {
+            (Some(summary), ..) => describe_end(summary),
+            (None, Some(reason), _) => reason.describe().to_owned(),
+            (None, None, Some(OrderCode::NotPossible)) if self.kind.is_job() => {
+                "the node's job queue is full; try again when some of its jobs have ended".to_owned()
+            }
+            (None, None, Some(code)) => refusal(code),
+            (None, None, None) => String::new(),
+        }
+    }
+}
+
+fn describe_end(summary: &JobSummary) -> String {
+    let ran = |start| match summary.ended_at.since(start) {
+        time if time.is_zero() => "under 1 s".to_owned(),
+        time => format_duration(time),
+    };
+    let parts = [
+        summary.exit_code.map(|code| format!("exit code {code}")),
+        summary.signal.map(|signal| format!("signal {signal}")),
+        summary.started_at.map(ran),
+        (summary.end == JobEnd::Stopped && summary.started_at.is_none()).then(|| "never started".to_owned()),
+        summary.cpu_millis.map(|millis| format!("CPU {}.{:02} s", millis / 1000, millis % 1000 / 10)),
+        summary.peak_memory_bytes.map(|peak| format!("memory {}", format_bytes(peak))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+impl AuditEntry {
+    /// Describes the entry's job, saved script or query.
+    #[must_use]
+    pub fn describe_subject(&self) -> Option<String> {
+        let job =
+            self.job.map(|job| job.exit_code.map_or_else(|| job.end.to_string(), |code| format!("exit code {code}")));
+        let script =
+            self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
+        let log = self.log.as_ref().map(|log| format!("logs of {log}"));
+        job.or(script).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
+    }
+}

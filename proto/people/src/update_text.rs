@@ -1,0 +1,149 @@
+//! Text for a node's updates, shared by the page and `luciactl`. Everything returned is safe to display.
+
+use lucia_proto::base::bounded::Counted;
+use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::{UpdateState, Updates};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, UpdatesResult};
+
+use crate::updates::UpdatesLine;
+use crate::waves::WaveRules;
+
+/// Headings, each with at least one line.
+pub type UpdateFacts = Vec<(&'static str, Vec<String>)>;
+
+/// `12 updates (3 security)`, `no updates` or `not checked yet`.
+#[must_use]
+pub fn headline(updates: Option<&Updates>) -> String {
+    let Some(updates) = updates else { return "not checked yet".to_owned() };
+    let pending = match (updates.checked_at, updates.count) {
+        (None, _) => "not checked yet".to_owned(),
+        (_, 0) if updates.state == UpdateState::Failed => "updates unknown".to_owned(),
+        (_, 0) => "no updates".to_owned(),
+        (_, count) => format!("{} ({} security)", pluralize(count.into(), "update"), updates.security_count),
+    };
+    let parts =
+        [Some(pending.as_str()), activity_label(updates.state), updates.restart_required.then_some("reboot needed")];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+const fn activity_label(state: UpdateState) -> Option<&'static str> {
+    match state {
+        UpdateState::Idle => None,
+        UpdateState::Checking => Some("checking"),
+        UpdateState::Installing => Some("installing"),
+        UpdateState::Failed => Some("last attempt failed"),
+    }
+}
+
+/// Returns what a check found besides the packages.
+#[must_use]
+pub fn check_facts(updates: &Updates, now: UnixTime) -> UpdateFacts {
+    let (detail, ago) =
+        (updates.detail.clone().unwrap_or_default(), |at| format!("{} ago", format_duration(now.since(at))));
+    non_empty_facts([
+        ("Note", updates.message.iter().map(ToString::to_string).collect()),
+        ("Checked", updates.checked_at.into_iter().map(ago).collect()),
+        ("Lists refreshed", detail.lists_from.into_iter().map(ago).collect()),
+        ("Kept back", list_lines(&detail.kept_back, describe_kept_back)),
+        ("Newer kernel", detail.newer_kernel.iter().map(ToString::to_string).collect()),
+        ("Services to restart", list_lines(&detail.services_to_restart.unwrap_or_default(), ToString::to_string)),
+        ("Also upgraded by", detail.other_upgraders.iter().map(ToString::to_string).collect()),
+    ])
+}
+
+/// Returns what an installation changed, and what is left to do.
+#[must_use]
+pub fn result_facts(result: &UpdatesResult) -> UpdateFacts {
+    let change = |PackageChange { name, from, to }: &PackageChange| match from {
+        Some(from) => format!("{name} {from} → {to}"),
+        None => format!("{name} {to}"),
+    };
+    let upgraded = list_lines(&result.upgraded, change);
+    non_empty_facts([
+        ("Upgraded", if upgraded.is_empty() { vec!["nothing".to_owned()] } else { upgraded }),
+        ("Added", list_lines(&result.added, change)),
+        ("Kept back", list_lines(&result.kept_back, describe_kept_back)),
+        ("Config to review", list_lines(&result.config_files, ToString::to_string)),
+        (
+            "Services to restart",
+            list_lines(&result.services_to_restart.clone().unwrap_or_default(), ToString::to_string),
+        ),
+        ("Reboot", result.restart_required.then(|| "needed".to_owned()).into_iter().collect()),
+    ])
+}
+
+fn describe_kept_back(package: &KeptBack) -> String {
+    let why = match package.why {
+        KeptBackReason::Held => "held or pinned on the node",
+        KeptBackReason::Engine => "restarts containers; include it with --held-too",
+        KeptBackReason::Dependencies => "needs a removal, or a package that is unavailable or out of scope",
+    };
+    format!("{} ({why})", package.name)
+}
+
+fn list_lines<T, const MAX: usize>(items: &Counted<T, MAX>, words: impl Fn(&T) -> String) -> Vec<String> {
+    items.first.iter().map(words).chain(describe_remainder(items.count, items.first.len())).collect()
+}
+
+/// `and 3 more`, if a list holds fewer than `count`.
+#[must_use]
+pub fn describe_remainder(count: u32, listed: usize) -> Option<String> {
+    let more = u64::from(count).saturating_sub(listed as u64);
+    (more > 0).then(|| format!("and {more} more"))
+}
+
+fn non_empty_facts(all: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> UpdateFacts {
+    let filled = all.into_iter().filter(|(_, lines)| !lines.is_empty());
+    filled.map(|(heading, lines)| (heading, lines.iter().map(|line| escape(line)).collect())).collect()
+}
+
+impl UpdatesLine {
+    /// Returns whether the counts are meaningful. After a failed check, zero is not.
+    #[must_use]
+    pub fn has_counts(&self) -> bool {
+        self.checked_at.is_some() && (self.count > 0 || self.activity != Some(UpdateState::Failed))
+    }
+
+    /// Returns the last column of the table, without the node's message.
+    #[must_use]
+    pub fn notes(&self) -> String {
+        let notes = [
+            (self.state != Liveness::Online).then(|| "offline".to_owned()),
+            self.activity.and_then(activity_label).map(str::to_owned),
+            (self.kept_back > 0).then(|| format!("{} kept back", self.kept_back)),
+        ];
+        let others = self.other_upgraders.iter().map(|name| escape(name.as_str()));
+        notes.into_iter().flatten().chain(others).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Summarizes the table in one sentence.
+#[must_use]
+pub fn describe_totals(nodes: &[UpdatesLine]) -> String {
+    let count = |has: fn(&UpdatesLine) -> bool| nodes.iter().filter(|node| has(node)).count();
+    let unchecked = count(|node| !node.has_counts());
+    format!(
+        "{}: {} with updates, {} with security updates, {} to reboot{}.",
+        pluralize(nodes.len() as u64, "node"),
+        count(|node| node.count > 0),
+        count(|node| node.security_count > 0),
+        count(|node| node.restart_required),
+        if unchecked > 0 { format!(", {unchecked} unknown") } else { String::new() },
+    )
+}
+
+impl WaveRules {
+    /// Describes the rules in one sentence.
+    #[must_use]
+    pub fn describe(self) -> String {
+        let when = if self.pause_seconds == 0 {
+            "as soon as".to_owned()
+        } else {
+            format!("{} after", format_duration(self.pause()))
+        };
+        let failures = pluralize(self.stop_after.into(), "failed node");
+        format!("Each wave starts {when} the previous one has finished. The rollout stops after {failures}.")
+    }
+}

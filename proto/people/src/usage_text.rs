@@ -1,0 +1,80 @@
+//! Text for a node's usage, shared by the page and `luciactl`.
+
+use lucia_proto::base::text::{escape, format_bytes};
+use lucia_proto::node::usage::UsageDetail;
+
+use crate::diagnosis::percent_used;
+use crate::history::HistoryPoint;
+
+/// The unit of a measurement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsageUnit {
+    /// 0 to 100.
+    Percent,
+    /// Load average.
+    Load,
+    /// Bytes per second.
+    Rate,
+    /// Degrees Celsius.
+    Celsius,
+}
+
+impl UsageUnit {
+    /// Formats a value with its unit.
+    #[must_use]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates, and is only shown")]
+    pub fn format_value(self, value: f64) -> String {
+        match self {
+            Self::Percent => format!("{value:.0} %"),
+            Self::Load => format!("{value:.1}"),
+            Self::Rate => format!("{}/s", format_bytes(value as u64)),
+            Self::Celsius => format!("{value:.0} °C"),
+        }
+    }
+
+    /// Returns the upper bound of a chart with this peak.
+    #[must_use]
+    pub fn chart_max(self, peak: f64) -> f64 {
+        peak.max(if matches!(self, Self::Percent | Self::Celsius) { 100.0 } else { 1.0 })
+    }
+}
+
+/// A chart's name, unit and values.
+pub type HistorySeries = (&'static str, UsageUnit, fn(&HistoryPoint) -> Option<f64>);
+
+/// The charts of a node's history.
+pub const SERIES: [HistorySeries; 9] = [
+    ("CPU", UsageUnit::Percent, |point| point.cpu_percent),
+    ("Load", UsageUnit::Load, |point| point.load_average),
+    ("Memory", UsageUnit::Percent, |point| point.memory_percent),
+    ("Root disk", UsageUnit::Percent, |point| point.storage_percent),
+    ("Fullest disk", UsageUnit::Percent, |point| point.fullest_disk_percent),
+    ("Inodes", UsageUnit::Percent, |point| point.inodes_percent),
+    ("Received", UsageUnit::Rate, |point| point.received_per_second),
+    ("Sent", UsageUnit::Rate, |point| point.sent_per_second),
+    ("Temperature", UsageUnit::Celsius, |point| point.cpu_temperature_celsius),
+];
+
+/// Lists each mount and how full it is. Safe to display.
+pub fn describe_disks(usage: &UsageDetail) -> impl Iterator<Item = (String, String)> {
+    usage.disks.iter().map(|disk| {
+        let used = percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0);
+        let inodes = disk.inodes_percent.map(|percent| format!(", {percent} % of inodes")).unwrap_or_default();
+        (
+            escape(disk.mount.as_str()),
+            format!(
+                "{used} % of {}, {} free{inodes}",
+                format_bytes(disk.total_bytes),
+                format_bytes(disk.available_bytes)
+            ),
+        )
+    })
+}
+
+/// Lists each interface and its traffic. Safe to display.
+pub fn describe_interfaces(usage: &UsageDetail) -> impl Iterator<Item = (String, String)> {
+    usage.network.iter().map(|interface| {
+        let (received, sent) = (format_bytes(interface.received_per_second), format_bytes(interface.sent_per_second));
+        (escape(interface.name.as_str()), format!("{received}/s in, {sent}/s out"))
+    })
+}

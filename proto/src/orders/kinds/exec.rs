@@ -1,0 +1,149 @@
+//! `exec`: nodes run a script.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::base::bounded::{OutOfBounds, ensure};
+use crate::base::bytes::Base64;
+use crate::base::digest::Digest;
+use crate::base::ids::NodeId;
+use crate::base::limits::{SCRIPT_MAX, SCRIPT_SECONDS_MAX};
+use crate::base::names::AccountName;
+use crate::orders::body::{Actor, Flow, OrderBody, quote_lines};
+
+/// The program that runs a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Interpreter {
+    /// `/bin/sh`.
+    Sh,
+    /// `/bin/bash`.
+    Bash,
+    /// `/usr/bin/python3`.
+    Python3,
+}
+
+/// 1 to 16,384 bytes of UTF-8 without NUL. It travels in base64, so every byte arrives as it was signed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Base64<SCRIPT_MAX>", into = "Base64<SCRIPT_MAX>")]
+pub struct Script(String);
+
+/// Why these bytes cannot be a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum BadScript {
+    /// No bytes.
+    #[error("the script is empty")]
+    Empty,
+    /// Too many.
+    #[error("the script is longer than {SCRIPT_MAX} bytes")]
+    TooLong,
+    /// An owner could not read it before signing.
+    #[error("the script must be UTF-8 text without NUL bytes")]
+    NotText,
+}
+
+impl Script {
+    /// Checks the bytes of a script.
+    ///
+    /// # Errors
+    /// See [`BadScript`].
+    pub fn new(bytes: &[u8]) -> Result<Self, BadScript> {
+        match str::from_utf8(bytes) {
+            _ if bytes.len() > SCRIPT_MAX => Err(BadScript::TooLong),
+            Ok("") => Err(BadScript::Empty),
+            Ok(text) if !text.contains('\0') => Ok(Self(text.to_owned())),
+            Ok(_) | Err(_) => Err(BadScript::NotText),
+        }
+    }
+
+    /// The text, which is not safe to show unescaped.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// What `sha256sum` prints for its file.
+    #[must_use]
+    pub fn sha256(&self) -> Digest {
+        Digest::of(self.0.as_bytes())
+    }
+}
+
+impl TryFrom<Base64<SCRIPT_MAX>> for Script {
+    type Error = BadScript;
+    fn try_from(bytes: Base64<SCRIPT_MAX>) -> Result<Self, BadScript> {
+        Self::new(&bytes)
+    }
+}
+
+impl From<Script> for Base64<SCRIPT_MAX> {
+    fn from(script: Script) -> Self {
+        Self::truncated(script.0.as_bytes())
+    }
+}
+
+/// Only the hash, because a script may hold secrets.
+impl fmt::Debug for Script {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Script({})", self.sha256())
+    }
+}
+
+/// Body of `exec`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Exec {
+    /// What reads the script; a `#!` line has no effect.
+    pub interpreter: Interpreter,
+    /// The script.
+    pub script: Script,
+    /// How long it may run: 1 to 1,800.
+    pub timeout_seconds: u32,
+    /// The local account that it runs as; root if absent.
+    pub account: Option<AccountName>,
+}
+
+impl Exec {
+    /// The name of the account that it runs as.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        self.account.as_ref().map_or("root", AccountName::as_str)
+    }
+}
+
+impl OrderBody for Exec {
+    const NAME: &'static str = "exec";
+    const TITLE: &'static str = "Run a script";
+    const FLOW: Flow = Flow::Job;
+    const ACTORS: &'static [Actor] = &[Actor::Node];
+
+    fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
+        ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 1800")
+    }
+
+    fn describe(&self, lines: &mut Vec<String>) {
+        let Self { interpreter, script, timeout_seconds, .. } = self;
+        lines.push(format!("Runs this {interpreter} script as {}, for at most {timeout_seconds} s:", self.user()));
+        // The hash covers the last line end.
+        let text = quote_lines(script.0.strip_suffix('\n').unwrap_or(&script.0));
+        let has_tabs = text.iter().any(|line| line.starts_with(':'));
+        lines.extend(text);
+        lines.extend(has_tabs.then(|| "In lines marked \":\", four spaces stand for a tab.".to_owned()));
+        lines.push(format!("Script SHA-256 {}", script.sha256()));
+    }
+
+    /// Viewers read lists, so this quotes nothing of the script.
+    fn summary(&self, _: Option<&Self>) -> String {
+        format!("{} script {:.8} as {}", self.interpreter, self.script.sha256().to_string(), self.user())
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    fn sample(_: &crate::orders::body::OrderSample) -> Self {
+        Self { interpreter: Interpreter::Sh, script: Script("uptime\n".to_owned()), timeout_seconds: 60, account: None }
+    }
+}

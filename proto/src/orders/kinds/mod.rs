@@ -1,0 +1,13 @@
+//! One file for each kind of order.
+
+pub(super) mod account_keys;
+pub(super) mod admit;
+pub(super) mod clone_decision;
+pub(super) mod exec;
+pub(super) mod exec_stop;
+pub(super) mod release_lapse;
+pub(super) mod remove_identity;
+pub(super) mod rename;
+pub(super) mod restart;
+pub(super) mod restart_service;
+pub(super) mod updates;

@@ -1,0 +1,34 @@
+//! `restart`: nodes reboot. The job is done when the node has another boot id.
+
+use serde::{Deserialize, Serialize};
+
+use crate::orders::body::{Actor, Flow, OrderBody};
+
+/// Body of `restart`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Restart {
+    /// Reboot even while apt, dpkg or another job is running.
+    pub anyway: bool,
+}
+
+impl OrderBody for Restart {
+    const NAME: &'static str = "restart";
+    const TITLE: &'static str = "Restart a server";
+    const FLOW: Flow = Flow::Job;
+    const ACTORS: &'static [Actor] = &[Actor::Node];
+
+    fn describe(&self, lines: &mut Vec<String>) {
+        lines.push(format!("Reboots each node, {}", self.summary(None)));
+    }
+
+    fn summary(&self, _: Option<&Self>) -> String {
+        if self.anyway { "even while apt or another job is running" } else { "unless apt or another job is running" }
+            .to_owned()
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    fn sample(_: &crate::orders::body::OrderSample) -> Self {
+        Self { anyway: false }
+    }
+}

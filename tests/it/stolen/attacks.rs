@@ -1,0 +1,389 @@
+//! Every attack on orders open to a stolen controller, and how the node and the worker refuse it.
+
+use lucia_people::sign_in;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::challenge::{Challenge, ChallengeId, Nonce};
+use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerRequest};
+use lucia_proto::orders::{
+    Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, Interpreter, LabelledKey, OrderCode, OrderHead,
+    OrderKind, OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeys,
+    Terms, passkey_challenge,
+};
+use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::test_support::{TestNode, TestOwner, assertion, key};
+
+use lucia_worker::ledger::NodeRecord;
+
+use super::{COPIED, HOUR, LAPSED, LEAVING, STRANGER, alice, carol, lapsed_at, mallory, victor};
+
+/// The account whose keys are ordered.
+pub(super) const ACCOUNT: &str = "alice";
+/// A key whose private half does not exist, and the attacker's key.
+pub(super) const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
+pub(super) const EVIL_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
+
+macro_rules! acts {
+    ($($(#[$meta:meta])* $name:ident,)*) => {
+        /// One attack.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Attack { $($(#[$meta])* $name,)* }
+
+        impl Attack {
+            pub(super) const ALL: &'static [Self] = &[$(Self::$name,)*];
+        }
+    };
+}
+
+acts! {
+    /// Another key's signature, attributed to alice.
+    Forged,
+    /// Signed by a key that is in no roster, in its own name and in alice's.
+    Stranger, StrangerAsAlice,
+    /// Signed by a former owner, and by a viewer.
+    RemovedOwner, Viewer,
+    /// alice's order with another body, and also with that body's hash.
+    EditedBody, EditedHash,
+    /// alice's order for another node: unchanged, and readdressed to this one.
+    OtherNode, Retargeted,
+    /// alice's order for another fleet.
+    OtherFleet,
+    /// A replay, a reused nonce, an older revision, and a different order with the current revision.
+    Again, UsedNonce, OlderRevision, SameRevision,
+    /// alice's order dated yesterday, and tomorrow.
+    Expired, OfTomorrow,
+    /// alice's order with no worker time, or with one for another question, for another node, or not from the worker.
+    NoTime, TimeOfAnotherQuestion, TimeOfAnotherNode, TimeOfNoWorker,
+    /// With a roster that lists the signer: the old one, one with the same version, and one not from the worker.
+    OldRoster, RosterOfSameVersion, RosterOfNoWorker,
+    /// Signed by alice's order passkey while page signing is disabled, and by her owner key in that form.
+    OnThePage, OwnerKeyOnThePage,
+    /// Signed by her sign-in passkey: a real sign-in, and the order's own challenge presented as one.
+    SignIn, OrderAsSignIn,
+    /// Her order passkey over a sign-in whose nonce is the order's hash, and her owner key over such a request.
+    HashAsSignIn, HashAsRequest,
+}
+
+/// The expected outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expected {
+    /// Refused with this code.
+    Refused(OrderCode),
+    /// Already in effect or done: nothing happens, and nothing is refused.
+    Nothing,
+}
+
+impl Attack {
+    /// Returns the expected outcome at this actor, or `None` if the attack does not apply.
+    pub(super) fn expected_outcome(self, actor: Actor, kind: OrderKind) -> Option<Expected> {
+        let (at_node, is_state) = (actor == Actor::Node, kind.is_state());
+        let only = |applies: bool, code| applies.then_some(Expected::Refused(code));
+        let refused = |code| Some(Expected::Refused(code));
+        match self {
+            Self::Forged | Self::EditedHash | Self::Retargeted | Self::HashAsRequest => {
+                refused(OrderCode::SignatureInvalid)
+            }
+            Self::Stranger | Self::RemovedOwner => refused(OrderCode::OwnerUnknown),
+            Self::StrangerAsAlice | Self::OwnerKeyOnThePage | Self::SignIn | Self::OrderAsSignIn => {
+                refused(OrderCode::KeyUnknown)
+            }
+            Self::Viewer => refused(OrderCode::NotAnOwner),
+            Self::EditedBody => refused(OrderCode::BodyMismatch),
+            // The worker carries out an order for whichever node it names.
+            Self::OtherNode => only(at_node, OrderCode::NotNamed),
+            Self::OtherFleet => refused(OrderCode::OtherFleet),
+            Self::Again => Some(Expected::Nothing),
+            Self::UsedNonce => only(!is_state, OrderCode::AlreadyDone),
+            Self::OlderRevision => only(is_state, OrderCode::OlderRevision),
+            Self::SameRevision => only(is_state, OrderCode::RevisionConflict),
+            // State orders last until the next revision, and do not expire.
+            Self::Expired => only(!is_state, OrderCode::Expired),
+            Self::OfTomorrow => refused(OrderCode::NotYet),
+            // The worker has its own clock and roster, and accepts neither from outside.
+            Self::NoTime | Self::TimeOfAnotherQuestion | Self::TimeOfAnotherNode | Self::TimeOfNoWorker => {
+                only(at_node, OrderCode::NoFreshness)
+            }
+            Self::OldRoster | Self::RosterOfSameVersion | Self::RosterOfNoWorker => {
+                only(at_node, OrderCode::OwnerUnknown)
+            }
+            Self::OnThePage | Self::HashAsSignIn => refused(OrderCode::PageNotAllowed),
+        }
+    }
+}
+
+/// The target of orders of one kind, and what was ordered before.
+pub(super) struct AttackTarget {
+    pub(super) fleet: Digest,
+    pub(super) node: TestNode,
+    pub(super) kind: OrderKind,
+    pub(super) now: UnixTime,
+    /// An order that was carried out before: of this kind if it sets state, otherwise any one-off order.
+    pub(super) done: SignedOrder,
+    /// Makes nonces differ.
+    pub(super) serial: u8,
+}
+
+/// The node's new name in the rename order.
+const RENAMED: &str = "renamed";
+
+/// Returns the most drastic order of this kind, so that its effect cannot be missed. Add a case for each new kind.
+pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &str) -> Body {
+    let (hostname, fingerprint) = (node.hostname.clone(), node.fingerprint);
+    match kind {
+        OrderKind::Admit => Body::Admit(Admit { fingerprint, hostname, replaces: None }),
+        OrderKind::SshKey => Body::SshKey(SshKeys {
+            account: ACCOUNT.parse().unwrap(),
+            keys: vec![LabelledKey { label: "laptop".parse().unwrap(), key: ssh_key.to_owned().try_into().unwrap() }],
+        }),
+        OrderKind::ReleaseLapse => Body::ReleaseLapse(ReleaseLapse {
+            fingerprint,
+            hostname,
+            ended_at: lapsed_at(now),
+            former_address: None,
+            address: None,
+            boot_id: None,
+        }),
+        OrderKind::CloneDecision => {
+            Body::CloneDecision(CloneDecision { hostname, decision: Decision::Split, start_id: None })
+        }
+        OrderKind::RemoveIdentity => Body::RemoveIdentity(RemoveIdentity { hostname }),
+        OrderKind::Rename => Body::Rename(RenameNode { hostname, new_hostname: RENAMED.parse().unwrap() }),
+        OrderKind::Exec => {
+            let script = Script::new(b"echo ran >>/etc/ran").unwrap();
+            Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None })
+        }
+        OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService | OrderKind::InstallUpdates => {
+            Body::sample(kind, &OrderSample { hostname, fingerprint, now })
+        }
+    }
+}
+
+/// The evidence that the worker carried out an order.
+pub(super) enum Evidence {
+    Certificate,
+    /// The node's record in the worker's ledger.
+    Ledger(fn(&NodeRecord) -> bool),
+    /// The node carries it out, not the worker.
+    Elsewhere,
+}
+
+/// Returns the target of an order of this kind at the worker, and the evidence that it was carried out there.
+pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
+    match kind {
+        OrderKind::Admit => (STRANGER, Evidence::Certificate),
+        OrderKind::ReleaseLapse => (LAPSED, Evidence::Certificate),
+        OrderKind::CloneDecision => (COPIED, Evidence::Ledger(is_revoked)),
+        OrderKind::RemoveIdentity => (LEAVING, Evidence::Ledger(is_revoked)),
+        OrderKind::SshKey
+        | OrderKind::Exec
+        | OrderKind::ExecStop
+        | OrderKind::Restart
+        | OrderKind::RestartService
+        | OrderKind::InstallUpdates => (LEAVING, Evidence::Elsewhere),
+        OrderKind::Rename => (LAPSED, Evidence::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
+    }
+}
+
+pub(super) fn is_revoked(node: &NodeRecord) -> bool {
+    node.revoked_at.is_some()
+}
+
+/// Returns the kinds that this actor carries out.
+pub(super) fn executed_kinds(actor: Actor) -> impl Iterator<Item = OrderKind> {
+    OrderKind::ALL.iter().copied().filter(move |kind| kind.actors().contains(&actor))
+}
+
+/// Builds an order's head, valid for an hour or as this revision.
+pub(super) fn order_head(
+    fleet: Digest,
+    by: &TestOwner,
+    node: &NodeId,
+    kind: OrderKind,
+    now: UnixTime,
+    number: u8,
+) -> OrderHead {
+    let terms = if kind.is_state() {
+        Terms::State { subject: ACCOUNT.parse().unwrap(), revision: u64::from(number) }
+    } else {
+        Terms::Once { not_after: now.plus(HOUR), nonce: Nonce::from_bytes(&[number; 32]) }
+    };
+    let (owner, nodes) = (by.id.clone(), vec![node.clone()]);
+    OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at: now, terms }
+}
+
+pub(super) fn signed(draft: &Draft, by: &TestOwner) -> SignedOrder {
+    with_signature(draft, by.sign(draft))
+}
+
+fn with_signature(draft: &Draft, signature: OrderSignature) -> SignedOrder {
+    draft.parse().unwrap().with_signatures(vec![signature])
+}
+
+fn origin() -> PageOrigin {
+    "https://controller.test:8443".parse().unwrap()
+}
+
+/// alice's sign-in passkey, which is in no roster.
+fn sign_in_passkey() -> PrivateKey {
+    key(61)
+}
+
+/// A challenge whose nonce the attacker chose.
+fn chosen_challenge(nonce: &Digest, now: UnixTime) -> Challenge {
+    Challenge {
+        challenge_id: ChallengeId::from_parts(now.secs() * 1000, 5),
+        nonce: Nonce::from_bytes(nonce.as_bytes()),
+        expires_at: now.plus(HOUR),
+    }
+}
+
+impl AttackTarget {
+    fn draft(&self, by: &TestOwner, act: Attack, change: impl FnOnce(&mut OrderHead)) -> Draft {
+        let next = if self.kind.is_state() { u8::try_from(self.current_revision()).unwrap() + 1 } else { self.serial };
+        let mut head = order_head(self.fleet, by, &self.node.node_id, self.kind, self.now, next);
+        if let Terms::Once { nonce, .. } = &mut head.terms {
+            // Each attack is a distinct order, so no two share a file.
+            let mut random = [self.serial; 32];
+            random[0] = u8::try_from(Attack::ALL.iter().position(|one| *one == act).unwrap()).unwrap();
+            *nonce = Nonce::from_bytes(&random);
+        }
+        change(&mut head);
+        Draft::new(head, &body(self.kind, &self.node, self.now, EVIL_KEY)).unwrap()
+    }
+
+    /// Returns alice's order for another node, fully valid there.
+    fn order_for_other_node(&self) -> SignedOrder {
+        let other = TestNode::new(99);
+        let head = order_head(self.fleet, &alice(), &other.node_id, self.kind, self.now, self.serial);
+        signed(&Draft::new(head, &body(self.kind, &other, self.now, EVIL_KEY)).unwrap(), &alice())
+    }
+
+    fn done_terms(&self) -> Terms {
+        OrderHead::parse(&self.done.head_json).unwrap().terms
+    }
+
+    /// Returns the current revision, for kinds that have one.
+    fn current_revision(&self) -> u64 {
+        match self.done_terms() {
+            Terms::State { revision, .. } => revision,
+            Terms::Once { .. } => 0,
+        }
+    }
+
+    /// Returns the order to send for an attack.
+    pub(super) fn order(&self, act: Attack) -> SignedOrder {
+        let good = self.draft(&alice(), act, |_| ());
+        let by = |who: &TestOwner| signed(&self.draft(who, act, |_| ()), who);
+        let changed = |change: &dyn Fn(&mut OrderHead)| signed(&self.draft(&alice(), act, change), &alice());
+        let owner_key = alice().key.public().fingerprint();
+        let hash = Digest::of(good.head_json.as_bytes());
+        match act {
+            Attack::Forged => {
+                let text = mallory().key.sign(good.head_json.as_bytes()).to_text();
+                with_signature(&good, OrderSignature::with_key(alice().id, owner_key, text))
+            }
+            Attack::Stranger => by(&mallory()),
+            Attack::StrangerAsAlice => with_signature(&good, good.parse().unwrap().sign(alice().id, &mallory().key)),
+            Attack::RemovedOwner | Attack::OldRoster => by(&carol()),
+            Attack::Viewer => by(&victor()),
+            Attack::EditedBody => {
+                SignedOrder { body: self.order_for_other_node().body + " ", ..signed(&good, &alice()) }
+            }
+            Attack::EditedHash => {
+                let body = body(self.kind, &self.node, self.now, SSH_KEY).to_text().unwrap() + " ";
+                let (was, is) = (Digest::of(good.body.as_bytes()), Digest::of(body.as_bytes()));
+                let order = signed(&good, &alice());
+                let head_json = order.head_json.replace(&was.to_string(), &is.to_string());
+                assert_ne!(head_json, order.head_json);
+                SignedOrder { head_json, body, ..order }
+            }
+            Attack::OtherNode => self.order_for_other_node(),
+            Attack::Retargeted => {
+                let order = self.order_for_other_node();
+                let other = TestNode::new(99).node_id;
+                let head_json = order.head_json.replace(other.as_str(), self.node.node_id.as_str());
+                assert_ne!(head_json, order.head_json);
+                SignedOrder { head_json, ..order }
+            }
+            Attack::OtherFleet => changed(&|head| head.fleet = Digest::of(b"another root")),
+            Attack::Again => self.done.clone(),
+            Attack::UsedNonce => changed(&|head| {
+                if let (Terms::Once { nonce, .. }, Terms::Once { nonce: used, .. }) =
+                    (&mut head.terms, self.done_terms())
+                {
+                    *nonce = used;
+                }
+            }),
+            Attack::OlderRevision | Attack::SameRevision => changed(&|head| {
+                if let Terms::State { revision, .. } = &mut head.terms {
+                    *revision = self.current_revision() - u64::from(act == Attack::OlderRevision);
+                }
+            }),
+            Attack::Expired => changed(&|head| {
+                head.issued_at = self.now.minus(2 * HOUR);
+                if let Terms::Once { not_after, .. } = &mut head.terms {
+                    *not_after = self.now.minus(HOUR);
+                }
+            }),
+            Attack::OfTomorrow => changed(&|head| {
+                head.issued_at = self.now.plus(20 * HOUR);
+                if let Terms::Once { not_after, .. } = &mut head.terms {
+                    *not_after = self.now.plus(40 * HOUR);
+                }
+            }),
+            Attack::NoTime | Attack::TimeOfAnotherQuestion | Attack::TimeOfAnotherNode | Attack::TimeOfNoWorker => {
+                signed(&good, &alice())
+            }
+            Attack::RosterOfSameVersion | Attack::RosterOfNoWorker => by(&mallory()),
+            Attack::OnThePage => with_signature(&good, alice().sign_with_passkey(&good, &origin())),
+            Attack::OwnerKeyOnThePage => {
+                self.signed_with_passkey(&good, &alice().key, &passkey_challenge(&good.head_json))
+            }
+            Attack::SignIn => {
+                let Challenge { challenge_id, nonce, .. } = chosen_challenge(&Digest::of(b"any"), self.now);
+                self.signed_with_passkey(&good, &sign_in_passkey(), &sign_in::challenge(&challenge_id, &nonce))
+            }
+            // The attacker controls the page, and asks for a signature over exactly the bytes that sign an order there.
+            Attack::OrderAsSignIn => {
+                self.signed_with_passkey(&good, &sign_in_passkey(), &passkey_challenge(&good.head_json))
+            }
+            Attack::HashAsSignIn => {
+                let Challenge { challenge_id, nonce, .. } = chosen_challenge(&hash, self.now);
+                self.signed_with_passkey(&good, &alice().passkey, &sign_in::challenge(&challenge_id, &nonce))
+            }
+            Attack::HashAsRequest => {
+                let request = OwnerRequest {
+                    fleet: self.fleet,
+                    owner: alice().id,
+                    method: Method::Get,
+                    target: "/api/host/nodes".parse().unwrap(),
+                    body_sha256: hash,
+                };
+                let proof = OwnerProof::sign(&request, &chosen_challenge(&hash, self.now), &alice().key).unwrap();
+                with_signature(&good, OrderSignature::with_key(alice().id, owner_key, proof.signature))
+            }
+        }
+    }
+
+    fn signed_with_passkey(&self, draft: &Draft, passkey: &PrivateKey, challenge: &[u8; 32]) -> SignedOrder {
+        let assertion = assertion(passkey, challenge, &origin(), |_, _| ());
+        with_signature(draft, OrderSignature::with_passkey(alice().id, passkey.public().fingerprint(), assertion))
+    }
+}
+
+/// Every kind that an actor carries out has many rows, so a new kind cannot be forgotten.
+// spec: OS-10
+#[test]
+fn every_kind_has_attacks_for_each_executor() {
+    let mut pairs = 0;
+    for kind in OrderKind::ALL {
+        for actor in [Actor::Node, Actor::Worker] {
+            let rows = Attack::ALL.iter().filter(|act| act.expected_outcome(actor, *kind).is_some()).count();
+            assert!(rows >= 18, "{rows} rows of {} at {}", kind.as_str(), actor.as_str());
+            pairs += usize::from(kind.actors().contains(&actor));
+        }
+    }
+    assert!(pairs >= 7, "{pairs}");
+}

@@ -1,0 +1,425 @@
+//! One turn: removals, the endpoint and the requests, then each durable step in a crash-safe order.
+//!
+//! 1. Requests are read, then the journal, so that the journal is never older than the requests.
+//! 2. Under the ledger's lock, the journal must continue the one seen before; then all decisions are made.
+//! 3. Receipts are written, so that we have each certificate before anyone else can see it.
+//! 4. The ledger gets all its lines with one sync.
+//! 5. The remaining files of barred nodes are deleted.
+//! 6. Only then are the answers and the status file delivered.
+//!
+//! Owners' orders are stored before their ledger lines are written, in step 2; see [`crate::orders::store`].
+//!
+//! After a crash following step 3, the next turn finds the receipt, adds its ledger line and delivers the same
+//! certificate. After step 4 it only writes the answer. A crash in step 5 is also repaired, since a node counts as
+//! removed only once nothing is left. So a node has one live certificate per CSR, whenever the power fails.
+
+mod deliver;
+mod endpoint;
+mod error;
+mod lists;
+mod owners;
+mod pass;
+mod round_robin;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
+
+use lucia_durable::crash_point::crash_point;
+use lucia_durable::{AppendError, FileName, Lease, LeaseError, WriteError};
+use lucia_proto::base::bounded::Version;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::worker_status::WorkerStatus;
+use tracing::{debug, info, warn};
+
+use deliver::{deliver, withdraw};
+pub(crate) use endpoint::ENDPOINT_PER_HOUR;
+pub use error::CycleError;
+use lists::PublishedLists;
+pub(crate) use pass::REMOVALS_PER_HOUR;
+use pass::{Pass, PendingWrites};
+use round_robin::RoundRobin;
+use summary::report_problem;
+pub use summary::{CRASH_POINTS, CycleSummary};
+
+use crate::ca::{self, CaBackoff};
+use crate::config::Config;
+use crate::directory::readers::{DesiredReader, Readers, ScanPosition};
+use crate::files::{file, id_file};
+use crate::ledger::{JournalMark, Ledger, LedgerError, Transaction};
+use crate::log_throttle::LogThrottle;
+use crate::orders::store::OrderStoreError;
+use crate::owners::queue::{OwnerQueue, OwnerScan};
+use crate::owners::roster::{self, RosterFileError};
+use crate::queue::{ENTRIES_PER_CYCLE, Queue, next_after};
+use crate::state_dir::{Identity, StateDir};
+use crate::{answers, controller_journal, directory, error_chain};
+
+/// The lease file's first line once a fleet exists.
+pub(crate) const MARKER: &[u8] = b"Lucia.Worker.v1";
+/// The status file, in the answers' directory.
+pub const STATUS_FILE: &str = "enrollment-worker.json";
+
+/// The worker, ready to take turns.
+pub struct Worker {
+    config: Config,
+    home: StateDir,
+    identity: Identity,
+    ledger: Ledger,
+    readers: Readers,
+    memory: CycleMemory,
+    _lease: Lease,
+}
+
+/// State carried between turns and lost on restart.
+#[derive(Default)]
+struct CycleMemory {
+    /// Warnings about queue files, which the controller can create at will.
+    queue_log: LogThrottle,
+    /// Warnings about the worker's own dependencies, kept apart so that the others cannot drown them out.
+    health_log: LogThrottle,
+    /// The acceptance count and the journal's position when last read. The ledger also records this, but not in every
+    /// turn.
+    seen: Option<(u64, JournalMark)>,
+    /// Backoff for an external CA.
+    ca_backoff: CaBackoff,
+    last: Option<NodeId>,
+    round_robin: RoundRobin,
+    /// The lists as last published.
+    lists: PublishedLists,
+    /// Requests handled since the last complete sweep.
+    swept: usize,
+}
+
+impl Worker {
+    /// Opens the worker's directory and checks that its contents are consistent.
+    ///
+    /// # Errors
+    /// They are inconsistent, or another worker is using the directory.
+    pub fn open(config: Config) -> Result<Self, CycleError> {
+        let home = StateDir::open(&config)?;
+        let mut lease = take_lease(&home)?;
+        let identity = home.identity(&config)?;
+        let mut ledger = Ledger::load(&home.dir)?;
+        if ledger.records().root() != Some(identity.root.sha256()) {
+            return Err(CycleError::OtherFleet);
+        }
+        // An `init` interrupted at its last step did everything but this. Confirm before signing anything.
+        lease.confirm(&home.dir)?;
+        // A mismatched roster prevents startup or, if a command holds the ledger now, fails the first turn.
+        match Ledger::try_lock(&home.dir) {
+            Ok(guard) => drop(roster::current(&home.dir, &identity, &ledger.begin(&home.dir, guard)?)?),
+            Err(LedgerError::Busy) => {}
+            Err(error) => return Err(CycleError::Ledger(error)),
+        }
+        let readers = directory::open(&config, &identity.root)?;
+        Ok(Self { config, home, identity, ledger, readers, memory: CycleMemory::default(), _lease: lease })
+    }
+
+    /// The settings it runs with.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Takes one turn.
+    ///
+    /// # Errors
+    /// [`CycleError`]: the worker has to stop. Anything the controller did, and a full disk, are problems and not errors.
+    pub fn run_cycle(&mut self, now: UnixTime) -> Result<CycleSummary, CycleError> {
+        let mut summary = CycleSummary::default();
+        self.memory.ca_backoff.start_cycle(now);
+        self.readers.start_cycle();
+        if let Some(count) = self.memory.queue_log.tick(now) {
+            warn!("{count} more messages about queue files were suppressed; see `lucia-enrollment-worker pending`");
+        }
+        if let Some(count) = self.memory.health_log.tick(now) {
+            warn!(
+                "{count} more messages about the worker's health were suppressed; see `lucia-enrollment-worker \
+                 status`"
+            );
+        }
+        let Some(queue) = self.ok_or_report(&mut summary, "queue", Queue::open(&self.config)) else {
+            return Ok(summary);
+        };
+        let shut: Vec<_> = queue.open_errors().map(|error| error_chain(error)).collect();
+        if shut.is_empty() {
+            self.memory.health_log.resolve("queue");
+        }
+        for text in &shut {
+            self.add_problem(&mut summary, "queue", text);
+        }
+        let requests = self.read_requests(&queue, &mut summary);
+        let removals = queue.removals().unwrap_or_default();
+        let owners = self.scan_owner_queue(&mut summary);
+        let journal = self.ok_or_report(&mut summary, "journal", controller_journal::read(&self.config));
+        if journal.is_some() && self.memory.health_log.resolve("journal") {
+            info!("the controller's journal is readable again");
+        }
+        let ended = now > self.identity.ca.not_after();
+        if ended {
+            let error = ca::CaError::Ended { not_after: self.identity.ca.not_after() };
+            self.add_problem(&mut summary, "issuing CA", &error.to_string());
+        }
+        let guard = match Ledger::try_lock(&self.home.dir) {
+            Ok(guard) => guard,
+            // `admit` holds it briefly.
+            Err(LedgerError::Busy) => return Ok(CycleSummary { more: true, busy: true, ..summary }),
+            Err(error) => return Err(CycleError::Ledger(error)),
+        };
+        let Self { config, home, identity, ledger, readers, memory, .. } = self;
+        let CycleMemory { queue_log, health_log, seen, ca_backoff, last, swept, lists, .. } = memory;
+        let transaction = ledger.begin(&home.dir, guard)?;
+        let in_force = roster::current(&home.dir, identity, &transaction)?;
+        let records = transaction.records();
+        let known = (records.acceptances(), records.journal_mark().copied());
+        // What this process saw applies until an operator accepts another journal.
+        let of_process = seen.filter(|(acceptances, _)| *acceptances == known.0).map(|(_, mark)| mark);
+        let floor = of_process.into_iter().chain(known.1).max_by_key(|mark| mark.generation);
+        let journal = journal.filter(|journal| match controller_journal::check_continuity(journal, floor.as_ref()) {
+            Ok(()) => {
+                if health_log.resolve("journal's past") {
+                    info!("the controller's journal continues the last one seen, or was accepted");
+                }
+                *seen = Some((known.0, controller_journal::mark_of(journal)));
+                true
+            }
+            Err(error) => {
+                report_problem(health_log, &mut summary, "journal's past", &error_chain(&error));
+                false
+            }
+        });
+        summary.ready = journal.is_some() && !ended;
+        let mut pass = Pass {
+            config,
+            home,
+            identity,
+            queue_log,
+            ca_backoff,
+            readers,
+            queue: &queue,
+            roster: in_force.as_ref(),
+            transaction,
+            pending: PendingWrites::default(),
+            summary: &mut summary,
+            now,
+        };
+        let drafted = pass.run(journal.as_ref(), &removals, owners.as_ref(), &requests);
+        // Publish last, so that the lists include this turn's ledger entries.
+        let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.publish_lists(queue, lists));
+        let drafted = drafted.and_then(|next| listed.map(|()| next));
+        let Pass { transaction, pending, summary: so_far, .. } = pass;
+        let written = drafted.and_then(|next| {
+            if let Some(waits) = next {
+                // The first deferred request leads the next turn, which follows immediately.
+                *last = waits.checked_sub(1).and_then(|before| requests.get(before)).map(|(id, _)| id.clone());
+                (so_far.more, *swept) = (true, swept.saturating_sub(requests.len() - waits));
+            }
+            let owners = owners.as_ref().map(|(owners, _)| owners);
+            persist_and_deliver(home, (&queue, owners), transaction, pending, so_far, now)
+        });
+        match written {
+            Err(error) if is_disk_full(&error) => {
+                summary.ready = false;
+                self.add_problem(&mut summary, "disk", &error_chain(&error));
+            }
+            Err(error) => return Err(error),
+            Ok(left) => {
+                for text in left {
+                    self.add_problem(&mut summary, "answers", &text);
+                }
+                self.sync_readers(&mut summary, now);
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Reads this turn's requests.
+    fn read_requests(&mut self, queue: &Queue, summary: &mut CycleSummary) -> Vec<(NodeId, Vec<u8>)> {
+        let Some(scan) = self.ok_or_report(summary, "requests", queue.scan()) else { return Vec::new() };
+        for name in &scan.unexpected {
+            if self.memory.queue_log.should_log(name.as_str(), "strange") {
+                warn!(file = %name, "ignored an unexpected file in enrollment-requests");
+            }
+        }
+        if !scan.complete {
+            self.add_problem(
+                summary,
+                "requests",
+                "enrollment-requests has more than 65536 files; find out what is writing them",
+            );
+        }
+        let batch = next_after(&scan.nodes, self.memory.last.as_ref(), ENTRIES_PER_CYCLE);
+        self.memory.swept += batch.len();
+        summary.more = self.memory.swept < scan.nodes.len();
+        if !summary.more {
+            self.memory.swept = 0;
+        }
+        self.memory.last = batch.last().cloned();
+        let mut requests = Vec::with_capacity(batch.len());
+        for id in batch {
+            match queue.request(&id) {
+                Ok(Some(bytes)) => requests.push((id, bytes)),
+                Ok(None) => {}
+                Err(error) => {
+                    let text = error_chain(&error);
+                    if self.memory.queue_log.should_log(id.as_str(), &text) {
+                        warn!(node = %id, "request ignored: {text}");
+                    }
+                }
+            }
+        }
+        requests
+    }
+
+    /// Opens the owners' queue and selects this turn's files. Problems with it never delay certificates.
+    fn scan_owner_queue(&mut self, summary: &mut CycleSummary) -> Option<(OwnerQueue, OwnerScan)> {
+        let opened = OwnerQueue::open(&self.config).and_then(|queue| {
+            let scan = queue.as_ref().map(OwnerQueue::scan).transpose()?;
+            Ok(queue.zip(scan))
+        });
+        let Some((queue, scan)) = self.ok_or_report(summary, "owners' queue", opened)? else {
+            self.log_owners_unsupported();
+            return None;
+        };
+        self.memory.health_log.resolve("owners' queue");
+        if queue.supports_owners() {
+            self.memory.health_log.resolve("owners");
+        } else {
+            self.log_owners_unsupported();
+        }
+        for name in &scan.unexpected {
+            if self.memory.queue_log.should_log(&format!("owners {name}"), "strange") {
+                warn!(file = %name, "ignored an unexpected file in owner-requests");
+            }
+        }
+        if !scan.complete {
+            self.add_problem(
+                summary,
+                "owner-requests",
+                "owner-requests has more than 65536 files; find out what is writing them",
+            );
+        }
+        Some((queue, self.memory.round_robin.next_batch(scan)))
+    }
+
+    /// Logs once that the controller does not support owners, which is not a problem.
+    fn log_owners_unsupported(&mut self) {
+        if self.memory.health_log.should_log("owners", "none") {
+            info!("the controller has no owner-requests directory, so it is too old to relay owners' orders");
+        }
+    }
+
+    /// Deletes the readers of barred nodes and recreates lost ones, when a scan is due or a node was barred by this
+    /// turn, `admit --replaces` or `confirm-removals`.
+    fn sync_readers(&mut self, summary: &mut CycleSummary, now: UnixTime) {
+        let Self { home, ledger, readers, memory: CycleMemory { health_log, .. }, .. } = self;
+        let records = ledger.records();
+        let revoked = records.nodes().filter(|record| record.revoked_at.is_some()).count();
+        if readers.is_due(revoked, now) {
+            let after = readers.resume_position(revoked).cloned();
+            let of =
+                |should_exist: bool| records.nodes().filter(move |record| record.revoked_at.is_none() == should_exist);
+            let behind = of(false).chain(of(true)).skip_while(|record| {
+                let place =
+                    ScanPosition { should_exist: record.revoked_at.is_none(), node_id: record.names.node_id.clone() };
+                after.as_ref().is_some_and(|after| place <= *after)
+            });
+            let wanted = behind.filter_map(|record| {
+                let node_id = &record.names.node_id;
+                if record.revoked_at.is_some() {
+                    return Some(DesiredReader::Absent(node_id.clone()));
+                }
+                // An unreadable receipt is reported when its node next asks.
+                let reader = home.receipt(node_id).ok().flatten().as_ref().and_then(answers::directory_reader_in)?;
+                Some(DesiredReader::Present(node_id.clone(), reader.record))
+            });
+            match readers.sweep(wanted, revoked, now) {
+                Ok(0) => {}
+                Ok(count) => info!(count, "repaired reader accounts in the directory"),
+                Err(error) => debug!("postponed the check of reader accounts: {error}"),
+            }
+        }
+        match readers.outage() {
+            Some(why) => report_problem(health_log, summary, "directory", why),
+            None if health_log.resolve("directory") => info!("the directory is reachable again"),
+            None => {}
+        }
+        match readers.slow_warning() {
+            Some(why) => report_problem(health_log, summary, "directory's time", &why),
+            None if health_log.resolve("directory's time") => info!("the directory has caught up"),
+            None => {}
+        }
+    }
+
+    fn ok_or_report<T>(&mut self, summary: &mut CycleSummary, about: &str, result: Result<T, impl Error>) -> Option<T> {
+        result.inspect_err(|error| self.add_problem(summary, about, &error_chain(error))).ok()
+    }
+
+    fn add_problem(&mut self, summary: &mut CycleSummary, about: &str, text: &str) {
+        report_problem(&mut self.memory.health_log, summary, about, text);
+    }
+}
+
+/// Runs the durable steps in the order given in the module docs. Returns what could not be delivered, which the next
+/// turn retries.
+fn persist_and_deliver(
+    home: &StateDir,
+    (queue, owners): (&Queue, Option<&OwnerQueue>),
+    transaction: Transaction<'_>,
+    mut pending: PendingWrites,
+    summary: &CycleSummary,
+    now: UnixTime,
+) -> Result<Vec<String>, CycleError> {
+    let [_, _, receipts, recorded, cleaned] = CRASH_POINTS;
+    let die = |at| crash_point(at, home.dir.path()).map_err(CycleError::Crashed);
+    if !pending.receipts.is_empty() {
+        home.receipts.replace_all(&pending.receipts, 0o600)?;
+        die(receipts)?;
+    }
+    transaction.commit()?;
+    die(recorded)?;
+    let mut left = Vec::new();
+    for name in pending.revoked_nodes.iter().map(id_file) {
+        if home.receipts.exists(&name).unwrap_or(true) {
+            home.receipts.remove(&name)?;
+        }
+        if queue.responses.exists(&name).unwrap_or(true) {
+            withdraw(&queue.responses, &name, &mut left)?;
+        }
+        die(cleaned)?;
+    }
+    pending.withdrawn.iter().try_for_each(|name| withdraw(&queue.responses, name, &mut left))?;
+    let status = WorkerStatus { schema_version: Version, ready: summary.ready, checked_at: now };
+    pending.answers.push((file(STATUS_FILE), status.to_bytes()?));
+    deliver(&queue.responses, &pending.answers, &mut left)?;
+    if let Some(owners) = owners {
+        deliver(&owners.responses, &pending.owner_answers, &mut left)?;
+        pending.owner_withdrawn.iter().try_for_each(|name| withdraw(&owners.responses, name, &mut left))?;
+    }
+    Ok(left)
+}
+
+/// A full disk is waited out. Any other write failure stops the worker, since the disk's contents are then uncertain.
+fn is_disk_full(error: &CycleError) -> bool {
+    matches!(
+        error,
+        CycleError::Write(WriteError::Full { .. })
+            | CycleError::Orders(OrderStoreError::Write(WriteError::Full { .. }))
+            | CycleError::Roster(RosterFileError::Write(WriteError::Full { .. }))
+            | CycleError::Ledger(
+                LedgerError::File(AppendError::Full { .. }) | LedgerError::Anchor(WriteError::Full { .. })
+            )
+    )
+}
+
+pub(crate) fn lease_name() -> FileName {
+    FileName::hidden(".worker.lease").unwrap_or_else(|_| unreachable!("a constant name"))
+}
+
+/// Takes the lease that limits a directory to one running worker. `admit` and other commands do not need it.
+pub(crate) fn take_lease(home: &StateDir) -> Result<Lease, LeaseError> {
+    Lease::take(&home.dir, &lease_name(), MARKER, &format!("pid {} lucia-enrollment-worker", std::process::id()))
+}

@@ -1,0 +1,299 @@
+//! The owners' part of a turn: publishes the bundle and roster, answers requests for worker time, carries out the
+//! worker's orders, and anchors the audit log.
+
+use std::collections::BTreeSet;
+
+use lucia_durable::FileName;
+use lucia_proto::base::bounded::Version;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::json::{self, JsonError};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SIGNED_PAYLOAD_MAX};
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::owner_queue::{
+    AuditHeadFile, BUNDLE_FILE, FreshnessFile, OrderAnswerFile, Outcome, OwnerFile, ROSTER_FILE,
+};
+use lucia_proto::orders::freshness::FreshnessRequest;
+use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, SignedOrder};
+use tracing::{info, warn};
+
+use super::error::CycleError;
+use super::pass::Pass;
+use crate::answers;
+use crate::audit;
+use crate::error_chain;
+use crate::files::file;
+use crate::ledger::{AuthorizedBy, Entry, OrderEffect, OrderedBy};
+use crate::orders::store::{OrderStore, PendingOrder};
+use crate::orders::{self, Execution, OrderContext, OrderVerdict};
+use crate::owners::queue::{OwnerQueue, OwnerScan, file_name};
+use crate::owners::roster;
+
+/// Reads the result previously reported for an order.
+fn reported_result(owners: &OwnerQueue, name: &FileName) -> Option<OrderAnswerFile> {
+    owners.read_response(name, OrderAnswerFile::MAX).and_then(|bytes| OrderAnswerFile::from_bytes(&bytes).ok())
+}
+
+impl Pass<'_> {
+    /// Carries out orders. They depend only on the ledger and roster, so a damaged or withheld journal cannot block an
+    /// owner.
+    pub(super) fn process_orders(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+        let Some(in_force) = self.roster else {
+            if !scan.orders.is_empty() && self.queue_log.should_log("orders", "no roster") {
+                warn!("ignoring orders: there are no owners yet; see `lucia-enrollment-worker owner pending`");
+            }
+            return Ok(());
+        };
+        let before = OrderStore::read(&self.home.dir)?;
+        let mut store = before.clone().unwrap_or_else(|| {
+            warn!("intents.json is missing; orders signed before now are refused");
+            OrderStore::begin(self.now)
+        });
+        for open in std::mem::take(&mut store.open) {
+            self.resume_order(owners, in_force, open, &mut store)?;
+        }
+        for id in &scan.orders {
+            self.process_order(owners, in_force, *id, &mut store)?;
+        }
+        // Store before writing any of these orders' lines, so that they survive a crash in between.
+        if before.as_ref() != Some(&store) {
+            store.store(&self.home.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Completes an order remembered in an earlier turn, adding its ledger line if missing.
+    fn resume_order(
+        &mut self,
+        owners: &OwnerQueue,
+        in_force: &VerifiedRoster,
+        open: PendingOrder,
+        store: &mut OrderStore,
+    ) -> Result<(), CycleError> {
+        let id = open.signed.id();
+        if self.transaction.records().ordered_at(&id).is_some() {
+            return Ok(());
+        }
+        let Ok(head) = OrderHead::parse(&open.signed.head_json) else { return Ok(()) };
+        let Ok(body) = Body::parse(head.kind, &open.signed.body) else { return Ok(()) };
+        let context = self.order_context(in_force);
+        let (code, text) = match orders::check_still_authorized(&open.signed, &context)
+            .map(|()| orders::execute_order(&head, &body, &context, self.now))
+        {
+            Err(refusal) => (refusal.code(), error_chain(&refusal)),
+            Ok(Err(obstacle)) => (OrderCode::NotPossible, error_chain(&obstacle)),
+            Ok(Ok(execution)) => {
+                let by = OrderedBy { order_id: id, signers: open.signers.clone() };
+                store.open.push(open);
+                return self.apply_execution(owners, execution, by);
+            }
+        };
+        // It was remembered but not carried out, so a resubmission must not be reported as done.
+        store.memory.note_refused(id, &head, code);
+        head.nodes.first().map_or(Ok(()), |node| self.report_result(owners, id, node, Some((code, &text))))
+    }
+
+    /// Handles one file in the queue.
+    fn process_order(
+        &mut self,
+        owners: &OwnerQueue,
+        in_force: &VerifiedRoster,
+        id: OrderId,
+        store: &mut OrderStore,
+    ) -> Result<(), CycleError> {
+        let owner_file = OwnerFile::Order(id);
+        let Some(signed) = self.read_request(owners, &owner_file, SignedOrder::from_bytes) else { return Ok(()) };
+        let head = OrderHead::parse(&signed.head_json).map_err(|error| error_chain(&error));
+        let head = head.and_then(|head| match signed.id() == id {
+            true => Ok(head),
+            false => Err("its file name does not match the order".to_owned()),
+        });
+        let Ok(head) = head.inspect_err(|text| self.warn_ignored(&owner_file, text)) else { return Ok(()) };
+        let Some(node) = head.nodes.first().cloned() else { return Ok(()) };
+        if self.transaction.records().ordered_at(&id).is_some() {
+            return self.report_result(owners, id, &node, None);
+        }
+        match orders::evaluate(&signed, &head, &self.order_context(in_force), &store.memory, self.now) {
+            OrderVerdict::Accept { order, memory, execution } => {
+                let signers = order.signers().to_vec();
+                store.memory = memory;
+                store.open.push(PendingOrder { signed, signers: signers.clone() });
+                self.apply_execution(owners, execution, OrderedBy { order_id: id, signers })
+            }
+            OrderVerdict::Refuse { code, text, memory } => {
+                store.memory = memory.unwrap_or_else(|| store.memory.clone());
+                self.report_result(owners, id, &node, Some((code, &text)))
+            }
+            // Prefer the original reason, if that result still exists.
+            OrderVerdict::RefusedBefore(code, text) => match reported_result(owners, &file_name(&owner_file)) {
+                Some(previous) if previous.outcome.refused == Some(code) => Ok(()),
+                Some(_) | None => self.report_result(owners, id, &node, Some((code, &text))),
+            },
+        }
+    }
+
+    fn order_context<'a>(&'a self, roster: &'a VerifiedRoster) -> OrderContext<'a> {
+        let bundle_version = self.identity.bundle.bundle().version;
+        OrderContext { config: self.config, records: self.transaction.records(), roster, bundle_version }
+    }
+
+    /// Adds the order's line, and drafts what follows from it.
+    fn apply_execution(&mut self, owners: &OwnerQueue, execution: Execution, by: OrderedBy) -> Result<(), CycleError> {
+        let Execution { mut node, renamed, effect: act } = execution;
+        let (id, node_id) = (by.order_id, node.node_id.clone());
+        info!(order = %id, node = %node_id, hostname = %node.hostname, ?act, "order done");
+        // A barred node's files are deleted in this turn.
+        match &act {
+            OrderEffect::Bar => self.pending.revoked_nodes.push(node_id.clone()),
+            OrderEffect::Admit { replaces: Some(former) } => self.pending.revoked_nodes.push(former.clone()),
+            OrderEffect::Admit { replaces: None } | OrderEffect::Release { .. } | OrderEffect::Note => {}
+        }
+        if let Some(new) = renamed {
+            // After a crash following this line, the order is judged again and finds the rename done.
+            self.add(Entry::Renamed { node: node.clone(), new: new.clone(), by: AuthorizedBy::Owner })?;
+            node.hostname = new;
+        }
+        self.add(Entry::Ordered { node, by, act })?;
+        self.summary.ordered += 1;
+        self.report_result(owners, id, &node_id, None)
+    }
+
+    /// Drafts an order's result, unless it was already reported.
+    fn report_result(
+        &mut self,
+        owners: &OwnerQueue,
+        id: OrderId,
+        node: &NodeId,
+        refused: Option<(OrderCode, &str)>,
+    ) -> Result<(), CycleError> {
+        let name = file_name(&OwnerFile::Order(id));
+        if self.pending.owner_answers.iter().any(|(drafted, _)| *drafted == name) {
+            return Ok(());
+        }
+        let before = reported_result(owners, &name);
+        let at = self.transaction.records().ordered_at(&id).unwrap_or(self.now);
+        let (code, text) = refused.map_or((None, ""), |(code, text)| (Some(code), text));
+        let outcome = Outcome { node_id: node.clone(), at, refused: code };
+        let file = OrderAnswerFile {
+            schema_version: Version,
+            order_id: id,
+            outcome,
+            message: answers::truncate_message(text),
+        };
+        // A resubmission must not replace the first result, and a refusal that differs only in its time is not new.
+        let stands = before.is_some_and(|previous| {
+            code.is_some_and(OrderCode::is_repeat)
+                || (previous.outcome.refused == code && previous.message == file.message)
+        });
+        if stands {
+            return Ok(());
+        }
+        if let Some(code) = code {
+            self.summary.orders_refused += 1;
+            if self.queue_log.should_log(name.as_str(), code.as_str()) {
+                warn!(order = %id, node = %node, code = code.as_str(), "order refused: {}", escape(text));
+            }
+        }
+        self.stage_owner_answer(owners, name, file.to_bytes()?);
+        Ok(())
+    }
+
+    /// Answers requests for worker time, and publishes the bundle and roster.
+    pub(super) fn publish_for_nodes(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+        let bundle = json::to_string(self.identity.bundle.signed())?.into_bytes();
+        self.publish(owners, BUNDLE_FILE, bundle);
+        if let Some(in_force) = self.roster {
+            self.publish(owners, ROSTER_FILE, roster::encode(in_force)?);
+        }
+        for node in &scan.freshness_requests {
+            self.answer_freshness_request(owners, node)?;
+        }
+        match owners.orphans() {
+            Ok(orphans) => self.pending.owner_withdrawn = orphans,
+            Err(error) => self.warn_owner_file("owner-responses", &error_chain(&error)),
+        }
+        let drafted: BTreeSet<&FileName> = self.pending.owner_answers.iter().map(|(name, _)| name).collect();
+        self.pending.owner_withdrawn.retain(|name| !drafted.contains(name));
+        Ok(())
+    }
+
+    fn publish(&mut self, owners: &OwnerQueue, name: &str, bytes: Vec<u8>) {
+        let name = file(name);
+        if owners.read_response(&name, 2 * SIGNED_PAYLOAD_MAX).as_ref() != Some(&bytes) {
+            self.stage_owner_answer(owners, name, bytes);
+        }
+    }
+
+    /// Answers one request for worker time. A node that was never admitted gets no answer; a suspended one does, since
+    /// it may resume. A barred node is answered while the order that barred it may be valid, since it accepts no order
+    /// without worker time.
+    fn answer_freshness_request(&mut self, owners: &OwnerQueue, node: &NodeId) -> Result<(), CycleError> {
+        let owner_file = OwnerFile::Freshness(node.clone());
+        let Some(request) = self.read_request(owners, &owner_file, FreshnessRequest::from_bytes) else { return Ok(()) };
+        let hears = |barred_at: UnixTime| self.now.since(barred_at) <= ORDER_LIFETIME_MAX;
+        let known = self.transaction.records().node(node).filter(|record| record.revoked_at.is_none_or(hears));
+        if request.node_id != *node || known.is_none() {
+            self.warn_ignored(&owner_file, "its node is not in the ledger, or does not match the file name");
+            return Ok(());
+        }
+        let name = file_name(&owner_file);
+        let previous =
+            owners.read_response(&name, FreshnessFile::MAX).and_then(|bytes| FreshnessFile::from_bytes(&bytes).ok());
+        if previous.is_some_and(|previous| previous.nonce == request.nonce) {
+            return Ok(());
+        }
+        let version = self.roster.map_or(0, VerifiedRoster::version);
+        let answer = answers::freshness_file(self.identity, version, &request, self.now)?;
+        self.stage_owner_answer(owners, name, answer.to_bytes()?);
+        Ok(())
+    }
+
+    /// Anchors the audit log. A rollback is reported and blocks nothing else.
+    pub(super) fn anchor_audit_log(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+        let claimed =
+            scan.audit.then(|| self.read_request(owners, &OwnerFile::AuditHead, AuditHeadFile::from_bytes)).flatten();
+        let Some(claimed) = claimed else { return Ok(()) };
+        match audit::next_anchor(self.transaction.records(), claimed.chain, self.now) {
+            Ok(Some(chain)) => self.add(Entry::AuditAnchored(chain))?,
+            Ok(None) => {}
+            Err(error) => self.report_owner_problem(&OwnerFile::AuditHead.name(), error_chain(&error)),
+        }
+        Ok(())
+    }
+
+    /// Reads and parses a file in the queue, if it is valid.
+    fn read_request<T>(
+        &mut self,
+        owners: &OwnerQueue,
+        owner_file: &OwnerFile,
+        parse: fn(&[u8]) -> Result<T, JsonError>,
+    ) -> Option<T> {
+        let bytes = owners.request(owner_file).map_err(|error| error_chain(&error)).transpose()?;
+        let read = bytes.and_then(|bytes| parse(&bytes).map_err(|error| error_chain(&error)));
+        read.inspect_err(|text| self.warn_ignored(owner_file, text)).ok()
+    }
+
+    fn warn_ignored(&mut self, owner_file: &OwnerFile, text: &str) {
+        self.warn_owner_file(&owner_file.name(), &format!("ignored: {text}"));
+    }
+
+    pub(super) fn report_owner_problem(&mut self, about: &str, text: String) {
+        self.warn_owner_file(about, &text);
+        self.summary.problems.push(text);
+    }
+
+    fn warn_owner_file(&mut self, about: &str, text: &str) {
+        if self.queue_log.should_log(about, text) {
+            warn!(file = about, "{text}");
+        }
+    }
+
+    pub(super) fn stage_owner_answer(&mut self, owners: &OwnerQueue, name: FileName, bytes: Vec<u8>) {
+        if owners.is_blocked(&name) {
+            self.warn_owner_file(name.as_str(), "a directory is blocking this answer; remove it");
+            return;
+        }
+        self.pending.owner_answers.push((name, bytes));
+    }
+}

@@ -1,0 +1,449 @@
+//! One pass under the ledger's lock: decides each file and drafts the results without writing them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use lucia_durable::FileName;
+use lucia_durable::crash_point::crash_point;
+use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::json;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::Journal;
+use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest, request_hash};
+use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::pki::certificate::Leaf;
+use lucia_proto::pki::csr::CheckedCsr;
+use tracing::{info, warn};
+
+use super::error::CycleError;
+use super::summary::{CRASH_POINTS, CycleSummary};
+use crate::ca::{self, CaBackoff, CaError, Issued};
+use crate::config::Config;
+use crate::controller_journal::mark_of;
+use crate::decide::{self, Decision, IssueContext, Refusal, Renaming, decide};
+use crate::directory::DirectoryError;
+use crate::directory::readers::{ReaderSubject, Readers};
+use crate::files::{file, id_file};
+use crate::ledger::{AuthorizedBy, Entry, NodeRecord, Transaction};
+use crate::log_throttle::LogThrottle;
+use crate::owners::queue::{OwnerQueue, OwnerScan};
+use crate::queue::Queue;
+use crate::state_dir::{Identity, Receipt, StateDir};
+use crate::{answers, error_chain};
+
+/// Keys barred per hour on the journal's word alone.
+pub(crate) const REMOVALS_PER_HOUR: usize = 5;
+/// Journal marks per hour when there is nothing else to write, so that a constantly changing journal cannot flood the
+/// ledger.
+const MARKS_PER_HOUR: usize = 12;
+
+/// What a turn has prepared but not yet written.
+#[derive(Default)]
+pub(super) struct PendingWrites {
+    pub(super) receipts: Vec<(FileName, Vec<u8>)>,
+    pub(super) answers: Vec<(FileName, Vec<u8>)>,
+    pub(super) revoked_nodes: Vec<NodeId>,
+    pub(super) withdrawn: Vec<FileName>,
+    pub(super) owner_answers: Vec<(FileName, Vec<u8>)>,
+    pub(super) owner_withdrawn: Vec<FileName>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Handled {
+    /// Nothing more can be done now.
+    Done,
+    /// The CA or directory has used up its share of this turn.
+    Deferred,
+}
+
+pub(super) struct Pass<'a> {
+    pub(super) config: &'a Config,
+    pub(super) home: &'a StateDir,
+    pub(super) identity: &'a Identity,
+    pub(super) queue_log: &'a mut LogThrottle,
+    pub(super) ca_backoff: &'a mut CaBackoff,
+    pub(super) readers: &'a mut Readers,
+    pub(super) queue: &'a Queue,
+    pub(super) roster: Option<&'a VerifiedRoster>,
+    pub(super) transaction: Transaction<'a>,
+    pub(super) pending: PendingWrites,
+    pub(super) summary: &'a mut CycleSummary,
+    pub(super) now: UnixTime,
+}
+
+/// A request that will be answered with a certificate.
+struct Granted {
+    request: EnrollmentRequest,
+    /// The hash of the request's bytes.
+    hash: Digest,
+    csr: CheckedCsr,
+    admit: Option<AuthorizedBy>,
+    live: Option<Issued>,
+    rename: Option<Renaming>,
+    address: Option<IpAddr>,
+}
+
+impl Pass<'_> {
+    /// Runs the whole pass. Returns the index of the first request deferred to the next turn.
+    pub(super) fn run(
+        &mut self,
+        journal: Option<&Journal>,
+        removals: &[NodeId],
+        owners: Option<&(OwnerQueue, OwnerScan)>,
+        requests: &[(NodeId, Vec<u8>)],
+    ) -> Result<Option<usize>, CycleError> {
+        if let Some((queue, scan)) = owners {
+            // First, so that nothing of this turn is in the ledger before the orders are stored.
+            self.process_orders(queue, scan)?;
+            self.publish_for_nodes(queue, scan)?;
+            self.anchor_audit_log(queue, scan)?;
+        }
+        if let Some(journal) = journal {
+            self.process_removals(removals, journal)?;
+        }
+        self.handle_endpoint_request()?;
+        let records = self.transaction.records();
+        self.pending.withdrawn.extend(self.queue.orphans(|id| records.node(id).is_some()));
+        let Some(journal) = journal else { return Ok(None) };
+        for (at, (id, bytes)) in requests.iter().enumerate() {
+            if self.process_request(id, bytes, journal)? == Handled::Deferred {
+                self.record_journal_mark(journal)?;
+                return Ok(Some(at));
+            }
+        }
+        self.record_journal_mark(journal)?;
+        Ok(None)
+    }
+
+    /// Suspends nodes that the controller removed, bars as many as may be barred automatically, and cleans up after
+    /// barred nodes. Once there is an owner, barring always needs an owner's order or `confirm-removals`.
+    fn process_removals(&mut self, ids: &[NodeId], journal: &Journal) -> Result<(), CycleError> {
+        let here: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.machine_id).collect();
+        let removal_files: BTreeSet<&NodeId> = ids.iter().collect();
+        // Copy the few that need action, since the ledger changes in between.
+        let records = self.transaction.records().nodes();
+        let is_due = |record: &&NodeRecord| match record.revoked_at {
+            Some(_) => record.removed_at.is_none(),
+            None => !here.contains(&record.names.node_id),
+        };
+        let due: Vec<NodeRecord> = records.filter(is_due).cloned().collect();
+        for record in due {
+            if record.revoked_at.is_some() {
+                self.clean_up_revoked(record)?;
+            } else if record.suspended.is_some() || self.is_removed(&record, &removal_files, journal) {
+                self.remove(record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a node missing from the journal was removed, rather than never added.
+    fn is_removed(&mut self, record: &NodeRecord, removal_files: &BTreeSet<&NodeId>, journal: &Journal) -> bool {
+        let id = &record.names.node_id;
+        let has_event = journal.events.iter().rev().any(|event| {
+            event.kind == AuditAction::Removed
+                && event.machine_id.as_ref() == Some(id)
+                && event.at >= record.admitted_at
+        });
+        if has_event || !removal_files.contains(id) {
+            return has_event;
+        }
+        self.queue.is_removal(id).unwrap_or_else(|error| {
+            let text = error_chain(&error);
+            if self.queue_log.should_log(&format!("removal {id}"), &text) {
+                warn!(node = %id, "removal ignored: {text}");
+            }
+            false
+        })
+    }
+
+    fn remove(&mut self, record: NodeRecord) -> Result<(), CycleError> {
+        let (node, owned) = (record.names, self.transaction.records().has_owner());
+        let needs_confirmation = match record.suspended {
+            Some((_, needs_confirmation)) => needs_confirmation || owned,
+            None => {
+                let needs_confirmation =
+                    owned || self.transaction.records().rates().revocations.count(self.now) >= REMOVALS_PER_HOUR;
+                self.add(Entry::Suspended { node: node.clone(), needs_confirmation })?;
+                self.summary.suspended += 1;
+                if needs_confirmation {
+                    let why =
+                        if owned { "no owner ordered it" } else { "over the hourly limit for automatic removals" };
+                    let hint = "see `lucia-enrollment-worker status`, then `lucia-enrollment-worker confirm-removals`";
+                    warn!(node = %node.node_id, hostname = %node.hostname, "removed and suspended: {why}: {hint}");
+                }
+                needs_confirmation
+            }
+        };
+        if !needs_confirmation {
+            info!(node = %node.node_id, hostname = %node.hostname, "removed: its key is barred");
+            self.pending.revoked_nodes.push(node.node_id.clone());
+            self.add(Entry::Barred { node, by: AuthorizedBy::Journal })?;
+            self.summary.removed += 1;
+        }
+        Ok(())
+    }
+
+    /// Deletes a barred node's remaining files, then records that in the ledger.
+    fn clean_up_revoked(&mut self, record: NodeRecord) -> Result<(), CycleError> {
+        let name = id_file(&record.names.node_id);
+        let is_left = [&self.home.receipts, &self.queue.responses].iter().any(|dir| dir.exists(&name).unwrap_or(true));
+        if is_left {
+            self.pending.revoked_nodes.push(record.names.node_id);
+            return Ok(());
+        }
+        self.add(Entry::Removed { node: record.names })
+    }
+
+    /// Records the journal's position along with any entries that depend on it, and otherwise periodically.
+    fn record_journal_mark(&mut self, journal: &Journal) -> Result<(), CycleError> {
+        let (mark, records) = (mark_of(journal), self.transaction.records());
+        let is_new = records.journal_mark() != Some(&mark);
+        if is_new && (!self.transaction.is_empty() || records.rates().marks.count(self.now) < MARKS_PER_HOUR) {
+            self.add(Entry::JournalSeen(mark))?;
+        }
+        Ok(())
+    }
+
+    /// Reports a CA error: once in the log, and as a problem if it affects more than one request.
+    pub(super) fn report_ca_error(&mut self, about: &str, error: &CaError) -> Handled {
+        if matches!(error, CaError::QuotaExhausted) {
+            return Handled::Deferred;
+        }
+        let text = error_chain(error);
+        if !matches!(error, CaError::BackingOff { .. }) && self.queue_log.should_log(about, &text) {
+            warn!(about, "{text}");
+        }
+        let text = self.ca_backoff.outage().map_or(text, str::to_owned);
+        if !self.summary.problems.contains(&text) {
+            self.summary.problems.push(text);
+        }
+        Handled::Done
+    }
+
+    /// Reports why a request waits for the directory. Problems with the directory itself are reported once, with its
+    /// readers.
+    fn report_directory_error(&mut self, request: &EnrollmentRequest, error: &DirectoryError) -> Handled {
+        if matches!(error, DirectoryError::BudgetExhausted) {
+            return Handled::Deferred;
+        }
+        let text = error_chain(error);
+        self.warn_node(&request.node_id, &format!("{} is waiting: {text}", request.hostname));
+        if self.readers.outage().is_none() {
+            self.summary.problems.push(text);
+        }
+        Handled::Done
+    }
+
+    /// Decides one request and drafts the result.
+    fn process_request(&mut self, id: &NodeId, bytes: &[u8], journal: &Journal) -> Result<Handled, CycleError> {
+        let hash = request_hash(bytes);
+        // A success is never repeated; after a failure, the controller writes a new request once this one expires. A
+        // refusal is reconsidered only after a person acts at the worker.
+        let before = self.queue.answer(id);
+        let acted = |at| self.transaction.records().node(id).is_some_and(|record| record.acted_since(at));
+        let stands = |previous: &EnrollmentAnswerFile| previous.success || !acted(previous.checked_at);
+        if self.pending.revoked_nodes.contains(id)
+            || before.as_ref().filter(|previous| stands(previous)).is_some_and(|answer| answer.request_hash == hash)
+        {
+            return Ok(Handled::Done);
+        }
+        let request = match EnrollmentRequest::from_bytes(bytes) {
+            Ok(request) => request,
+            Err(error) => {
+                self.summary.refused += 1;
+                self.warn_node(id, &format!("request ignored: {}", error_chain(&error)));
+                return Ok(Handled::Done);
+            }
+        };
+        let receipt = match self.home.receipt(id) {
+            Ok(receipt) => receipt,
+            Err(error) => {
+                let text = error_chain(&error);
+                self.warn_node(id, &text);
+                self.summary.problems.push(text);
+                return Ok(Handled::Done);
+            }
+        };
+        let context = IssueContext {
+            file_node_id: id,
+            journal,
+            records: self.transaction.records(),
+            receipt: receipt.as_ref(),
+            config: self.config,
+            issuer_not_after: Some(self.identity.ca.not_after()),
+        };
+        let (name, code) = (&request.hostname, request.public_key_fingerprint.verification_code());
+        let decision = decide(&request, &context, self.now);
+        self.note_waiting(id, decision.awaits_person().then_some(hash));
+        let awaited = match decision {
+            Decision::AwaitAdmission => {
+                format!(
+                    "{name} is waiting for admission, code {code}: see `lucia-enrollment-worker pending`, then \
+                     `lucia-enrollment-worker admit CODE --fingerprint HEX`"
+                )
+            }
+            Decision::AwaitOwner => format!(
+                "{name} is waiting for an owner to sign its admission, code {code}: an owner runs `luciactl sign \
+                 CODE`"
+            ),
+            Decision::AwaitReplacement { owner } => format!(
+                "{name} is waiting to replace node {owner}, which needs an owner's order or the worker's operator: \
+                 see `lucia-enrollment-worker pending`, then `lucia-enrollment-worker admit CODE --fingerprint HEX \
+                 --replaces NAME`"
+            ),
+            Decision::AwaitRename { from } => format!(
+                "{from} is waiting to be renamed to {name}; on the worker's host, run: lucia-enrollment-worker \
+                 rename {from} {name}"
+            ),
+            Decision::RateLimited(limit) => {
+                self.summary.limited += 1;
+                self.warn_node(id, &format!("{name} is waiting: {limit}"));
+                return Ok(Handled::Done);
+            }
+            Decision::Refuse(refusal) => {
+                self.summary.refused += 1;
+                if matches!(refusal, Refusal::Expired) {
+                    self.record_orphan(&request, receipt.as_ref(), before.as_ref())?;
+                }
+                let text = error_chain(&refusal);
+                self.warn_node(id, &format!("refused: {text}"));
+                return self.stage_answer(&answers::enrollment_file(&request, hash, Err(&text), self.now));
+            }
+            Decision::Issue { csr, admit, live, rename } => {
+                let address = journal.machine(id).map(|machine| machine.address);
+                return self.issue(Granted { request, hash, csr, admit, live, rename, address }, receipt);
+            }
+        };
+        self.summary.awaiting += 1;
+        self.warn_node(id, &awaited);
+        Ok(Handled::Done)
+    }
+
+    /// Records a certificate whose request expired before the answer left (Q-8). It stays in its receipt, so the node's
+    /// next request gets it instead of a second one.
+    fn record_orphan(
+        &mut self,
+        request: &EnrollmentRequest,
+        receipt: Option<&Receipt>,
+        before: Option<&EnrollmentAnswerFile>,
+    ) -> Result<(), CycleError> {
+        let id = &request.node_id;
+        let leaf = receipt.and_then(|receipt| {
+            let leaf =
+                Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&decide::leaf_rules(request))).ok()?;
+            Some((leaf.serial(), receipt.not_after, receipt.payload()?.issued_at))
+        });
+        let Some((serial, not_after, signed_at)) = leaf else { return Ok(()) };
+        let is_known = self.transaction.records().orphan(id).is_some_and(|(known, _)| *known == serial);
+        let was_answered = before.is_some_and(|answer| answer.checked_at >= signed_at);
+        if is_known || was_answered {
+            return Ok(());
+        }
+        info!(node = %id, serial, "a certificate was signed too late to deliver; the next request will get it");
+        self.add(Entry::Orphaned { node: decide::node_names(request), serial, not_after })
+    }
+
+    /// Has a certificate signed unless there is a live one, and drafts the receipt, ledger lines and answer.
+    fn issue(&mut self, granted: Granted, receipt: Option<Receipt>) -> Result<Handled, CycleError> {
+        let Granted { request, hash, csr, mut admit, live, rename, address } = granted;
+        let (id, identity, now) = (&request.node_id, self.identity, self.now);
+        let is_new = live.is_none();
+        let subject = ReaderSubject { node_id: id, key: csr.public_key(), csr_sha256: &csr.sha256() };
+        let before = receipt.as_ref().and_then(answers::directory_reader_in);
+        // While the CA is paused, do not generate a password for a certificate that will not be issued.
+        if is_new && let Err(error) = self.ca_backoff.check_allowed(identity.ca.as_ref(), id.as_str(), now) {
+            return Ok(self.report_ca_error(id.as_str(), &error));
+        }
+        if let Err(error) = self.readers.check_allowed(now) {
+            return Ok(self.report_directory_error(&request, &error));
+        }
+        let node = decide::node_names(&request);
+        if self.config.directory.is_some()
+            && let Some(by) = admit.take()
+        {
+            // Record the node on disk before creating its reader, so that every reader is accounted for.
+            self.add(Entry::Admitted { node: node.clone(), by })?;
+            self.transaction.flush()?;
+        }
+        // Directory first, so that its failure cannot leave an undelivered certificate. The request stays queued and is
+        // retried.
+        let reader = match self.readers.provision(&subject, before, !is_new, now) {
+            Ok(reader) => reader,
+            Err(error) => return Ok(self.report_directory_error(&request, &error)),
+        };
+        let [reader_set, signed, ..] = CRASH_POINTS;
+        let die = |at| crash_point(at, self.home.dir.path()).map_err(CycleError::Crashed);
+        die(reader_set)?;
+        let leaf = match live {
+            Some(leaf) => Ok(leaf),
+            None => self.ca_backoff.call(identity.ca.as_ref(), id.as_str(), now, |ca| {
+                ca::issue(ca, &identity.root, &csr, &decide::leaf_rules(&request), now)
+            }),
+        };
+        die(signed)?;
+        let leaf = match leaf {
+            Ok(leaf) => leaf,
+            // Not the request's fault: it stays queued and is retried.
+            Err(error) => return Ok(self.report_ca_error(id.as_str(), &error)),
+        };
+        if let Some(by) = admit {
+            self.add(Entry::Admitted { node: node.clone(), by })?;
+        }
+        if let Some(Renaming { node: before, by }) = rename {
+            info!(node = %id, from = %before.hostname, to = %request.hostname, "renamed to match the journal");
+            self.add(Entry::Renamed { node: before, new: request.hostname.clone(), by })?;
+        }
+        let known = self.transaction.records().node(id).and_then(|record| record.leaf.clone());
+        let serial = &leaf.serial;
+        // Also covers a crash between a receipt and its ledger line.
+        if known.is_none_or(|(known, _)| known != *serial) {
+            self.add(Entry::Issued { node, serial: serial.clone(), not_after: leaf.not_after, address })?;
+        }
+        if is_new {
+            self.summary.issued += 1;
+            info!(node = %id, hostname = %request.hostname, serial, until = %leaf.not_after, "issued");
+        } else {
+            self.summary.reused += 1;
+        }
+        self.queue_log.resolve(id.as_str());
+        let trust = (identity, self.roster.map(VerifiedRoster::signed));
+        let new_receipt = answers::build_receipt(trust, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
+        if receipt.as_ref() != Some(&new_receipt) {
+            self.pending.receipts.push((id_file(id), json::to_string(&new_receipt)?.into_bytes()));
+        }
+        self.stage_answer(&answers::enrollment_file(&request, hash, Ok(new_receipt.answer), now))
+    }
+
+    /// Keeps the request's hash in `<id>.waiting` while it waits for a person, so that the controller can tell the node.
+    fn note_waiting(&mut self, id: &NodeId, request: Option<Digest>) {
+        let name = file(&format!("{id}.waiting"));
+        match request.map(|hash| hash.to_string().into_bytes()) {
+            wanted if wanted == self.queue.read_response(&name, EnrollmentAnswerFile::MAX) => {}
+            Some(hash) => self.pending.answers.push((name, hash)),
+            None => self.pending.withdrawn.push(name),
+        }
+    }
+
+    pub(super) fn add(&mut self, entry: Entry) -> Result<(), CycleError> {
+        self.transaction.add(self.now, entry).map_err(CycleError::Ledger)
+    }
+
+    fn stage_answer(&mut self, answer: &EnrollmentAnswerFile) -> Result<Handled, CycleError> {
+        let name = id_file(&answer.node_id);
+        if self.queue.is_blocked(&name) {
+            self.warn_node(&answer.node_id, "a directory is blocking its answer; remove it");
+        } else {
+            self.pending.answers.push((name, answer.to_bytes()?));
+        }
+        Ok(Handled::Done)
+    }
+
+    fn warn_node(&mut self, id: &NodeId, text: &str) {
+        if self.queue_log.should_log(id.as_str(), text) {
+            warn!(node = %id, "{text}");
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! The worker's own authority: what the journal can make it do, and what only a person can.
+
+use lucia_durable::crash_point::crash_at;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{LEAF_LIFETIME, RENEW_UNDER};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::phase::{MachinePhase, TaskPhase};
+use lucia_proto::test_support::{TestNode, key};
+
+use super::{NOW, Story, endpoint_answer, request_endpoint_certificate};
+use crate::controller_journal::{ControllerJournalError, check_continuity, mark_of};
+use crate::cycle::CRASH_POINTS;
+use crate::fixture::{request, secs};
+use crate::ledger::{AuthorizedBy, Entry, Ledger, NodeRecord, Records};
+
+const DAY: u64 = 24 * 3600;
+
+impl Story {
+    /// These nodes have their certificates.
+    fn with_nodes(numbers: std::ops::RangeInclusive<u8>) -> Self {
+        let mut story = Self::with_journal_admission();
+        for number in numbers {
+            story.controller.approve(&TestNode::new(number));
+            story.controller.request_certificate(&TestNode::new(number));
+        }
+        assert_eq!(story.run_cycle(NOW).problems, Vec::<String>::new());
+        story
+    }
+
+    fn records(&self) -> Records {
+        Ledger::load(&self.home().dir).unwrap().records().clone()
+    }
+
+    fn record(&self, number: u8) -> NodeRecord {
+        self.records().node(&TestNode::new(number).node_id).unwrap().clone()
+    }
+
+    /// A person writes into the ledger.
+    fn append_entries(&self, at: UnixTime, entries: &[Entry]) {
+        let home = self.home();
+        let mut ledger = Ledger::load(&home.dir).unwrap();
+        let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+        entries.iter().for_each(|entry| transaction.add(at, entry.clone()).unwrap());
+        transaction.commit().unwrap();
+    }
+
+    fn message(&self, id: &NodeId) -> String {
+        self.controller.answer(id).unwrap().message.to_string()
+    }
+
+    /// The node is managed and asks once more.
+    fn renew(&mut self, number: u8, at: UnixTime) {
+        let node = TestNode::new(number);
+        let find = self.controller.journal.machines.iter_mut().find(|machine| machine.machine_id == node.node_id);
+        find.unwrap().phase = MachinePhase::Managed;
+        let find = self.controller.journal.tasks.iter_mut().find(|task| task.task_id == node.task_id);
+        find.unwrap().phase = TaskPhase::Managed;
+        self.controller.write_journal();
+        self.controller.put_request(&request(&node, at.plus(secs(600))));
+    }
+}
+
+// spec: WK-60
+#[test]
+fn rolled_back_journal_stops_everything_until_accepted() {
+    let mut story = Story::with_nodes(1..=1);
+    (0..3).for_each(|_| story.controller.advance_journal());
+    let old = story.controller.journal.clone();
+    assert!(story.run_cycle(NOW).ready);
+    (0..3).for_each(|_| story.controller.advance_journal());
+    let mut worker = story.worker();
+    assert!(worker.run_cycle(NOW).unwrap().ready);
+    assert_eq!(story.records().journal_mark(), Some(&mark_of(&story.controller.journal)));
+
+    // Restored from a backup: nothing is admitted or removed, and both a running and a starting worker report it.
+    story.controller.journal = old;
+    story.controller.approve(&TestNode::new(2));
+    story.controller.request_certificate(&TestNode::new(2));
+    story.controller.put("nodes/removals/x", b"");
+    for _ in 0..2 {
+        let summary = worker.run_cycle(NOW).unwrap();
+        assert_eq!((summary.ready, summary.issued, summary.suspended), (false, 0, 0));
+        let why = check_continuity(&story.controller.journal, story.records().journal_mark()).unwrap_err();
+        assert!(matches!(why, ControllerJournalError::WentBack { seen: 6, found: 3 }), "{why:?}");
+        assert_eq!(summary.problems[0], crate::error_chain(&why));
+        drop(worker);
+        worker = story.worker();
+    }
+    // It then grew past the last position seen, but with different events.
+    story.controller.now.set(NOW.plus(secs(1)));
+    (0..9).for_each(|_| story.controller.advance_journal());
+    let why = check_continuity(&story.controller.journal, story.records().journal_mark()).unwrap_err();
+    assert!(matches!(why, ControllerJournalError::Differs { .. }), "{why:?}");
+    assert_eq!(worker.run_cycle(NOW).unwrap().problems[0], crate::error_chain(&why));
+    assert!(story.controller.answer(&TestNode::new(2).node_id).is_none());
+
+    story.append_entries(NOW, &[Entry::JournalAccepted(mark_of(&story.controller.journal))]);
+    assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1);
+    story.controller.advance_journal();
+    assert!(worker.run_cycle(NOW).unwrap().ready);
+}
+
+// spec: WK-60
+#[test]
+fn constantly_changing_journal_does_not_flood_the_ledger() {
+    let mut story = Story::with_journal_admission();
+    let mut worker = story.worker();
+    for _ in 0..40 {
+        story.controller.advance_journal();
+        assert!(worker.run_cycle(NOW).unwrap().ready);
+    }
+    assert_eq!(story.count_ledger_lines("journalSeen"), 12);
+    // A position seen but not written applies for as long as the process lives.
+    story.controller.journal.generation -= 1;
+    story.controller.write_journal();
+    assert!(!worker.run_cycle(NOW).unwrap().ready);
+    story.controller.journal.generation += 1;
+    story.controller.advance_journal();
+    assert!(worker.run_cycle(NOW.plus(secs(3600))).unwrap().ready);
+    assert_eq!(story.count_ledger_lines("journalSeen"), 13);
+    // Any entry that depends on the journal also records its mark.
+    story.controller.approve(&TestNode::new(1));
+    story.controller.request_certificate(&TestNode::new(1));
+    story.controller.advance_journal();
+    assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1);
+    assert_eq!(story.records().journal_mark().unwrap().generation, story.controller.journal.generation);
+}
+
+// spec: WK-64
+#[test]
+fn removals_suspend_immediately_and_revoke_five_per_hour() {
+    let mut story = Story::with_nodes(1..=8);
+    let before = story.controller.journal.clone();
+    for number in 1..=7 {
+        story.controller.remove(&TestNode::new(number).node_id);
+    }
+    let summary = story.run_cycle(NOW);
+    assert_eq!((summary.suspended, summary.removed), (7, 5));
+    let barred = |story: &Story| story.records().nodes().filter(|node| node.revoked_at.is_some()).count();
+    let unconfirmed: Vec<u8> =
+        (1..=7).filter(|number| story.record(*number).suspended.is_some_and(|(_, unconfirmed)| unconfirmed)).collect();
+    assert_eq!((barred(&story), unconfirmed.len()), (5, 2));
+    assert!(story.record(8).suspended.is_none());
+    // An hour changes nothing for the two.
+    let later = NOW.plus(secs(3600));
+    assert_eq!(story.run_cycle(later).removed, 0);
+    assert_eq!((barred(&story), story.count_ledger_lines("removed")), (5, 5));
+    let receipts = std::fs::read_dir(story.worker_file("receipts")).unwrap().count();
+    assert_eq!(receipts, 3);
+
+    // The journal returns with all of them and is accepted: barred nodes stay barred, and suspended ones wait.
+    story.controller.journal = before;
+    story.controller.journal.generation += 100;
+    story.controller.write_journal();
+    story.append_entries(later, &[Entry::JournalAccepted(mark_of(&story.controller.journal))]);
+    for number in 1..=7 {
+        story.renew(number, later);
+    }
+    assert_eq!(story.run_cycle(later).refused, 7);
+    for number in 1..=7 {
+        let (message, waits) = (story.message(&TestNode::new(number).node_id), unconfirmed.contains(&number));
+        assert!(message.contains(if waits { "suspended" } else { "is barred" }), "{number}: {message}");
+    }
+    // An operator resumes one, and the same request that was refused is answered.
+    let node = story.record(unconfirmed[0]).names;
+    story.append_entries(later.plus(secs(1)), &[Entry::Resumed { node: node.clone() }]);
+    let summary = story.run_cycle(later.plus(secs(5)));
+    assert_eq!((summary.reused, summary.refused), (1, 0));
+    assert!(story.controller.answer(&node.node_id).unwrap().success);
+    // An operator bars the other.
+    let node = story.record(unconfirmed[1]).names;
+    story.append_entries(later, &[Entry::Barred { node: node.clone(), by: AuthorizedBy::Operator }]);
+    story.run_cycle(later);
+    assert!(!story.worker_file(&format!("receipts/{}.json", node.node_id)).exists());
+    story.run_cycle(later);
+    assert!(story.record(unconfirmed[1]).removed_at.is_some());
+}
+
+// spec: WK-64
+#[test]
+fn the_event_alone_suspends_and_absence_alone_does_not() {
+    let mut story = Story::with_nodes(1..=3);
+    // Never there, or lost with its row: not a removal.
+    story.controller.forget(&TestNode::new(1).node_id);
+    story.controller.advance_journal();
+    // Removed, but the removal file never arrived.
+    let two = TestNode::new(2).node_id;
+    story.controller.remove(&two);
+    std::fs::remove_file(story.queue_file(&format!("removals/{two}.json"))).unwrap();
+    let summary = story.run_cycle(NOW);
+    assert_eq!((summary.suspended, summary.removed), (1, 1));
+    assert!(story.record(1).suspended.is_none() && story.record(2).revoked_at.is_some());
+    // An event from before the node's admission belongs to an earlier life of the machine.
+    story.controller.now.set(NOW.minus(secs(60)));
+    story.controller.remove(&TestNode::new(3).node_id);
+    std::fs::remove_file(story.queue_file(&format!("removals/{}.json", TestNode::new(3).node_id))).unwrap();
+    assert_eq!(story.run_cycle(NOW).suspended, 0);
+}
+
+// spec: WK-61
+#[test]
+fn taken_name_moves_only_after_operator_action() {
+    let mut story = Story::with_nodes(1..=1);
+    let (old, mut new) = (TestNode::new(1), TestNode::new(2));
+    new.hostname = old.hostname.clone();
+    story.controller.remove(&old.node_id);
+    story.controller.approve(&new);
+    story.controller.request_certificate(&new);
+    // Even in the mode that admits any node.
+    assert_eq!(story.run_cycle(NOW).refused, 1);
+    assert!(story.message(&new.node_id).contains("--replaces n1"), "{}", story.message(&new.node_id));
+    // The controller's claim only makes it wait.
+    story.controller.journal.tasks.last_mut().unwrap().replaces = Some(old.node_id.clone());
+    story.controller.advance_journal();
+    story.controller.put_request(&request(&new, NOW.plus(secs(599))));
+    assert_eq!(story.run_cycle(NOW).awaiting, 1);
+    story.controller.journal.tasks.last_mut().unwrap().replaces = Some(TestNode::new(3).node_id);
+    story.controller.advance_journal();
+    assert_eq!(story.run_cycle(NOW).refused, 1, "it names somebody else");
+    let names = crate::decide::node_names(&request(&new, NOW));
+    let replaced = Entry::Replaced { node: story.record(1).names, successor: new.node_id.clone() };
+    story.append_entries(NOW, &[replaced, Entry::Admitted { node: names, by: AuthorizedBy::Operator }]);
+    assert_eq!(story.run_cycle(NOW).issued, 1);
+    story.accept(&new, NOW);
+    story.run_cycle(NOW);
+    assert!(story.record(1).removed_at.is_some());
+    assert!(!story.worker_file(&format!("receipts/{}.json", old.node_id)).exists());
+}
+
+// spec: WK-62
+#[test]
+fn hourly_limits_cap_admissions_and_certificates() {
+    let mut story = Story::new("admission = \"journal\"\nnew-nodes-per-hour = 3\ncertificates-per-hour = 4");
+    for number in 1..=5 {
+        story.controller.approve(&TestNode::new(number));
+        story.controller.request_certificate(&TestNode::new(number));
+    }
+    let summary = story.run_cycle(NOW);
+    assert_eq!((summary.issued, summary.limited, summary.refused), (3, 2, 0));
+    assert_eq!(story.run_cycle(NOW.plus(secs(599))).issued, 0);
+    // Admissions by a person are not limited, but certificates are.
+    let wait: Vec<u8> =
+        (1..=5).filter(|number| story.records().node(&TestNode::new(*number).node_id).is_none()).collect();
+    for number in wait.iter().copied() {
+        let names = crate::decide::node_names(&request(&TestNode::new(number), NOW));
+        story.append_entries(NOW, &[Entry::Admitted { node: names, by: AuthorizedBy::Operator }]);
+    }
+    let summary = story.run_cycle(NOW);
+    assert_eq!((summary.issued, summary.limited), (1, 1));
+    let next = NOW.plus(secs(3600));
+    let waits = wait.into_iter().find(|number| story.record(*number).issued == 0).unwrap();
+    story.controller.put_request(&request(&TestNode::new(waits), next.plus(secs(600))));
+    assert_eq!(story.run_cycle(next.minus(secs(1))).limited, 1);
+    assert_eq!(story.run_cycle(next).issued, 1);
+}
+
+// spec: WK-65
+#[test]
+fn endpoint_gets_at_most_four_certificates_per_hour() {
+    let story = Story::new("endpoint-names = [\"controller.example\"]");
+    let mut worker = story.worker();
+    let mut signed = 0;
+    for cycle in 0..60 {
+        request_endpoint_certificate(&story, &["controller.example"], &key(if cycle % 2 == 0 { 8 } else { 9 }));
+        signed += usize::from(worker.run_cycle(NOW.plus(secs(cycle * 30))).unwrap().endpoint);
+    }
+    assert_eq!((signed, story.count_ledger_lines("endpointIssued")), (4, 4));
+    request_endpoint_certificate(&story, &["controller.example"], &key(8));
+    assert!(!worker.run_cycle(NOW.plus(secs(3599))).unwrap().endpoint);
+    assert!(worker.run_cycle(NOW.plus(secs(3600))).unwrap().endpoint);
+    assert!(endpoint_answer(&story).success);
+}
+
+// spec: RN-30
+#[test]
+fn lapsed_node_renews_after_release() {
+    let end = NOW.plus(LEAF_LIFETIME).minus(secs(300));
+    for (gone, is_refused) in [(1, false), (30 * DAY, false), (30 * DAY + 1, true), (400 * DAY, true)] {
+        let mut story = Story::with_nodes(1..=1);
+        let at = end.plus(secs(gone));
+        story.renew(1, at);
+        let summary = story.run_cycle(at);
+        assert_eq!((summary.issued, summary.refused), (usize::from(!is_refused), usize::from(is_refused)), "{gone}");
+        if !is_refused {
+            continue;
+        }
+        let id = TestNode::new(1).node_id;
+        let message = story.message(&id);
+        assert!(message.contains("reapproval_needed") && message.contains("release-lapse n1"), "{message}");
+        let record = story.record(1);
+        let release = Entry::LapseReleased { node: record.names, serial: record.leaf.unwrap().0 };
+        story.append_entries(at, &[release]);
+        let summary = story.run_cycle(at);
+        assert_eq!((summary.issued, summary.refused), (1, 0));
+        assert!(story.controller.answer(&id).unwrap().success);
+        // The release applied only once.
+        let again = at.plus(LEAF_LIFETIME).plus(secs(31 * DAY));
+        story.renew(1, again);
+        assert_eq!(story.run_cycle(again).refused, 1);
+    }
+    // An unused release expires after a day.
+    let mut story = Story::with_nodes(1..=1);
+    let at = end.plus(secs(40 * DAY));
+    let record = story.record(1);
+    story.append_entries(at, &[Entry::LapseReleased { node: record.names, serial: record.leaf.unwrap().0 }]);
+    let late = at.plus(secs(DAY + 1));
+    story.renew(1, late);
+    assert_eq!(story.run_cycle(late).refused, 1);
+}
+
+// spec: QU-18
+#[test]
+fn q8_orphaned_leaf_is_recorded_once() {
+    let mut story = Story::with_journal_admission();
+    let node = TestNode::new(1);
+    story.controller.approve(&node);
+    story.controller.request_certificate(&node);
+    // The power fails right after the receipt: the certificate exists, but is in neither ledger nor answer.
+    let steps = story.steps(NOW);
+    let nth = steps.iter().position(|step| *step == "worker/receipts").unwrap();
+    let mut worker = story.worker();
+    let plan = crash_at(story.scratch.path(), nth);
+    worker.run_cycle(NOW).unwrap_err();
+    assert_eq!(plan.crashed().unwrap().step, "worker/receipts");
+    drop((plan, worker));
+    assert_eq!(story.count_ledger_lines("issued"), 0);
+    let late = NOW.plus(secs(601));
+    for _ in 0..2 {
+        story.controller.put_request(&request(&node, late.minus(secs(1))));
+        story.run_cycle(late);
+    }
+    story.controller.put_request(&request(&node, late.minus(secs(2))));
+    story.run_cycle(late);
+    assert_eq!((story.count_ledger_lines("orphaned"), story.count_ledger_lines("issued")), (1, 0));
+    assert_eq!(story.records().orphan_count(late), 1);
+    let serial = story.records().orphan(&node.node_id).unwrap().0.clone();
+    story.controller.put_request(&request(&node, late.plus(secs(600))));
+    assert_eq!(story.run_cycle(late).reused, 1);
+    assert_eq!(story.accept(&node, late), serial);
+    assert_eq!((story.count_ledger_lines("orphaned"), story.count_ledger_lines("issued")), (1, 1));
+    assert_eq!(story.records().orphan_count(late), 0);
+    assert_eq!(story.records().orphan_count(late.plus(RENEW_UNDER).plus(secs(2 * DAY))), 0);
+}
+
+/// A removal, a replacement, a renewal, a new node and the endpoint, all in one turn.
+fn busy_story() -> (Story, UnixTime) {
+    let mut story = Story::with_nodes(1..=3);
+    let at = NOW.plus(secs(2 * DAY));
+    let mut heir = TestNode::new(4);
+    heir.hostname = TestNode::new(2).hostname;
+    story.controller.now.set(at);
+    story.controller.remove(&TestNode::new(1).node_id);
+    story.controller.remove(&TestNode::new(2).node_id);
+    story.controller.approve(&heir);
+    story.controller.approve(&TestNode::new(5));
+    story.controller.advance_journal();
+    story.controller.put_request(&request(&heir, at.plus(secs(600))));
+    story.controller.put_request(&request(&TestNode::new(5), at.plus(secs(600))));
+    story.renew(3, at);
+    let names = crate::decide::node_names(&request(&heir, at));
+    let replaced = Entry::Replaced { node: story.record(2).names, successor: heir.node_id };
+    story.append_entries(at, &[replaced, Entry::Admitted { node: names, by: AuthorizedBy::Operator }]);
+    (story, at)
+}
+
+/// Covers threat F-3.
+// spec: WK-40
+#[test]
+fn crash_at_every_point_converges_to_same_state() {
+    let (prepared, at) = busy_story();
+    let state = |story: &Story| {
+        let records = story.records();
+        let node = |record: &NodeRecord| {
+            (
+                record.names.clone(),
+                record.suspended.is_some(),
+                record.revoked_at.is_some(),
+                record.removed_at.is_some(),
+                record.issued,
+            )
+        };
+        records.nodes().map(node).collect::<Vec<_>>()
+    };
+    let steps = prepared.steps(at);
+    let whole = prepared.fork();
+    whole.run_cycle(at);
+    whole.run_cycle(at.plus(secs(5)));
+    let want = state(&whole);
+    assert_eq!(want.iter().filter(|(.., removed, _)| *removed).count(), 2, "{want:?}");
+    let hit = CRASH_POINTS.iter().filter(|point| steps.contains(point)).count();
+    println!("crash points: {} registered, {hit} hit", CRASH_POINTS.len());
+    assert_eq!(hit, CRASH_POINTS.len(), "{steps:?}");
+    for (nth, step) in steps.iter().enumerate() {
+        let story = prepared.crashed_at(nth, at);
+        for later in [5, 10] {
+            let summary = story.run_cycle(at.plus(secs(later)));
+            assert!(summary.ready && summary.problems.is_empty(), "{nth} {step}: {summary:?}");
+        }
+        assert_eq!(state(&story), want, "{nth} {step}");
+        for number in [3, 5] {
+            let serial = story.accept(&TestNode::new(number), at);
+            assert_eq!(story.record(number).leaf.unwrap().0, serial, "{nth} {step}");
+        }
+    }
+}

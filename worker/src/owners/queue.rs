@@ -1,0 +1,158 @@
+//! The owners' two directories under the controller's `nodes`, read as untrusted input. The rules are those of
+//! [`crate::queue`].
+//!
+//! A controller without support for owners has no `owner-requests`, so there is nothing to read.
+
+use lucia_durable::{DirError, DirRules, FileName, FileRules, Owner, PrivateDir, ReadError};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::SIGNED_ORDER_MAX;
+use lucia_proto::files::owner_queue::{ApplicationFile, AuditHeadFile, OwnerFile};
+use lucia_proto::orders::OrderId;
+use lucia_proto::orders::freshness::FreshnessRequest;
+use lucia_proto::orders::owner::OwnerId;
+
+use crate::config::Config;
+use crate::files::file;
+use crate::queue::{
+    ANSWER_MODE, ENTRIES_PER_CYCLE, SCAN_MAX, controller_dir_rules, controller_file_rules, is_directory,
+    open_controller_nodes, read,
+};
+
+/// What the controller writes.
+const REQUESTS: &str = "owner-requests";
+/// What the worker writes.
+const RESPONSES: &str = "owner-responses";
+
+/// The open directories.
+#[derive(Debug)]
+pub struct OwnerQueue {
+    requests: Option<PrivateDir>,
+    /// Where answers go.
+    pub responses: PrivateDir,
+    rules: FileRules,
+}
+
+/// The contents of the requests directory, each list sorted by id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnerScan {
+    /// Applicants to become owners.
+    pub applications: Vec<OwnerId>,
+    /// Nodes that request worker time.
+    pub freshness_requests: Vec<NodeId>,
+    /// Orders.
+    pub orders: Vec<OrderId>,
+    /// Whether the controller published the head of its audit log.
+    pub audit: bool,
+    /// The first [`ENTRIES_PER_CYCLE`] unexpected names.
+    pub unexpected: Vec<FileName>,
+    /// Whether the whole directory was listed.
+    pub complete: bool,
+}
+
+/// The name of a file of the queue.
+#[must_use]
+pub fn file_name(owner_file: &OwnerFile) -> FileName {
+    file(&owner_file.name())
+}
+
+impl OwnerQueue {
+    /// Opens the directories. Returns `None` if the installation predates owners and does not have them.
+    ///
+    /// # Errors
+    /// One violates the rules, or only the answers directory is missing.
+    pub fn open(config: &Config) -> Result<Option<Self>, DirError> {
+        let rules = controller_dir_rules(config);
+        let nodes = open_controller_nodes(config)?;
+        let requests = match nodes.subdir(&file(REQUESTS), rules) {
+            Err(DirError::Missing { .. }) => None,
+            other => Some(other?),
+        };
+        let ours = DirRules { owner: Owner::Us, ..rules };
+        let responses = match nodes.subdir(&file(RESPONSES), ours) {
+            // If one user runs both programs we can create it; otherwise the first error says what to do.
+            Err(missing @ DirError::Missing { .. }) => {
+                match (nodes.create_subdir(&file(RESPONSES), ours), requests.is_some()) {
+                    (Ok(made), _) => made,
+                    (Err(_), true) => return Err(missing),
+                    (Err(_), false) => return Ok(None),
+                }
+            }
+            other => other?,
+        };
+        Ok(Some(Self { requests, responses, rules: controller_file_rules(config) }))
+    }
+
+    /// Returns whether the controller supports owners.
+    #[must_use]
+    pub fn supports_owners(&self) -> bool {
+        self.requests.is_some()
+    }
+
+    /// Returns the directory to watch for new files.
+    #[must_use]
+    pub fn watched(&self) -> Option<&std::path::Path> {
+        self.requests.as_ref().map(PrivateDir::path)
+    }
+
+    /// Lists the requests directory.
+    ///
+    /// # Errors
+    /// It cannot be listed.
+    pub fn scan(&self) -> Result<OwnerScan, DirError> {
+        let Some(requests) = &self.requests else { return Ok(OwnerScan { complete: true, ..OwnerScan::default() }) };
+        let listing = requests.list(SCAN_MAX)?;
+        let mut scan = OwnerScan { complete: listing.complete, ..OwnerScan::default() };
+        for name in listing {
+            match OwnerFile::from_name(name.as_str()) {
+                Some(OwnerFile::Application(owner)) => scan.applications.push(owner),
+                Some(OwnerFile::Freshness(node)) => scan.freshness_requests.push(node),
+                Some(OwnerFile::Order(order_id)) => scan.orders.push(order_id),
+                Some(OwnerFile::AuditHead) => scan.audit = true,
+                None if scan.unexpected.len() < ENTRIES_PER_CYCLE => scan.unexpected.push(name),
+                None => {}
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Reads a request; `None` if it has disappeared.
+    ///
+    /// # Errors
+    /// It cannot be read, or breaks a rule.
+    pub fn request(&self, owner_file: &OwnerFile) -> Result<Option<Vec<u8>>, ReadError> {
+        let Some(requests) = &self.requests else { return Ok(None) };
+        let max = match owner_file {
+            OwnerFile::Application(_) => ApplicationFile::MAX,
+            OwnerFile::Freshness(_) => FreshnessRequest::MAX,
+            OwnerFile::Order(_) => SIGNED_ORDER_MAX,
+            OwnerFile::AuditHead => AuditHeadFile::MAX,
+        };
+        read(requests, &file_name(owner_file), max, self.rules)
+    }
+
+    /// Reads one of our own files, if it is intact.
+    #[must_use]
+    pub fn read_response(&self, name: &FileName, max: usize) -> Option<Vec<u8>> {
+        read(&self.responses, name, max, FileRules { mode: ANSWER_MODE, owner: Owner::Us }).ok().flatten()
+    }
+
+    /// Returns whether a directory occupies an answer's name; see [`crate::queue::Queue::is_blocked`].
+    #[must_use]
+    pub fn is_blocked(&self, name: &FileName) -> bool {
+        is_directory(&self.responses, name)
+    }
+
+    /// Answers whose request is gone, at most a turn's worth of them.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn orphans(&self) -> Result<Vec<FileName>, DirError> {
+        let Some(requests) = &self.requests else { return Ok(Vec::new()) };
+        let answers = self.responses.list(SCAN_MAX)?.into_iter().filter(|name| {
+            let is_answer = OwnerFile::from_name(name.as_str()).is_some();
+            // When in doubt, delete nothing.
+            is_answer && !requests.exists(name).unwrap_or(true) && !self.is_blocked(name)
+        });
+        Ok(answers.take(ENTRIES_PER_CYCLE).collect())
+    }
+}

@@ -1,0 +1,209 @@
+//! The worker's own directory: what it contains and how it is loaded.
+//!
+//! Every file is private to the worker (0700, 0600). Any inconsistency prevents startup: a bundle that the root did not
+//! sign, or an issuing CA or worker key that the bundle does not list.
+
+use std::path::PathBuf;
+
+use lucia_durable::{DirError, DirRules, FileName, PrivateDir};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::json::{self, JsonError};
+use lucia_proto::base::limits::{ANSWER_FILE_MAX, CHAIN_PEM_MAX, JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::answer::{AnswerPayload, SignedAnswer};
+use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
+use lucia_proto::pki::certificate::CertificateError;
+use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::key::{KeyError, PrivateKey};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::ca::{self, Ca, CaError};
+use crate::config::Config;
+use crate::directory::readers::ReaderRecord;
+use crate::files::{FileError, file, id_file, read_own, read_text};
+
+/// The endpoint's receipt, and its answer in the queue.
+pub const ENDPOINT: &str = "endpoint.json";
+/// The key that signs answers and rosters.
+pub const WORKER_KEY: &str = "worker.key";
+/// Its replacement, during a key rotation.
+pub const NEXT_KEY: &str = "worker.next.key";
+/// The bundle.
+pub const BUNDLE: &str = "bundle.json";
+/// Maximum receipt size: an answer plus another copy of its chain.
+const RECEIPT_MAX: usize = ANSWER_FILE_MAX + 2 * CHAIN_PEM_MAX;
+
+/// The open directory.
+#[derive(Debug)]
+pub struct StateDir {
+    /// The directory itself: ledger, worker key, bundle.
+    pub dir: PrivateDir,
+    /// `ca`: root and issuing CA.
+    pub ca: PrivateDir,
+    /// `receipts`: the live certificate of each node and of the endpoint.
+    pub receipts: PrivateDir,
+}
+
+/// A consistent set of keys and certificates.
+pub struct Identity {
+    /// The root, which nodes received out of band.
+    pub root: Root,
+    /// Signs certificates.
+    pub ca: Box<dyn Ca + Send>,
+    /// Signs answers.
+    pub worker_key: PrivateKey,
+    /// Accompanies each answer.
+    pub bundle: VerifiedBundle,
+}
+
+/// A node's live certificate, reused until less than 6 days remain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Receipt {
+    /// The node.
+    pub node_id: NodeId,
+    /// SHA-256 of the DER of the CSR it answers.
+    pub csr_sha256: Digest,
+    /// The certificate and its issuing CA.
+    pub certificate_pem: String,
+    /// When the certificate expires.
+    pub not_after: UnixTime,
+    /// The answer sent to the node.
+    pub answer: SignedAnswer,
+    /// Its reader's stored passwords, if there is a directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reader: Option<ReaderRecord>,
+}
+
+impl Receipt {
+    /// The answer sent to the node.
+    pub(crate) fn payload(&self) -> Option<AnswerPayload> {
+        json::from_slice(self.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).ok()
+    }
+}
+
+/// The endpoint's newest certificate and its request, so that a worker that dies before answering returns the same one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct EndpointReceipt {
+    /// SHA-256 of the request's bytes.
+    pub request_hash: Digest,
+    /// Serial number, hex.
+    pub serial: String,
+    /// The certificate and its issuing CA.
+    pub certificate_pem: String,
+    /// When it expires.
+    pub not_after: UnixTime,
+    /// When it was signed.
+    pub signed_at: UnixTime,
+}
+
+/// Why the directory cannot be used.
+#[derive(Debug, Error)]
+pub enum StateDirError {
+    /// It is missing or not private to us.
+    #[error(
+        "cannot use the worker's directory; run `lucia-enrollment-worker init` first, and run this as root or as the \
+         worker's user (lucia-worker)"
+    )]
+    Dir(#[source] DirError),
+    /// One of its text files cannot be loaded.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The root is invalid.
+    #[error("ca/root.pem is not a root certificate; restore it from a backup")]
+    Root(#[source] CertificateError),
+    /// The worker's key is invalid.
+    #[error("worker.key is not a key; restore it from a backup")]
+    WorkerKey(#[source] KeyError),
+    /// The bundle file is malformed.
+    #[error("bundle.json is not a signed bundle; restore it from a backup")]
+    BundleFile(#[source] JsonError),
+    /// The root did not sign the bundle.
+    #[error("bundle.json is not signed by the root; restore it or the root certificate from a backup")]
+    Bundle(#[source] BundleError),
+    /// The issuing CA cannot sign.
+    #[error("cannot use the issuing CA; if it worked before, restore ca/ from a backup")]
+    Ca(#[source] CaError),
+    /// The keys and the bundle are from different fleets or times.
+    #[error("the bundle does not list this {what}; restore bundle.json and the keys from the same backup")]
+    NotInBundle { what: &'static str },
+    /// A receipt is damaged.
+    #[error("{path} is damaged; move it away, and the next request will get a new certificate")]
+    Receipt { path: PathBuf, source: JsonError },
+}
+
+impl StateDir {
+    /// Opens a directory created by `init`.
+    ///
+    /// # Errors
+    /// [`StateDirError::Dir`].
+    pub fn open(config: &Config) -> Result<Self, StateDirError> {
+        let dir = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(StateDirError::Dir)?;
+        let sub = |name| dir.subdir(&file(name), DirRules::private()).map_err(StateDirError::Dir);
+        Ok(Self { ca: sub("ca")?, receipts: sub("receipts")?, dir })
+    }
+
+    /// The root certificate.
+    ///
+    /// # Errors
+    /// [`StateDirError::File`], [`StateDirError::Root`].
+    pub fn root(&self) -> Result<Root, StateDirError> {
+        Root::from_pem(&read_text(&self.ca, "root.pem")?).map_err(StateDirError::Root)
+    }
+
+    /// Loads all keys and certificates except the root key, and checks that they are consistent.
+    ///
+    /// # Errors
+    /// A file is missing, damaged or from another fleet.
+    pub fn identity(&self, config: &Config) -> Result<Identity, StateDirError> {
+        let root = self.root()?;
+        let ca = ca::open(config, &self.ca, &root).map_err(StateDirError::Ca)?;
+        let mut worker_key =
+            PrivateKey::from_pem(&read_text(&self.dir, WORKER_KEY)?).map_err(StateDirError::WorkerKey)?;
+        let signed: SignedBundle = json::from_str(&read_text(&self.dir, BUNDLE)?, usize::MAX, JSON_DEPTH_MAX)
+            .map_err(StateDirError::BundleFile)?;
+        let bundle = signed.verify(&root).map_err(StateDirError::Bundle)?;
+        if !bundle.issuing_cas().any(|der| der == ca.issuing().der) {
+            return Err(StateDirError::NotInBundle { what: "issuing CA" });
+        }
+        // A crash came after the bundle named the next key but before that key was installed.
+        if !bundle.workers().contains(worker_key.public())
+            && let Ok(next) = read_text(&self.dir, NEXT_KEY)
+            && let Ok(next) = PrivateKey::from_pem(&next)
+        {
+            worker_key = next;
+        }
+        if !bundle.workers().contains(worker_key.public()) {
+            return Err(StateDirError::NotInBundle { what: "worker key" });
+        }
+        Ok(Identity { root, ca, worker_key, bundle })
+    }
+
+    /// The receipt of a node, if there is one.
+    ///
+    /// # Errors
+    /// [`StateDirError::File`], [`StateDirError::Receipt`].
+    pub fn receipt(&self, node_id: &NodeId) -> Result<Option<Receipt>, StateDirError> {
+        self.read_receipt(&id_file(node_id))
+    }
+
+    /// The endpoint's receipt, if there is one.
+    ///
+    /// # Errors
+    /// As [`StateDir::receipt`].
+    pub fn endpoint_receipt(&self) -> Result<Option<EndpointReceipt>, StateDirError> {
+        self.read_receipt(&file(ENDPOINT))
+    }
+
+    fn read_receipt<T: DeserializeOwned>(&self, name: &FileName) -> Result<Option<T>, StateDirError> {
+        let Some(bytes) = read_own(&self.receipts, name, RECEIPT_MAX).map_err(FileError::Read)? else {
+            return Ok(None);
+        };
+        let receipt = json::from_slice(&bytes, RECEIPT_MAX, JSON_DEPTH_MAX);
+        receipt.map(Some).map_err(|source| StateDirError::Receipt { path: self.receipts.path_of(name), source })
+    }
+}
