@@ -97,6 +97,9 @@ fn guides_are_indexed_and_pictures_are_used_and_small() {
         if name.starts_with("pictures/") {
             assert!(all.iter().any(|link| link.ends_with(name)), "no document shows {path}");
             bytes += tree::root().join(&path).metadata().expect("a picture").len();
+        } else if name.starts_with("spec/") || name.starts_with("threats/") {
+            let summary = if name.starts_with("spec/") { "SPECIFICATION.md" } else { "THREATS.md" };
+            assert!(links(summary).contains(&path), "{summary} does not list {path}");
         } else if name.ends_with(".md") && name != "README.md" {
             assert!(index.iter().any(|link| link == name), "docs/README.md does not list {name}");
         }
@@ -136,5 +139,14 @@ fn nothing_names_a_registry_or_a_path_of_one_machine() {
         for word in &words {
             assert!(!text.contains(word.as_str()), "{path} names `{word}`");
         }
+    }
+}
+
+// spec: WD-6
+#[test]
+fn summaries_stay_short() {
+    for name in ["SPECIFICATION.md", "THREATS.md"] {
+        let bytes = tree::read(name).len();
+        assert!(bytes < 15_000, "{name} has {bytes} bytes; move the details to its register in docs/");
     }
 }

@@ -13,6 +13,7 @@ mod generated;
 mod inversions;
 mod layers;
 mod lints;
+mod names;
 mod sizes;
 mod spec;
 mod tree;

@@ -1,4 +1,4 @@
-//! Every promise in SPECIFICATION.md is covered by a test, or marked `[pending]`.
+//! Every promise in docs/spec is covered by a test, or marked `[pending]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +7,13 @@ use crate::tree;
 /// A line such as `- **CH-3** A challenge is used once.`
 pub(crate) fn promises() -> BTreeMap<String, bool> {
     let mut out = BTreeMap::new();
-    for line in tree::read("SPECIFICATION.md").lines() {
+    let register: String =
+        tree::files().iter().filter(|path| path.starts_with("docs/spec/")).map(|path| tree::read(path)).collect();
+    for line in register.lines() {
         let Some(rest) = line.strip_prefix("- **") else { continue };
         let Some((id, text)) = rest.split_once("**") else { continue };
         let pending = text.contains("[pending]");
-        assert!(out.insert(id.to_owned(), pending).is_none(), "{id} stands twice in SPECIFICATION.md");
+        assert!(out.insert(id.to_owned(), pending).is_none(), "{id} stands twice in docs/spec");
     }
     out
 }
@@ -84,7 +86,7 @@ fn promises_and_tests_cover_each_other() {
     let known: BTreeSet<_> = promises.keys().collect();
     for (id, at) in &covered {
         if !known.contains(id) {
-            wrong.push(format!("{id}: carried by {at:?}, but SPECIFICATION.md does not promise it"));
+            wrong.push(format!("{id}: carried by {at:?}, but docs/spec does not promise it"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
