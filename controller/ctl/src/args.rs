@@ -20,7 +20,7 @@ Examples:
 On the controller's host, luciactl uses the local socket and must run as root
 or as the controller's user. On any other computer, run luciactl login first.
 
-Choose nodes by name (web-1,web-2), or with --node, --label or --all.
+Choose several nodes by name (web-1,web-2), or with --node, --label or --all.
 For shell completion and man pages, see luciactl help completions and luciactl help man.
 
 Where the help says so, the first 4 or more digits of an id or code are enough.

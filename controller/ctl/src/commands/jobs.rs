@@ -133,8 +133,9 @@ impl ExecArgs {
         if self.source.script.is_none() && self.source.command.is_none() {
             self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
         }
-        // Beside --node or --all, such a word is a second script.
-        let has_surplus = !choice.nodes.is_empty() && (choice.all || !choice.node.is_empty());
+        // A further word is more likely a second script, or part of an unquoted command, than another node.
+        let has_options = choice.all || !choice.node.is_empty() || !choice.label.is_empty();
+        let has_surplus = choice.nodes.len() > usize::from(!has_options);
         if choice.is_empty() || has_surplus { Err(JobOrderError::Incomplete) } else { Ok(self) }
     }
 }
@@ -183,6 +184,8 @@ pub(super) async fn exec(at: &Invocation, args: ExecArgs) -> Result<(), Failure>
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  luciactl restart web-1\n  luciactl restart --label role=web --service nginx")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
+// A further word is more likely a service without --service than another node to reboot.
+#[command(mut_arg("nodes", |nodes| nodes.num_args(1).action(clap::ArgAction::Set).conflicts_with_all(["node", "label"])))]
 pub(crate) struct RestartArgs {
     #[command(flatten)]
     options: JobOptions,
@@ -378,9 +381,14 @@ mod tests {
         for line in ["restart", "restart a --all", "updates check", "updates install", "keys add bob file a --all"] {
             assert!(parse(line).is_none(), "{line}");
         }
+        for line in ["restart a nginx", "restart --node a nginx", "restart nginx --label a=b", "updates instal --all"] {
+            assert!(parse(line).is_none(), "{line}");
+        }
         for (line, expected) in [
+            ("a -c ping b", None),
+            ("--label a=b -c ping b", None),
             ("a,b -c id", Some(("a b", None))),
-            ("a b x,y.sh", Some(("a b", Some("x,y.sh")))),
+            ("a,b x,y.sh", Some(("a b", Some("x,y.sh")))),
             ("x.sh --node a", Some(("a", Some("x.sh")))),
             ("--all -", Some(("", Some("-")))),
             ("a", None),

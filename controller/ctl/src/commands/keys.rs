@@ -53,6 +53,8 @@ problems! {
             ["nothing was ordered: {account} also has keys on {nodes}, and an account has the same keys on all of its nodes"],
             ["Add --node {nodes}. To give different access to different nodes, use different accounts."];
         NoLabel = "", USAGE, ["nothing was ordered: the key has no comment to use as its name"], ["pass --name TEXT"];
+        AmbiguousLabel = "ambiguous", USAGE, ["nothing was ordered: --label KEY=VALUE could name the key or choose more nodes"],
+            ["name the key with --name TEXT; --label then chooses nodes"];
         NoRevision = "", FAILED, ["nothing was ordered: the revision number cannot go any higher"], ["choose one with --revision N"];
     }
 }
@@ -126,6 +128,10 @@ pub(super) async fn keys(session: &Session, args: Keys) -> Result<(), Failure> {
             return out.print(&view, || key_table(&view, &nodes, out));
         }
         Keys::Add { account, file, name, wanted } => {
+            // In version 0.3 this line named the key, so it must not silently grant access to more nodes.
+            if name.is_none() && !wanted.nodes.label.is_empty() && !wanted.nodes.node.is_empty() {
+                return Err(KeysError::AmbiguousLabel.into());
+            }
             let (key, text) = read_public_key(&file)?;
             let label = name.or_else(|| default_label(&text, &file)).ok_or(KeysError::NoLabel)?;
             (account, KeyChange::Add(label, key), wanted)

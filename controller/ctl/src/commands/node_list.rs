@@ -21,8 +21,8 @@ use crate::problem::Failure;
 use crate::select::{NodeChoice, resolve_for_reading};
 use crate::session::Session;
 
-/// Usage costs one call per online node, so a longer list goes without it.
-const USAGE_NODES_MAX: usize = 50;
+/// Usage costs one call per online node, so a longer list goes without it and stays below an owner's rate limit.
+const USAGE_NODES_MAX: usize = 30;
 
 /// What the table shows beyond the controller's list.
 struct NodeDetails {

@@ -57,6 +57,8 @@ Examples:
   luciactl updates web-1
   luciactl updates install web-1")]
 #[command(mut_arg("nodes", |nodes| nodes.help("Show one node's packages, or the rows of several, separated by commas")))]
+// Otherwise `updates instal --all` would print the table and succeed.
+#[command(mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 pub(crate) struct UpdatesArgs {
     #[command(subcommand)]
     verb: Option<UpdatesVerb>,
