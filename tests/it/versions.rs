@@ -137,6 +137,19 @@ impl Phase<'_> {
         assert!(found.is_some(), "{what}: {:?}\n{}\n{}", status(), agent.output(), self.controller.output());
     }
 
+    /// The agent accepts a script, and both ends still have those of earlier phases. Without a PID 1 it cannot run.
+    fn a_script_reaches_the_node(&self, phase: u8, node: &str) {
+        self.owner(&["exec", "--node", node, "-c", "true", "--yes", "--no-wait"]);
+        let accepted_scripts = |orders: &Value| {
+            let orders = orders.as_array().into_iter().flatten();
+            orders.filter(|order| order["kind"] == "exec" && order["refused"].is_null()).count()
+        };
+        let expected = usize::from(phase);
+        let has_all = |status: &Value| accepted_scripts(&status["owners"]["orders"]) == expected;
+        self.wait_for_status(&self.agent(), "the script", has_all);
+        assert_eq!(accepted_scripts(&self.json(&["drafts"])["drafts"]), expected);
+    }
+
     /// An owner orders a key, and it is on the machine.
     fn a_key_reaches_the_node(&self, phase: u8, node: &str) {
         let key = ssh_key(phase);
@@ -155,15 +168,13 @@ impl Phase<'_> {
         let wanted = usize::from(phase);
         until(|| (drafts().iter().filter(is_done).count() == wanted).then_some(()))
             .unwrap_or_else(|| panic!("{:?}", drafts()));
-        // No order was offered in vain, and no call failed. This machine has no PID 1, which only directory and keys need.
+        // No order was offered in vain, and no call failed. This machine has no PID 1, which directory, keys and jobs need.
         self.wait_for_status(&agent, "no refusal", |status| {
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-            list(&status["owners"]["orders"])
-                .iter()
-                .all(|order| order["kind"] == "ssh-key" && order["refused"].is_null())
+            list(&status["owners"]["orders"]).iter().all(|order| order["refused"].is_null())
                 && list(&status["refusals"])
                     .iter()
-                    .all(|refusal| refusal["call"] == "directory" || refusal["call"] == "keys")
+                    .all(|refusal| ["directory", "keys", "jobs"].iter().any(|call| refusal["call"] == *call))
         });
         drop(agent);
         // No directory resolves accounts here, but an existing key file is replaced when the agent starts.
@@ -266,7 +277,10 @@ async fn two_versions_interoperate_on_the_same_state() {
     state.replace(StateFile::Directory, br#"{"sssd":"[sssd]\n","sshd":null}"#).unwrap();
     drop(state);
 
+    let mut allow = phase.story.jail.start(&["policy", "allow", "exec"], &phase.story.path("policy.log")).unwrap();
+    assert!(allow.wait_for_exit().is_some_and(|status| status.success()), "{}", allow.output());
     phase.a_key_reaches_the_node(1, &name);
+    phase.a_script_reaches_the_node(1, &name);
     // A label raises the format of the controller's state.
     phase.owner(&["label", &name, "rack=b"]);
     drop(phase);
@@ -274,6 +288,7 @@ async fn two_versions_interoperate_on_the_same_state() {
     for (number, agent_bin) in [(2, &before), (3, &ours)] {
         let phase = story.phase(&ours, agent_bin).await;
         phase.a_key_reaches_the_node(number, &name);
+        phase.a_script_reaches_the_node(number, &name);
         assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
     }
 }
