@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_daemon::log::LogFormat;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, TASKS_DEFAULT};
 use lucia_proto::files::journal::inventory_capacity;
-use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
 

@@ -7,9 +7,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::base::challenge;
 use crate::base::code::Code;
 use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
-use crate::node::{answer, challenge, first_contact, heartbeat, report, requests};
+use crate::node::{answer, first_contact, heartbeat, report, requests};
 
 /// One call; `W` says who may make it.
 #[derive(Clone, Copy, Debug)]

@@ -7,17 +7,17 @@
     reason = "two helpers outside a test function; a vector that does not parse is the failure"
 )]
 
+use lucia_proto::base::challenge::{Challenge, NextChallenge, signed_text};
 use lucia_proto::base::code::ErrorBody;
 use lucia_proto::base::json;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
+use lucia_proto::files::journal_check::check_against_journal;
 use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::answer::{AnswerExpectation, AnswerPayload, SignedAnswer};
-use lucia_proto::node::challenge::{Challenge, NextChallenge, signed_text};
 use lucia_proto::node::enrollment::{
-    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal,
-    check_against_journal, request_hash,
+    EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal, request_hash,
 };
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{

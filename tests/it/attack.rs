@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lucia_agent::client::transport::Request;
+use lucia_proto::base::challenge::{ChallengeId, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::challenge::{ChallengeId, Scope};
 use lucia_proto::node::report::Proof;
 use lucia_proto::test_support::{TestNode, key};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::challenge::Scope;
 
 use crate::world::{Machine, RawClient, SEEDS, START, World};
 

@@ -6,7 +6,8 @@ use lucia_agent::owners::policy::edit;
 use lucia_people::owner_api::DraftState;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::results::JobEnd;
-use lucia_proto::orders::{Body, Draft, ExecStop, OrderId, OrderKind, RestartService, Rule};
+use lucia_proto::orders::{Body, Draft, ExecStop, OrderId, OrderKind, RestartService};
+use lucia_proto::owners::policy::Rule;
 use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
 use crate::orders::{alice, bob, node_with_owners};

@@ -9,11 +9,11 @@ use lucia_proto::base::limits::{CHALLENGE_LIFETIME, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::orders::exchange::OrdersReply;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::{Roster, SignedRoster};
 use lucia_proto::orders::{
     Admit, Body, Draft, OrderCode, OrderHead, OrderSignature, RemoveIdentity, SignedOrder, Terms,
 };
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::roster::{Roster, SignedRoster};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_tests::hostile_controller::{ReplyAction, Trick};

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::Request;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::TaskId;
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX, ORDER_LIFETIME_MAX};
 use lucia_proto::base::pem;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::report::{EnrollRequest, MachineCall, Purpose};
-use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, SignedOrder, Terms};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::key::Fingerprint;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::phase::{MachinePhase, TaskKind};
-use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{Admit, Body, RemoveIdentity};
+use lucia_proto::owners::owner::Role;
 use lucia_proto::test_support::TestOwner;
 
 use crate::world::{Machine, SEEDS, World};

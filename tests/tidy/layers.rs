@@ -53,8 +53,9 @@ const PROTO_DEPENDENCIES: &[&str] = &[
     "zeroize",
 ];
 
-/// Module order of each daemon: a module may name only modules to its left.
+/// Module order of `proto` and of each daemon: a module may name only modules to its left.
 const ORDER: &[(&str, &[&str])] = &[
+    ("proto", &["base", "pki", "owners", "orders", "node", "files", "calls"]),
     (
         "agent",
         &[
@@ -164,10 +165,11 @@ fn schemas_are_for_tests_only() {
     }
 }
 
-/// The modules above `module` of `order` that `text` names.
+/// The modules above `module` of `order` that `text` names, outside its comments and its tests.
 fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o str> {
     let above = order.iter().skip_while(|name| **name != module).skip(1);
-    above.copied().filter(|later| text.contains(&format!("crate::{later}::"))).collect()
+    let code = text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.trim().starts_with("//"));
+    above.copied().filter(|later| code.clone().any(|line| line.contains(&format!("crate::{later}::")))).collect()
 }
 
 // spec: AG-322

@@ -7,8 +7,8 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::FreshnessFile;
 use lucia_proto::node::answer::{ANSWER_SCHEMA_VERSION, AnswerError, AnswerPayload, SignedAnswer};
 use lucia_proto::node::enrollment::{EndpointAnswer, EnrollmentAnswerFile, EnrollmentRequest};
-use lucia_proto::orders::freshness::{FreshnessAnswer, FreshnessError, FreshnessRequest, SignedFreshness};
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessError, FreshnessRequest, SignedFreshness};
+use lucia_proto::owners::roster::SignedRoster;
 
 use crate::ca::Issued;
 use crate::directory::readers::Reader;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lucia_daemon::log::LogFormat;
-use lucia_proto::orders::OrderPolicy;
+use lucia_proto::owners::policy::OrderPolicy;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNameError, EndpointNames};
 use nix::unistd::{Group, User};
 use serde::Deserialize;

@@ -11,7 +11,8 @@ use lucia_proto::base::limits::{LIST_ENTRIES_MAX, RENEW_UNDER, REQUEST_LIFETIME_
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
-use lucia_proto::node::enrollment::{EnrollmentRequest, JournalMismatch, check_against_journal};
+use lucia_proto::files::journal_check::{JournalMismatch, check_against_journal};
+use lucia_proto::node::enrollment::EnrollmentRequest;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
 use thiserror::Error;

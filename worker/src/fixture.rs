@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{PemText, Version};
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
@@ -14,13 +15,12 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::journal::{Event, GrantRow, Journal, MachineRow, TaskRow};
 use lucia_proto::files::owner_queue::{ApplicationFile, AuditHeadFile, FreshnessFile, OrderAnswerFile, OwnerFile};
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::freshness::FreshnessRequest;
 use lucia_proto::orders::{Admit, Body, Draft, OrderHead, OrderId, SignedOrder, Terms};
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::freshness::FreshnessRequest;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner};
 

@@ -6,9 +6,9 @@ pub mod roster;
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::OrderPolicy;
-use lucia_proto::orders::owner::{Owner, OwnerKey};
-use lucia_proto::orders::roster::{Roster, RosterMark, VerifiedRoster};
+use lucia_proto::owners::owner::{Owner, OwnerKey};
+use lucia_proto::owners::policy::OrderPolicy;
+use lucia_proto::owners::roster::{Roster, RosterMark, VerifiedRoster};
 use lucia_proto::pki::key::Fingerprint;
 use thiserror::Error;
 

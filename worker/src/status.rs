@@ -11,7 +11,7 @@ use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 use lucia_proto::files::worker_status::{WorkerStatus, WorkerUnavailable};
-use lucia_proto::orders::owner::{OwnerName, Role};
+use lucia_proto::owners::owner::{OwnerName, Role};
 use serde::Serialize;
 
 use crate::audit;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use expect_test::expect_file;
 use fixture::{request, secs};
 use lucia_proto::files::worker_status::WorkerStatus;
-use lucia_proto::orders::owner;
+use lucia_proto::owners::owner;
 use lucia_proto::test_support::{TestNode, TestOwner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -6,7 +6,8 @@ use lucia_daemon::exit::{CONFIG, Exit, USAGE};
 use lucia_proto::base::json;
 use lucia_proto::node::agent::node_kinds;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::policy::Rule;
 use serde::Serialize;
 
 use super::show::{format_rows, print};

@@ -9,7 +9,7 @@ use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::node::inventory::HardwareInventory;
-use lucia_proto::orders::Rule;
+use lucia_proto::owners::policy::Rule;
 
 use super::health::{self, Cause, Health, HealthInput};
 use crate::host::boot::{self};

@@ -15,6 +15,7 @@ pub mod transport;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_proto::base::challenge::{Challenge, NextChallenge};
 use lucia_proto::base::code::{Code, ErrorBody};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -22,7 +23,6 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, CHALLENGE_LIFETIME, JSON_DEPTH_MAX};
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::{Caller, Delivery, Endpoint};
-use lucia_proto::node::challenge::{Challenge, NextChallenge};
 use lucia_proto::node::report::{
     BodyCall, BodyProof, DiscoverCall, HeaderProof, MachineCall, NodeCall, Proof, ProofError, Purpose, Report,
 };

@@ -12,8 +12,9 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::DirectoryReport;
-use lucia_proto::orders::owner::OwnerName;
-use lucia_proto::orders::{OrderCode, OrderKind, Rule};
+use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::owners::owner::OwnerName;
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 

@@ -22,7 +22,7 @@ use lucia_proto::base::limits::LAPSED_CHAIN_OFFSET;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::SignedAnswer;
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::certificate::{CheckedLeaf, Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, Root};

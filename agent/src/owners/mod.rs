@@ -23,10 +23,10 @@ use lucia_proto::base::limits::OUTCOMES_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
-use lucia_proto::orders::freshness::{Freshness, FreshnessError, SignedFreshness};
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
 use lucia_proto::orders::{Actor, CheckContext, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
+use lucia_proto::owners::freshness::{Freshness, FreshnessError, SignedFreshness};
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::roster::{SignedRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root as FleetRoot;
 

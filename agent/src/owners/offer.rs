@@ -3,8 +3,8 @@
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX, SIGNED_ORDER_MAX};
 use lucia_proto::orders::SignedOrder;
-use lucia_proto::orders::freshness::SignedFreshness;
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::freshness::SignedFreshness;
+use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

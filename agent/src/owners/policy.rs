@@ -11,7 +11,8 @@ use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
 use lucia_proto::node::logs::LogSource;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::{LaterKind, LenientPolicy, OrderKind, OrderPolicy, Rule};
+use lucia_proto::orders::{LaterKind, OrderKind};
+use lucia_proto::owners::policy::{LenientPolicy, OrderPolicy, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -207,7 +208,8 @@ mod tests {
     use std::fs::Permissions;
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-    use lucia_proto::orders::{OrderKind, Rule};
+    use lucia_proto::orders::OrderKind;
+    use lucia_proto::owners::policy::Rule;
 
     use super::*;
     use crate::host::scratch::Scratch;

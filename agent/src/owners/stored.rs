@@ -1,7 +1,7 @@
 //! `roster.json`: the newest roster, and a mark that identifies it.
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use lucia_durable::crash_point::{crash_at, fail_at};
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::StartId;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::exchange::OrdersReply;
-use lucia_proto::orders::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderKind, SignedOrder, SshKeys, Terms};
+use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::pki::bundle::Bundle;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, TestCa, hostile_orders, key};

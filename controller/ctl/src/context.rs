@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use lucia_proto::base::text::escape;
 use lucia_proto::checked_text;
-use lucia_proto::orders::owner::{OwnerName, PageOrigin};
+use lucia_proto::owners::owner::{OwnerName, PageOrigin};
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError, parent};

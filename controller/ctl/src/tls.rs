@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, fetch_root, http_client_config};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::chain::Root;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;

@@ -9,8 +9,8 @@ use lucia_people::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredCreden
 use lucia_people::read_only::ReadScope;
 use lucia_people::sign_in::SESSION_COOKIE;
 use lucia_proto::base::code::Code;
-use lucia_proto::orders::owner::PageOrigin;
-use lucia_proto::orders::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
+use lucia_proto::owners::owner::PageOrigin;
+use lucia_proto::owners::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
 use lucia_proto::pki::key::Fingerprint;
 
 use super::checks;

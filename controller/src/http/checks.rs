@@ -9,7 +9,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use lucia_proto::calls::Call;
 use lucia_proto::node::report::{HeaderProof, PROOF_HEADER};
-use lucia_proto::orders::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
+use lucia_proto::owners::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 

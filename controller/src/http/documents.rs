@@ -11,9 +11,9 @@ use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::AccountName;
-use lucia_proto::orders::owner::{PageOrigin, Role};
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Body, OrderKind, Terms};
+use lucia_proto::owners::owner::{PageOrigin, Role};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::pages::Page;

@@ -7,7 +7,7 @@ use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{STREAMS_MAX, STREAMS_PER_OWNER_MAX};
 use lucia_proto::files::journal::EventActor;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::Fingerprint;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

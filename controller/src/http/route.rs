@@ -8,10 +8,10 @@ use std::fmt;
 use lucia_people::calls::{Access, MemberAccess, PeopleCall};
 use lucia_people::host_api::HOST_ANSWER_MAX;
 use lucia_people::scripts::ScriptName;
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::calls::{Caller, Delivery, Endpoint, QueryParam};
-use lucia_proto::node::challenge::Scope;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::pages::Page;

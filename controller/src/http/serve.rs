@@ -9,12 +9,12 @@ use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::calls::{Delivery, Endpoint};
-use lucia_proto::node::challenge::NEXT_CHALLENGE_HEADER;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::owner::OwnerId;
 use tokio::time::{Instant, timeout};
 
 use super::calls::{self, Caller, CheckedCall, Later, Reply};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::owners::owner::PageOrigin;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use http::{HeaderMap, header};
 use lucia_people::calls::MemberAccess;
 use lucia_proto::base::code::Code;
-use lucia_proto::orders::owner_proof::OWNER_PROOF_HEADER;
+use lucia_proto::owners::owner_proof::OWNER_PROOF_HEADER;
 
 use super::calls::Caller;
 use super::state::AppState;

@@ -26,7 +26,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderKind;
-use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 
 use crate::refusal::Refusal;
 

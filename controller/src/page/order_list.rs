@@ -8,8 +8,8 @@ use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
-use lucia_proto::orders::owner::OwnerId;
-use lucia_proto::orders::roster::Roster;
+use lucia_proto::owners::owner::OwnerId;
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name};

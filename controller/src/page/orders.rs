@@ -13,9 +13,10 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::owner::{KeyUse, OwnerId, OwnerKey, Role};
-use lucia_proto::orders::roster::Roster;
-use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ParsedDraft, Rule, Terms};
+use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ParsedDraft, Terms};
+use lucia_proto::owners::owner::{KeyUse, OwnerId, OwnerKey, Role};
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::jobs::JobFacts;

@@ -5,8 +5,8 @@ use lucia_people::read_only::{ReadOnlyView, ReadScope};
 use lucia_people::sign_in::{PasskeyView, SessionView};
 use lucia_people::token::TokenView;
 use lucia_proto::base::text::escape;
-use lucia_proto::orders::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, verification_code};
-use lucia_proto::orders::roster::Roster;
+use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, verification_code};
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::Frame;

@@ -9,8 +9,8 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::roster::Roster;
 use lucia_proto::orders::{Body, LabelledKey, OrderCode, OrderKind};
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::test_support::OrderWorld;
 
 use super::*;

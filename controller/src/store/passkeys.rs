@@ -8,7 +8,7 @@ use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::limits::{OWNERS_MAX, PASSKEYS_FILE_MAX, PASSKEYS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::{CredentialId, OwnerId};
+use lucia_proto::owners::owner::{CredentialId, OwnerId};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use serde::{Deserialize, Serialize};
 

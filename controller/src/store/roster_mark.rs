@@ -1,7 +1,7 @@
 //! `orders/roster-mark.json`: identifies the last accepted roster, so that no older one is accepted after a restart.
 
 use lucia_durable::PrivateDir;
-use lucia_proto::orders::roster::TakenRoster;
+use lucia_proto::owners::roster::TakenRoster;
 
 use super::json_file::{JsonFile, JsonFileError};
 

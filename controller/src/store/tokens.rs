@@ -9,7 +9,7 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::TOKENS_FILE_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::owner::OwnerId;
 use serde::{Deserialize, Serialize};
 
 use super::json_file::{JsonFile, JsonFileError};

@@ -5,9 +5,9 @@ use lucia_people::owner_api::ApplicationReceipt;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, APPLICATIONS_PER_SOURCE};
 use lucia_proto::files::owner_queue::ApplicationFile;
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner;
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::key;
 

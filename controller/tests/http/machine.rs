@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::challenge::{Challenge, NextChallenge};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::challenge::{Challenge, NextChallenge};
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::first_contact::{Discovered, Grant};
 use lucia_proto::node::heartbeat::Heartbeat;

@@ -7,8 +7,8 @@ use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::phase::MachinePhase;
-use lucia_proto::orders::owner::{KeyUse, OwnerKey};
-use lucia_proto::orders::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
+use lucia_proto::owners::owner::{KeyUse, OwnerKey};
+use lucia_proto::owners::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
 use lucia_proto::pki::key::PrivateKey;
 
 use crate::machine::Machine;

@@ -3,8 +3,8 @@
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::DraftView;
 use lucia_people::token::TokensView;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::json;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::exchange::NodeOutcome;
 use lucia_proto::orders::{OrderKind, Terms};
 use serde_json::json;

@@ -4,8 +4,8 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{DraftState, DraftView};
 use lucia_people::sign_in::{PasskeyForm, PasskeysView};
 use lucia_proto::base::json;
-use lucia_proto::orders::owner::{self, KeyUse, OwnerKey};
 use lucia_proto::orders::{OrderCode, OrderKind, OrderSignature, SignedOrder, passkey_challenge};
+use lucia_proto::owners::owner::{self, KeyUse, OwnerKey};
 use lucia_proto::test_support::assertion;
 
 use crate::machine::Machine;

@@ -6,7 +6,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::Heartbeat;
-use lucia_proto::orders::OrderPolicy;
+use lucia_proto::owners::policy::OrderPolicy;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 

@@ -11,7 +11,8 @@ use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::logs::LogPage;
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
-use lucia_proto::orders::{OrderId, OrderKind, OrderPolicy, Rule};
+use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 

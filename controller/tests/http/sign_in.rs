@@ -8,7 +8,7 @@ use lucia_people::sign_in::{self, PasskeyForm, PasskeyReceipt, PasskeysView, Ses
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::json;
-use lucia_proto::orders::owner::{CredentialId, PageOrigin};
+use lucia_proto::owners::owner::{CredentialId, PageOrigin};
 use lucia_proto::test_support::{TestOwner, assertion, key};
 
 use crate::owners::{call, challenge, publish_roster, site_with_owners};

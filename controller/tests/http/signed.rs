@@ -1,7 +1,7 @@
 //! Threat group S through the whole stack.
 
+use lucia_proto::base::challenge::Challenge;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::challenge::Challenge;
 use lucia_proto::node::report::{BareReport, HeaderProof, PROOF_HEADER, Proof, Purpose};
 
 use crate::machine::{Machine, next_challenge};

@@ -7,7 +7,8 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{self, AgentVersion, SupportedKinds};
 use lucia_proto::node::feature::FeatureName;
 use lucia_proto::node::heartbeat::HeartbeatFields;
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::policy::Rule;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of accounts with skipped keys shown for one node.

@@ -25,8 +25,8 @@ use lucia_proto::base::limits::{AUDIT_LINE_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::owner::{OwnerId, OwnerName};
 use lucia_proto::orders::{OrderCode, OrderId};
+use lucia_proto::owners::owner::{OwnerId, OwnerName};
 
 /// Who performed an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

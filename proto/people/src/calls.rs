@@ -2,6 +2,7 @@
 //! members over TLS. Routes, roles, token scopes and the API description are all derived from this table.
 
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::challenge;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
@@ -11,9 +12,9 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::calls;
 use lucia_proto::calls::{Delivery, QueryParam};
-use lucia_proto::node::challenge;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::{self, application};
+use lucia_proto::orders::{self};
+use lucia_proto::owners::application;
+use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
 use serde::{Deserialize, Serialize};

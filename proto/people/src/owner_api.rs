@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::lists::SignedNames;
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::VerificationCode;
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::owner::OwnerName;
+use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{TOKEN_LIFETIME_MAX, WINDOW_MAX};
-use lucia_proto::orders::owner::{OwnerId, OwnerName};
+use lucia_proto::owners::owner::{OwnerId, OwnerName};
 use lucia_proto::schemas;
 use lucia_proto::test_support::schemas::text;
 use schemars::SchemaGenerator;

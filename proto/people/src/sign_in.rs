@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use lucia_proto::base::bounded::KeyLabel;
+use lucia_proto::base::challenge::{ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::SPKI_DER_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::challenge::{ChallengeId, Nonce};
-use lucia_proto::orders::owner::{CredentialId, OwnerName, PageOrigin, Role};
 use lucia_proto::orders::{Assertion, AssertionError, verify_assertion};
+use lucia_proto::owners::owner::{CredentialId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{KeyError, NodePublicKey, VerificationCode};
 use lucia_proto::pki::signed::{from_base64, to_base64};
 

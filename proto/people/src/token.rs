@@ -15,7 +15,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::TOKEN_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::checked_text;
-use lucia_proto::orders::owner::OwnerName;
+use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::pki::key::VerificationCode;
 
 /// The prefix of every token, which identifies the format and its version.

@@ -1,8 +1,9 @@
-//! Basic types and formats: text, time, names, bounded numbers, strict JSON, PEM and DER.
+//! Basic types and formats: text, time, names, bounded numbers, challenges, strict JSON, PEM and DER.
 
 pub mod actions;
 pub mod bounded;
 pub mod bytes;
+pub mod challenge;
 pub mod code;
 pub(crate) mod der;
 pub mod digest;
@@ -11,6 +12,7 @@ pub mod ids;
 pub mod json;
 pub mod limits;
 pub mod names;
+pub(crate) mod order_kind;
 pub mod pem;
 pub mod text;
 pub mod time;

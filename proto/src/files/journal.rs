@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use actor::EventActor;
 pub use capacity::inventory_capacity;
-pub use clone::{CloneDecisionRow, FrozenRow, Instance};
+pub use clone::{CloneDecisionRow, FrozenRow};
 pub use error::JournalError;
 pub use name::NameChange;
 
@@ -31,6 +31,7 @@ use crate::base::json::{self, JsonError};
 use crate::base::limits::{EVENTS_MAX, JOURNAL_MAX, JSON_DEPTH_MAX, MESSAGE_MAX, PUBLIC_KEY_PEM_MAX};
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
+pub use crate::node::instance::Instance;
 use crate::node::inventory::HardwareInventory;
 use crate::node::phase::{MachinePhase, TaskKind, TaskPhase};
 use crate::pki::key::{Fingerprint, VerificationCode};

@@ -2,7 +2,7 @@
 //! worker.
 //!
 //! The controller writes `owner-requests/`: `application-<owner>.json`, `freshness-<node>.json`
-//! ([`crate::orders::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]) and
+//! ([`crate::owners::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]) and
 //! `audit-head.json`, the head of its audit log. The worker writes `owner-responses/`: `roster.json`, `bundle.json`,
 //! `barred.json`, `names.json`, `freshness-<node>.json` and `intent-<id>.json`. A file carries no authority: an
 //! application is only displayed, and an order is checked just as a node checks it.
@@ -10,19 +10,19 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{Text, Version};
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::json_file;
 use crate::base::limits::{AUDIT_HEAD_FILE_MAX, FRESHNESS_FILE_MAX, MESSAGE_MAX, QUEUE_FILE_MAX};
 use crate::base::time::UnixTime;
 use crate::files::audit_chain::AuditChain;
-use crate::node::challenge::Nonce;
-use crate::orders::application::Application;
-use crate::orders::freshness::SignedFreshness;
-use crate::orders::owner::OwnerId;
 use crate::orders::{OrderCode, OrderId};
+use crate::owners::application::Application;
+use crate::owners::freshness::SignedFreshness;
+use crate::owners::owner::OwnerId;
 
-/// The current roster, [`crate::orders::roster::SignedRoster`], in `owner-responses/`.
+/// The current roster, [`crate::owners::roster::SignedRoster`], in `owner-responses/`.
 pub const ROSTER_FILE: &str = "roster.json";
 /// The current bundle, [`crate::pki::bundle::SignedBundle`], in `owner-responses/`.
 pub const BUNDLE_FILE: &str = "bundle.json";

@@ -11,7 +11,8 @@ use crate::node::feature::{FeatureName, Features};
 use crate::node::queries::QueryKind;
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
-use crate::orders::{Actor, OrderKind, OrderPolicy, Rule};
+use crate::orders::{Actor, OrderKind};
+use crate::owners::policy::{OrderPolicy, Rule};
 
 /// The feature of an agent that ignores unknown members in a reply's `extensions`.
 pub const EXTENSIONS: &str = "extensions";

@@ -13,7 +13,7 @@ use crate::base::limits::{JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
 use crate::node::directory::{DirectoryAccess, Dn, GroupDn, LdapUri};
-use crate::orders::roster::{RosterError, SignedRoster, VerifiedRoster};
+use crate::owners::roster::{RosterError, SignedRoster, VerifiedRoster};
 use crate::pki::bundle::{self, BundleError, SignedBundle, VerifiedBundle};
 use crate::pki::certificate::{CertificateError, CheckedLeaf, Leaf, LeafRules};
 use crate::pki::chain::{self, ChainError, Root, Usage, VerifiedChain};
@@ -300,7 +300,7 @@ impl AcceptedAnswer {
     }
 
     /// Returns a roster of this fleet. An answer can be sent again, so its roster may be older than the node's;
-    /// [`crate::orders::roster::accept`] decides.
+    /// [`crate::owners::roster::accept`] decides.
     #[must_use]
     pub const fn roster(&self) -> Option<&VerifiedRoster> {
         self.roster.as_ref()

@@ -1,17 +1,15 @@
 //! The files of the enrollment queue: the controller's requests and the worker's answers.
 //!
-//! A file carries no authority. [`check_against_journal`] checks a request against the journal, and the worker also checks it against
-//! its own ledger.
+//! A file carries no authority. The worker checks a request against the journal ([`crate::files::journal_check`]) and
+//! against its own ledger.
 
 mod identity;
-mod journal_check;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use identity::{IdentityRecord, Lineage};
-pub use journal_check::{JournalMismatch, check_against_journal};
 
 use crate::base::bounded::{OutOfBounds, PemText, Text, Version};
 use crate::base::digest::Digest;

@@ -2,12 +2,12 @@
 
 pub mod agent;
 pub mod answer;
-pub mod challenge;
 pub mod directory;
 pub mod enrollment;
 pub mod feature;
 pub mod first_contact;
 pub mod heartbeat;
+pub(crate) mod instance;
 pub mod inventory;
 pub mod liveness;
 pub mod logs;

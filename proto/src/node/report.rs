@@ -11,12 +11,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::base::challenge::{ChallengeId, Nonce, signed_text};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, RequestId, TaskId};
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{DISCOVER_REPORT_MAX, JSON_DEPTH_MAX, PROOF_HEADER_MAX, REPORT_MAX, REPORT_MIN};
 use crate::base::names::DiskId;
-use crate::node::challenge::{ChallengeId, Nonce, signed_text};
 use crate::node::phase::MachinePhase;
 use crate::pki::key::{KeyError, NodePublicKey, PrivateKey, Signature};
 
@@ -116,7 +116,7 @@ impl Proof {
     /// If the report cannot be written as JSON or is too long for its kind.
     pub fn sign<T: Report>(
         report: &T,
-        challenge: &crate::node::challenge::Challenge,
+        challenge: &crate::base::challenge::Challenge,
         key: &PrivateKey,
     ) -> Result<Self, ProofError> {
         let report_json = json::to_string(report).map_err(ProofError::Report)?;

@@ -78,9 +78,7 @@ impl Effect<'_> {
 
 /// The body of a kind of order: strict JSON of one shape, signed by its hash.
 pub trait OrderBody: Serialize + DeserializeOwned {
-    /// The kind's name, as signed.
-    const NAME: &'static str;
-    /// Its title in lists.
+    /// The kind's title in lists.
     const TITLE: &'static str;
     /// Whether it runs once or sets a state.
     const FLOW: Flow;

@@ -3,7 +3,6 @@
 use super::body::Actor;
 use super::head::{OrderHead, Terms, signed_text};
 use super::memory::OrderMemory;
-use super::policy::{OrderPolicy, Rule};
 use super::refusal::OrderRefusal;
 use super::signed::{OrderSignature, SignatureForm, SignedOrder};
 use super::verified::VerifiedOrder;
@@ -13,9 +12,10 @@ use crate::base::ids::NodeId;
 use crate::base::limits::{ORDER_AHEAD, ORDER_SIGNATURES_MAX};
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::orders::freshness::OrderTime;
-use crate::orders::owner::{KeyUse, OwnerId, Role};
-use crate::orders::roster::VerifiedRoster;
+use crate::owners::freshness::OrderTime;
+use crate::owners::owner::{KeyUse, OwnerId, Role};
+use crate::owners::policy::{OrderPolicy, Rule};
+use crate::owners::roster::VerifiedRoster;
 use crate::pki::key::Signature;
 
 /// The executor's state, against which an order is checked.

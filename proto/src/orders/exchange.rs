@@ -5,10 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::challenge::Nonce;
-use crate::orders::freshness::SignedFreshness;
-use crate::orders::roster::SignedRoster;
+use crate::base::challenge::Nonce;
 use crate::orders::{OrderCode, OrderId, SignedOrder};
+use crate::owners::freshness::SignedFreshness;
+use crate::owners::roster::SignedRoster;
 use crate::pki::bundle::SignedBundle;
 
 /// A node's versions, worker time request and order outcomes, as a member of its heartbeat.
@@ -20,7 +20,7 @@ pub struct OrdersReport {
     pub bundle_version: u64,
     /// The version of its roster; 0 if it has none.
     pub roster_version: u64,
-    /// Its pending worker time request, in the form of [`crate::orders::freshness::FreshnessRequest`].
+    /// Its pending worker time request, in the form of [`crate::owners::freshness::FreshnessRequest`].
     pub freshness: Option<Nonce>,
     /// Outcomes of recent orders: at most 8, one per order, repeated until a reply arrives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Body, OrderKind};
 use crate::base::bounded::{OutOfBounds, ensure};
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError};
@@ -11,8 +12,7 @@ use crate::base::limits::{JSON_DEPTH_MAX, ORDER_LIFETIME_MAX, ORDER_MAX, ORDER_N
 use crate::base::names::is_identifier;
 use crate::base::time::UnixTime;
 use crate::checked_text;
-use crate::node::challenge::Nonce;
-use crate::orders::owner::OwnerId;
+use crate::owners::owner::OwnerId;
 
 /// First line of the text that an owner key signs, so that no other signature by that key is valid for an order.
 pub const ORDER_TAG: &str = "lucia-intent-v1\n";

@@ -12,11 +12,11 @@ use super::refusal::{OrderCode, OrderRefusal};
 use super::verified::VerifiedOrder;
 use super::{Body, OrderKind};
 use crate::base::bounded::Version;
+use crate::base::challenge::Nonce;
 use crate::base::json::json_file;
 use crate::base::limits::{ORDER_MEMORY_MAX, ORDER_NONCES_MAX, ORDER_REVISION_LEAP, ORDER_SUBJECTS_MAX};
 use crate::base::time::UnixTime;
-use crate::node::challenge::Nonce;
-use crate::orders::owner::OwnerId;
+use crate::owners::owner::OwnerId;
 
 /// Capacity that jobs cannot use, so that scripts can never block a stop or a removal.
 const RESERVED_NONCES: usize = 64;

@@ -6,16 +6,11 @@
 //! produced a [`VerifiedOrder`], and nothing runs until [`OrderMemory::remember`] has turned that into an [`Order`] and
 //! the memory has been stored.
 //!
-//! Suggested reading order: `body`, a kind, this table, `head`, `kind`, `policy`, `signed`, `passkey`, `check`,
-//! `memory`, `description`.
+//! Suggested reading order: `body`, a kind, this table, `head`, `signed`, `passkey`, `check`, `memory`,
+//! `description`.
 
-pub mod application;
 pub mod exchange;
-pub mod freshness;
 pub mod lists;
-pub mod owner;
-pub mod owner_proof;
-pub mod roster;
 pub mod ssh_key;
 
 mod body;
@@ -23,18 +18,14 @@ mod check;
 mod description;
 mod head;
 mod id;
-mod kind;
 mod kinds;
 mod memory;
 mod passkey;
-mod policy;
 mod refusal;
 mod signed;
 #[cfg(test)]
 mod tests;
 mod verified;
-
-use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{Label, OutOfBounds};
 use crate::base::ids::NodeId;
@@ -50,7 +41,6 @@ pub use check::CheckContext;
 pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
-pub use kind::{BadLaterKind, LaterKind, PageKinds};
 pub use kinds::account_keys::{BadPlainSshKey, LabelledKey, PlainSshKey, SshKeys};
 pub use kinds::admit::Admit;
 pub use kinds::clone_decision::{CloneDecision, Decision};
@@ -64,29 +54,15 @@ pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, challenge as passkey_challenge, verify_assertion};
-pub use policy::{LenientPolicy, OrderPolicy, Rule};
 pub use refusal::{OrderCode, OrderRefusal};
 pub use signed::{Draft, DraftError, OrderSignature, ParsedDraft, SignedOrder};
 pub use verified::VerifiedOrder;
 
+pub use crate::base::order_kind::{BadLaterKind, LaterKind, OrderKind};
+
 macro_rules! orders {
-    ($($(#[$doc:meta])* $name:ident: $body:ty;)*) => {
-        /// The kind of an order. A closed list: any other kind is refused before all other checks.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-        #[serde(rename_all = "kebab-case")]
-        pub enum OrderKind { $($(#[$doc])* $name,)* }
-
+    ($($name:ident: $body:ty;)*) => {
         impl OrderKind {
-            /// Every kind.
-            pub const ALL: &'static [Self] = &[$(Self::$name),*];
-
-            /// Returns the kind's name, as signed.
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$name => <$body>::NAME,)* }
-            }
-
             /// Returns its title in lists.
             #[must_use]
             pub const fn title(self) -> &'static str {
@@ -110,17 +86,11 @@ macro_rules! orders {
             pub const fn actors(self) -> &'static [Actor] {
                 match self { $(Self::$name => <$body>::ACTORS,)* }
             }
-
-            /// Returns the kind with this name.
-            #[must_use]
-            pub fn from_name(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|kind| kind.as_str() == word)
-            }
         }
 
         /// The body of an order of any kind.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Body { $($(#[$doc])* $name($body),)* }
+        pub enum Body { $(#[doc = concat!("See [`OrderKind::", stringify!($name), "`].")] $name($body),)* }
 
         impl Body {
             /// Reads the body of an order of `kind`.
@@ -206,26 +176,15 @@ macro_rules! orders {
 }
 
 orders! {
-    /// Makes a machine's key a node with this name.
     Admit: Admit;
-    /// Sets the complete list of an account's SSH keys.
     SshKey: SshKeys;
-    /// Lets a node that was offline for too long renew.
     ReleaseLapse: ReleaseLapse;
-    /// Resolves an identity that was seen twice.
     CloneDecision: CloneDecision;
-    /// A node wipes its fleet data and becomes a plain machine again.
     RemoveIdentity: RemoveIdentity;
-    /// Renames a node to its machine's hostname.
     Rename: RenameNode;
-    /// Nodes run a script.
     Exec: Exec;
-    /// Nodes stop a script, or never start it.
     ExecStop: ExecStop;
-    /// Nodes reboot.
     Restart: Restart;
-    /// Nodes restart a systemd service.
     RestartService: RestartService;
-    /// Nodes upgrade their packages.
     InstallUpdates: InstallUpdates;
 }

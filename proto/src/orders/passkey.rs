@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{CLIENT_DATA_MAX, JSON_DEPTH_MAX, SIGNATURE_DER_MAX};
-use crate::orders::owner::PageOrigin;
+use crate::owners::owner::PageOrigin;
 use crate::pki::key::NodePublicKey;
 use crate::pki::signed::{from_base64, to_base64};
 

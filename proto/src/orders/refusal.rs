@@ -14,7 +14,7 @@ use crate::base::ids::NodeId;
 use crate::base::json::JsonError;
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::orders::owner::{OwnerId, OwnerName};
+use crate::owners::owner::{OwnerId, OwnerName};
 
 macro_rules! codes {
     ($($(#[$meta:meta])* $name:ident = $text:literal, $hint:literal;)*) => {

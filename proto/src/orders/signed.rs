@@ -10,7 +10,7 @@ use crate::base::bounded::OutOfBounds;
 use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError, json_file};
 use crate::base::limits::SIGNED_ORDER_MAX;
-use crate::orders::owner::OwnerId;
+use crate::owners::owner::OwnerId;
 use crate::pki::key::{Fingerprint, PrivateKey, Signer, VerificationCode};
 
 /// An unsigned order, as the controller returns it. A signer must read it with [`Draft::parse`] and trust nothing else

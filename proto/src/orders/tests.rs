@@ -3,6 +3,8 @@ use crate::base::digest::Digest;
 use crate::base::limits::ORDER_AHEAD;
 use crate::base::limits::ORDER_LIFETIME_MAX;
 use crate::base::time::UnixTime;
+use crate::owners::policy::{OrderPolicy, Rule};
+use crate::owners::{freshness, owner};
 use crate::test_support::{OrderWorld, hostile_orders};
 use std::time::Duration;
 

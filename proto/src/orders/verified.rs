@@ -4,7 +4,7 @@ use super::Body;
 use super::head::OrderHead;
 use super::id::OrderId;
 use crate::base::time::UnixTime;
-use crate::orders::owner::OwnerId;
+use crate::owners::owner::OwnerId;
 
 /// An order that an owner in the roster issued for this node and this time, and that has not run yet. Only
 /// [`super::SignedOrder::check`] creates one. It is executed as a [`super::Order`] once remembered.

@@ -121,14 +121,14 @@ mod tests {
     const HEADS: [(&str, &str); 11] = [
         ("lucia-answer-v1", "node/answer.rs"),
         ("lucia-bundle-v1", "pki/bundle.rs"),
-        ("lucia-discovery-v1", "node/challenge.rs"),
-        ("lucia-freshness-v1", "orders/freshness.rs"),
+        ("lucia-discovery-v1", "base/challenge.rs"),
+        ("lucia-freshness-v1", "owners/freshness.rs"),
         ("lucia-intent-passkey-v1", "orders/passkey.rs"),
         ("lucia-intent-v1", "orders/head.rs"),
-        ("lucia-owner-application-v2", "orders/application.rs"),
-        ("lucia-owner-passkey-v1", "orders/application.rs"),
-        ("lucia-owner-v1", "orders/owner_proof.rs"),
-        ("lucia-roster-v1", "orders/roster.rs"),
+        ("lucia-owner-application-v2", "owners/application.rs"),
+        ("lucia-owner-passkey-v1", "owners/application.rs"),
+        ("lucia-owner-v1", "owners/owner_proof.rs"),
+        ("lucia-roster-v1", "owners/roster.rs"),
         ("lucia-sign-in-v1", "people/sign_in.rs"),
     ];
     /// First lines of hashed or sealed text, which must not be mistaken for signed text either.

@@ -6,16 +6,16 @@
 use super::orders::OrderWorld;
 use super::{TestOwner, key};
 use crate::base::bounded::Version;
+use crate::base::challenge::{Challenge, ChallengeId, Nonce};
 use crate::base::digest::Digest;
 use crate::base::json;
 use crate::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX};
 use crate::base::time::UnixTime;
-use crate::node::challenge::{Challenge, ChallengeId, Nonce};
-use crate::orders::application::Application;
-use crate::orders::freshness::{Freshness, FreshnessAnswer, FreshnessRequest, SignedFreshness};
-use crate::orders::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
-use crate::orders::roster::SignedRoster;
 use crate::orders::{Draft, OrderKind, OrderMemory, SignedOrder};
+use crate::owners::application::Application;
+use crate::owners::freshness::{Freshness, FreshnessAnswer, FreshnessRequest, SignedFreshness};
+use crate::owners::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
+use crate::owners::roster::SignedRoster;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 

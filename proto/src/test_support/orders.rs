@@ -4,17 +4,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::{TestCa, TestNode, key};
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::limits::ORDER_LIFETIME_MAX;
 use crate::base::time::UnixTime;
-use crate::node::challenge::Nonce;
-use crate::orders::freshness::OrderTime;
-use crate::orders::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerKey, PageOrigin, Role};
-use crate::orders::roster::{Roster, SignedRoster, VerifiedRoster};
 use crate::orders::{
-    Actor, Assertion, Body, CheckContext, Draft, OrderHead, OrderKind, OrderMemory, OrderPolicy, OrderSample,
-    OrderSignature, SignedOrder, Terms, passkey_challenge,
+    Actor, Assertion, Body, CheckContext, Draft, OrderHead, OrderKind, OrderMemory, OrderSample, OrderSignature,
+    SignedOrder, Terms, passkey_challenge,
 };
+use crate::owners::freshness::OrderTime;
+use crate::owners::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerKey, PageOrigin, Role};
+use crate::owners::policy::OrderPolicy;
+use crate::owners::roster::{Roster, SignedRoster, VerifiedRoster};
 use crate::pki::bundle::VerifiedBundle;
 use crate::pki::key::PrivateKey;
 

@@ -1,17 +1,17 @@
 //! Every attack on orders open to a stolen controller, and how the node and the worker refuse it.
 
 use lucia_people::sign_in;
+use lucia_proto::base::challenge::{Challenge, ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::challenge::{Challenge, ChallengeId, Nonce};
-use lucia_proto::orders::owner::PageOrigin;
-use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerRequest};
 use lucia_proto::orders::{
     Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, Interpreter, LabelledKey, OrderCode, OrderHead,
     OrderKind, OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeys,
     Terms, passkey_challenge,
 };
+use lucia_proto::owners::owner::PageOrigin;
+use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerRequest};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner, assertion, key};
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::test_support::{TestNode, TestOwner};
 use lucia_tests::hostile_controller::{StolenDisk, now};
@@ -126,15 +126,15 @@ impl StolenFleet {
         made
     }
 
-    fn roster_with(&self, version: u64, who: &[&TestOwner]) -> lucia_proto::orders::roster::Roster {
-        lucia_proto::orders::roster::Roster {
+    fn roster_with(&self, version: u64, who: &[&TestOwner]) -> lucia_proto::owners::roster::Roster {
+        lucia_proto::owners::roster::Roster {
             version,
             fleet: self.fleet,
             issued_at: self.now,
             owners: who.iter().map(|who| who.entry(Role::Owner)).collect(),
             page_kinds: Vec::new().into(),
             page_origin: None,
-            policy: lucia_proto::orders::OrderPolicy::allow_all(),
+            policy: lucia_proto::owners::policy::OrderPolicy::allow_all(),
         }
     }
 

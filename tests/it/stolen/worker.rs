@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::files::owner_queue::OwnerFile;
 use lucia_proto::node::enrollment::EnrollmentRequest;
-use lucia_proto::orders::freshness::FreshnessRequest;
 use lucia_proto::orders::{Actor, Draft, OrderCode, OrderKind, SignedOrder};
+use lucia_proto::owners::freshness::FreshnessRequest;
 use lucia_proto::test_support::{TestCa, TestNode};
 use lucia_tests::hostile_controller::until;
 use lucia_worker::ledger::{Ledger, NodeRecord};
@@ -184,7 +184,7 @@ fn forged_journal_and_queue_admit_nobody() {
         // An applicant does not become an owner without approval.
         queue.apply(&mallory());
         // A machine that was never admitted asks for the worker time.
-        let nonce = lucia_proto::node::challenge::Nonce::from_bytes(&[8; 32]);
+        let nonce = lucia_proto::base::challenge::Nonce::from_bytes(&[8; 32]);
         let request = FreshnessRequest {
             schema_version: lucia_proto::base::bounded::Version,
             node_id: stranger.node_id.clone(),

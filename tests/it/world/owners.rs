@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use lucia_controller::parts::Requester;
 use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::results::JobResult;
-use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, LabelledKey, OrderHead, Script, SshKeys, Terms};
+use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;

@@ -1,9 +1,9 @@
 //! The header that carries an owner's proof, signed by an owner whatever its content.
 
+use lucia_proto::base::challenge::{ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::OWNER_REQUEST_MAX;
-use lucia_proto::node::challenge::{ChallengeId, Nonce};
-use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
+use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
 use lucia_proto::test_support::key;
 use serde_json::Value;
 

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use lucia_proto::files::journal::Journal;
+use lucia_proto::files::journal_check::check_against_journal;
 use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::enrollment::{
     EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, IdentityRecord, Removal,
-    check_against_journal,
 };
 use serde_json::Value;
 

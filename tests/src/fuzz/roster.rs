@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use lucia_proto::base::limits::{ANSWER_MAX, OWNERS_MAX};
-use lucia_proto::orders::owner::{KeyUse, Role};
-use lucia_proto::orders::roster::{SignedRoster, TakenRoster, VerifiedRoster, accept};
+use lucia_proto::owners::owner::{KeyUse, Role};
+use lucia_proto::owners::roster::{SignedRoster, TakenRoster, VerifiedRoster, accept};
 use lucia_proto::pki::key::NodePublicKey;
 use serde_json::Value;
 

@@ -3,11 +3,11 @@
 use std::sync::LazyLock;
 
 use lucia_people::sign_in::{PasskeyForm, SignIn};
+use lucia_proto::base::challenge::{ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{HOST_BODY_MAX, SIGN_IN_MAX};
-use lucia_proto::node::challenge::{ChallengeId, Nonce};
-use lucia_proto::orders::owner::CredentialId;
 use lucia_proto::orders::{Assertion, OrderKind, OrderSignature};
+use lucia_proto::owners::owner::CredentialId;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
 use serde_json::Value;

@@ -8,15 +8,15 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lucia_proto::base::bounded::{PemText, Version};
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{OrderAnswerFile, OwnerFile, ROSTER_FILE};
 use lucia_proto::node::answer::SignedAnswer;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::EnrollmentRequest;
-use lucia_proto::orders::freshness::{FreshnessRequest, SignedFreshness};
-use lucia_proto::orders::roster::SignedRoster;
 use lucia_proto::orders::{OrderId, SignedOrder};
+use lucia_proto::owners::freshness::{FreshnessRequest, SignedFreshness};
+use lucia_proto::owners::roster::SignedRoster;
 
 use crate::hostile_queue::Queue;
 use crate::sim::Failure;

@@ -6,9 +6,11 @@ use clap::Subcommand;
 use lucia_daemon::exit::Exit;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::{PageOrigin, Role};
-use lucia_proto::orders::roster::{Roster, VerifiedRoster};
-use lucia_proto::orders::{LaterKind, OrderKind, OrderPolicy, PageKinds, Rule};
+use lucia_proto::orders::{LaterKind, OrderKind};
+use lucia_proto::owners::owner::{PageOrigin, Role};
+use lucia_proto::owners::page_kinds::PageKinds;
+use lucia_proto::owners::policy::{OrderPolicy, Rule};
+use lucia_proto::owners::roster::{Roster, VerifiedRoster};
 use serde::Serialize;
 
 use super::console::{Output, VerbResult, parse_argument, print, prompt_line};

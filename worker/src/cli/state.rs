@@ -2,7 +2,7 @@
 
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::console::VerbResult;
 use crate::config::Config;

@@ -4,8 +4,8 @@ use lucia_durable::crash_point::Crashed;
 use lucia_durable::{LeaseError, WriteError};
 use lucia_proto::base::json::JsonError;
 use lucia_proto::node::answer::AnswerError;
-use lucia_proto::orders::freshness::FreshnessError;
 use lucia_proto::orders::lists::ListError;
+use lucia_proto::owners::freshness::FreshnessError;
 use thiserror::Error;
 
 use crate::directory::DirectoryError;

@@ -13,9 +13,9 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{
     AuditHeadFile, BUNDLE_FILE, FreshnessFile, OrderAnswerFile, Outcome, OwnerFile, ROSTER_FILE,
 };
-use lucia_proto::orders::freshness::FreshnessRequest;
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, SignedOrder};
+use lucia_proto::owners::freshness::FreshnessRequest;
+use lucia_proto::owners::roster::VerifiedRoster;
 use tracing::{info, warn};
 
 use super::error::CycleError;

@@ -12,7 +12,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest, request_hash};
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::certificate::Leaf;
 use lucia_proto::pki::csr::CheckedCsr;
 use tracing::{info, warn};

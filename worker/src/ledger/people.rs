@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_proto::orders::owner::{OwnerId, Role};
-use lucia_proto::orders::roster::RosterMark;
+use lucia_proto::owners::owner::{OwnerId, Role};
+use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
 use super::error::Applied;

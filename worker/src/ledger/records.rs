@@ -11,7 +11,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::orders::OrderId;
-use lucia_proto::orders::roster::RosterMark;
+use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
 use super::audit_anchors::AuditAnchors;

@@ -5,8 +5,8 @@ mod people;
 use lucia_durable::DirRules;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::orders::OrderId;
-use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
-use lucia_proto::orders::roster::RosterMark;
+use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::endpoint_names::EndpointNames;
 use lucia_proto::test_support::{TestNode, key};
 

@@ -3,8 +3,8 @@
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{OrderBody, OrderHead};
+use lucia_proto::owners::roster::VerifiedRoster;
 use thiserror::Error;
 
 use crate::config::Config;

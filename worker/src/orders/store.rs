@@ -10,8 +10,8 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ORDER_MEMORY_MAX, SIGNED_ORDER_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{OrderMemory, SignedOrder};
+use lucia_proto::owners::owner::OwnerId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::{CloneDecision, OrderKind, OrderPolicy, RemoveIdentity, Rule};
+use lucia_proto::orders::{CloneDecision, OrderKind, RemoveIdentity};
+use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use lucia_proto::pki::key::Fingerprint;
 use lucia_proto::test_support::{OrderWorld, TestNode, hostile_orders};
 

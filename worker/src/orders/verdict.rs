@@ -2,10 +2,10 @@
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::freshness::OrderTime;
 use lucia_proto::orders::{
     Actor, Body, CheckContext, Order, OrderCode, OrderHead, OrderMemory, OrderRefusal, SignedOrder,
 };
+use lucia_proto::owners::freshness::OrderTime;
 
 use super::execute::{Execution, OrderContext};
 use super::execute_order;

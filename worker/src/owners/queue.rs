@@ -8,8 +8,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::SIGNED_ORDER_MAX;
 use lucia_proto::files::owner_queue::{ApplicationFile, AuditHeadFile, OwnerFile};
 use lucia_proto::orders::OrderId;
-use lucia_proto::orders::freshness::FreshnessRequest;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::freshness::FreshnessRequest;
+use lucia_proto::owners::owner::OwnerId;
 
 use crate::config::Config;
 use crate::files::file;

@@ -15,8 +15,8 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::{OwnerName, Role};
-use lucia_proto::orders::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
+use lucia_proto::owners::owner::{OwnerName, Role};
+use lucia_proto::owners::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
 use thiserror::Error;
 
 use crate::files::{file, read_own};

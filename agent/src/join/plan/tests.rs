@@ -49,7 +49,8 @@ fn only_a_persons_local_account_can_be_allowed() {
 // spec: JN-606
 #[test]
 fn accounts_and_rules_coexist_and_bad_lists_allow_nothing() {
-    use lucia_proto::orders::{OrderKind, Rule};
+    use lucia_proto::orders::OrderKind;
+    use lucia_proto::owners::policy::Rule;
     let (scratch, file) = (machine("web-1"), "etc/lucia/agent-policy.toml");
     scratch.put(file, "# mine\n");
     let (root, kind) = (scratch.root(), OrderKind::from_name("ssh-key").unwrap());

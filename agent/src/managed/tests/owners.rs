@@ -6,16 +6,17 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use lucia_durable::crash_point::{StepFate, crash_at, decide_with};
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::json;
 use lucia_proto::node::agent;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
-use lucia_proto::orders::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::orders::{
-    Body, CloneDecision, Decision, Draft, LabelledKey, OrderCode, OrderKind, Rule, SignedOrder, SshKeys, Terms,
+    Body, CloneDecision, Decision, Draft, LabelledKey, OrderCode, OrderKind, SignedOrder, SshKeys, Terms,
 };
+use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::Value;
 

@@ -7,7 +7,8 @@ use lucia_durable::FileName;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::policy::Rule;
 use thiserror::Error;
 
 use super::{MODE, NAME, PolicyError, PolicyError::UnknownKinds, PolicyFile};

@@ -10,7 +10,7 @@ fn rejected_bundle_or_roster_affects_nothing_else() {
     fixture.acknowledge_report();
     let stranger = OrderWorld::new(NOW);
     let foreign = TestCa::with_keys(NOW, 211);
-    let sign = |fixture: &InboxFixture, change: &dyn Fn(&mut lucia_proto::orders::roster::Roster), by: &PrivateKey| {
+    let sign = |fixture: &InboxFixture, change: &dyn Fn(&mut lucia_proto::owners::roster::Roster), by: &PrivateKey| {
         let mut roster = fixture.world.roster.roster().clone();
         change(&mut roster);
         SignedRoster::sign(&roster, by).unwrap()
@@ -127,12 +127,12 @@ fn retired_workers_roster_version_no_longer_binds() {
     for restarts in [false, true] {
         let mut fixture = InboxFixture::ready();
         let (honest, thief) = (fixture.world.roster.roster().clone(), OrderWorld::new(NOW).ca.worker_key);
-        let far = lucia_proto::orders::roster::Roster { version: 1 << 53, ..honest.clone() };
+        let far = lucia_proto::owners::roster::Roster { version: 1 << 53, ..honest.clone() };
         let far = SignedRoster::sign(&far, &thief).unwrap();
         fixture.offer(OrdersReply { roster: Some(far.clone()), ..OrdersReply::default() });
         assert_eq!(fixture.next_report().roster_version, 1 << 53);
         let reply = |bundle, roster| OrdersReply { bundle, roster: Some(roster), ..OrdersReply::default() };
-        let sixth = lucia_proto::orders::roster::Roster { version: 6, ..honest };
+        let sixth = lucia_proto::owners::roster::Roster { version: 6, ..honest };
         let by_thief = SignedRoster::sign(&sixth, &thief).unwrap();
         assert_eq!(
             fixture.rejected_parts(&reply(None, by_thief.clone())),
@@ -154,7 +154,7 @@ fn retired_workers_roster_version_no_longer_binds() {
         assert_eq!(fixture.rejected_parts(&reply(None, far)), ["roster"]);
         fixture.offer(reply(None, SignedRoster::sign(&sixth, &next).unwrap()));
         assert_eq!((fixture.next_report().roster_version, fixture.status().believed), (6, true));
-        let fifth = SignedRoster::sign(&lucia_proto::orders::roster::Roster { version: 5, ..sixth }, &next).unwrap();
+        let fifth = SignedRoster::sign(&lucia_proto::owners::roster::Roster { version: 5, ..sixth }, &next).unwrap();
         assert_eq!(fixture.rejected_parts(&reply(None, fifth)), ["roster"], "and from there on it only rises");
         let freshness =
             Some(fixture.sign_worker_time(&next, |answer| (answer.bundle_version, answer.roster_version) = (4, 6)));

@@ -7,7 +7,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::text::format_duration;
-use lucia_proto::orders::owner::OwnerId;
+use lucia_proto::owners::owner::OwnerId;
 
 use super::{Call, HttpReply, OwnerIdentity};
 use crate::call_error::CallError;

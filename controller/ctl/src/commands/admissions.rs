@@ -14,7 +14,8 @@ use lucia_people::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::orders::{Draft, OrderKind, Rule};
+use lucia_proto::orders::{Draft, OrderKind};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::key::Fingerprint;
 use tokio::time::{Instant, sleep};
 

@@ -5,7 +5,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::StatusView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::owner::{self, OwnerId, OwnerName, PageOrigin, Role};
+use lucia_proto::owners::owner::{self, OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 

@@ -17,9 +17,9 @@ use lucia_proto::base::limits::{SSH_KEY_LINE_MAX, SSH_KEYS_PER_ACCOUNT_MAX};
 use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::ssh_key::SshKey;
 use lucia_proto::orders::{Body, LabelledKey, OrderKind, SshKeys, Terms};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 

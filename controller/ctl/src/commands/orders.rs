@@ -11,8 +11,8 @@ use lucia_people::display;
 use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Body, OrderKind, Terms};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use crate::client::OwnerIdentity;

@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use lucia_proto::orders::owner::{KeyUse, OwnerName, Role};
-use lucia_proto::orders::roster::Roster;
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::owner::{KeyUse, OwnerName, Role};
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use crate::output::note;

@@ -14,8 +14,8 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{HOST_BODY_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner::{self, OwnerName};
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner::{self, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 

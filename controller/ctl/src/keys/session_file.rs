@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::owner::PageOrigin;
+use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
 use serde::{Deserialize, Serialize};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::now;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::text::{error_chain, escape};
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::{Body, Draft, DraftError, OrderHead, Terms};
 
 use crate::client::OwnerIdentity;

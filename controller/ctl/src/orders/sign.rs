@@ -9,8 +9,8 @@ use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::DRAFTS_MAX;
 use lucia_proto::base::text::{error_chain, escape, pluralize};
-use lucia_proto::orders::roster::{Roster, VerifiedRoster};
 use lucia_proto::orders::{Actor, Body, Draft, DraftError, Exec, OrderDescription, OrderSignature, ParsedDraft};
+use lucia_proto::owners::roster::{Roster, VerifiedRoster};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::call_error::CallError;

@@ -4,7 +4,8 @@ use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
 use lucia_people::owner_api::{DraftState, DraftView, InForceView, StateOrder};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Rule, Terms};
+use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Terms};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::OrderWorld;
 
 use crate::orders::{accept_draft, accept_signature, assert_accepted, nodes_view, serve_nodes, submitted_order};

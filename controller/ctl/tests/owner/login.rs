@@ -5,9 +5,9 @@ use lucia_people::sign_in::PasskeyForm;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, HOST_BODY_MAX};
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner::{self, CredentialId, OwnerId, Role};
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner::{self, CredentialId, OwnerId, Role};
+use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 use lucia_proto::test_support::{OrderWorld, TestCa};
 

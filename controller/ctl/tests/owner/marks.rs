@@ -1,7 +1,7 @@
 //! What this machine records about the last roster that it verified.
 
 use lucia_people::owner_api::RosterView;
-use lucia_proto::orders::roster::SignedRoster;
+use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::key;
@@ -17,7 +17,7 @@ fn retired_worker_neither_blocks_new_rosters_nor_returns() {
     let world = world();
     let next = key(98);
     let show = |version: u64, by: &PrivateKey, bundle: u64, worker: &PrivateKey| {
-        let roster = lucia_proto::orders::roster::Roster { version, ..world.roster.roster().clone() };
+        let roster = lucia_proto::owners::roster::Roster { version, ..world.roster.roster().clone() };
         let mut named = world.ca.bundle(bundle, world.now);
         named.workers = vec![worker.public().to_pem()];
         let bundle = SignedBundle::sign(&named, &world.ca.root_key).unwrap();

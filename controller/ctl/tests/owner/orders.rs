@@ -9,8 +9,9 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, HOST_BODY_MAX};
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::owner::{KeyUse, OwnerKey};
-use lucia_proto::orders::{Body, Decision, Draft, OrderKind, OrderSignature, Rule, SignedOrder, Terms};
+use lucia_proto::orders::{Body, Decision, Draft, OrderKind, OrderSignature, SignedOrder, Terms};
+use lucia_proto::owners::owner::{KeyUse, OwnerKey};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
 use serde::de::DeserializeOwned;
 

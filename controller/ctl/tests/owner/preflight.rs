@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use lucia_people::owner_api::RosterView;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::{Roster, SignedRoster};
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::{Roster, SignedRoster};
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::test_support::{OrderWorld, TestCa};
 

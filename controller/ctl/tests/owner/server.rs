@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use lucia_people::owner_api::NamesView;
+use lucia_proto::base::challenge::{Challenge, ChallengeId, NEXT_CHALLENGE_HEADER, NextChallenge, Nonce};
 use lucia_proto::base::json;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::challenge::{Challenge, ChallengeId, NEXT_CHALLENGE_HEADER, NextChallenge, Nonce};
 use lucia_proto::orders::lists::{ListPayload, NamedNode, SignedList};
-use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, ReceivedRequest};
+use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, ReceivedRequest};
 use lucia_proto::pki::key::{PrivateKey, VerificationCode};
 use lucia_proto::test_support::{CertificateSpec, OrderWorld, TestCa, TestNode, key};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -1,9 +1,9 @@
 //! `/api/boot` and `/api/nodes`: the calls of machines from first contact on, and of managed nodes.
 
 use http::{HeaderName, HeaderValue, StatusCode};
+use lucia_proto::base::challenge::{Challenge, NEXT_CHALLENGE_HEADER, Scope};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::on;
-use lucia_proto::node::challenge::{Challenge, NEXT_CHALLENGE_HEADER, Scope};
 use lucia_proto::node::first_contact::{Accepted, Grant, Installation, MachineState, Pending, PendingState};
 use lucia_proto::node::heartbeat::HeartbeatReply;
 

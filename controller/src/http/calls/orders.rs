@@ -6,7 +6,7 @@ use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::OrderHead;
-use lucia_proto::orders::owner::Role;
+use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::request::{Caller, CheckedCall};

@@ -3,7 +3,7 @@
 use lucia_people::audit::AuditActor;
 use lucia_people::calls::{CallerView, on};
 use lucia_people::owner_api::{ApplicationReceipt, NamesView, RosterView};
-use lucia_proto::node::challenge::{Challenge, Scope};
+use lucia_proto::base::challenge::{Challenge, Scope};
 
 use super::request::CheckedCall;
 use crate::http::state::{AppState, blocking};

@@ -17,10 +17,10 @@ use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysVi
 use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
+use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::code::ErrorBody;
-use lucia_proto::node::challenge::Challenge;
-use lucia_proto::orders::application::Application;
 use lucia_proto::orders::{Draft, OrderSignature};
+use lucia_proto::owners::application::Application;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Passkeys for orders, and what the documents of an order and a node say about being too late.
 
 use lucia_people::diagnosis::Readiness;
-use lucia_proto::orders::owner::KeyUse;
+use lucia_proto::owners::owner::KeyUse;
 
 use super::*;
 use crate::parts::WaitingPasskey;

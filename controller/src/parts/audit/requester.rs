@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use lucia_people::audit::AuditVia;
 use lucia_proto::files::journal::EventActor;
-use lucia_proto::orders::owner::{OwnerId, OwnerName};
+use lucia_proto::owners::owner::{OwnerId, OwnerName};
 
 /// The caller.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CHAIN_PEM_MAX, PUBLIC_KEY_PEM_MAX};
-use lucia_proto::node::challenge::{Challenge, Scope};
 use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState};
 use lucia_proto::node::report::{
     BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, Progress, Proof,

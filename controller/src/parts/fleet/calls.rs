@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::challenge::Scope;
 use lucia_proto::node::report::{EnrollRequest, NodeCall, Proof, Purpose, Report, Verified};
 
 use super::Fleet;

@@ -6,13 +6,13 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::MachineRow;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;

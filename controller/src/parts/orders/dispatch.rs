@@ -19,8 +19,9 @@ use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
-use lucia_proto::orders::freshness::{FreshnessRequest, OrderTime};
-use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory, OrderPolicy};
+use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory};
+use lucia_proto::owners::freshness::{FreshnessRequest, OrderTime};
+use lucia_proto::owners::policy::OrderPolicy;
 
 use super::Orders;
 use super::book::{OrderBook, to_signed_order};

@@ -13,6 +13,7 @@ use lucia_people::owner_api::{
 };
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -22,13 +23,12 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Event;
-use lucia_proto::node::challenge::Nonce;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{
-    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Rule, SshKeys,
-    Terms,
+    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, SshKeys, Terms,
 };
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;

@@ -12,8 +12,8 @@ use lucia_proto::base::limits::{
     DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX, OWNERS_MAX,
 };
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{OrderId, OrderKind, Terms};
+use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
 use super::progress::TrackedOrder;

@@ -7,7 +7,7 @@
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::OrderCode;
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::Orders;
 use super::drafts::has_enough_signatures;

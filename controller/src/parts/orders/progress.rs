@@ -15,9 +15,9 @@ use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
-use lucia_proto::orders::owner::{KeyUse, OwnerId, Role};
-use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
+use lucia_proto::owners::owner::{KeyUse, OwnerId, Role};
+use lucia_proto::owners::roster::VerifiedRoster;
 
 use crate::store::drafts::{OrderRow, WavePhase, WaveRow, WaveStop};
 

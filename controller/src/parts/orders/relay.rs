@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{
@@ -14,10 +15,9 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
-use lucia_proto::orders::freshness::SignedFreshness;
 use lucia_proto::orders::{Effect, OrderCode, OrderId, OrderKind, SignedOrder};
+use lucia_proto::owners::freshness::SignedFreshness;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::progress::{check_signers_authorized, is_retryable};

@@ -8,13 +8,13 @@ use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, Terms};
 use lucia_proto::pki::key::VerificationCode;
 

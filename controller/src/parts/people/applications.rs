@@ -13,8 +13,8 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, APPLICATIONS_MAX, APPLICATIONS_OPEN_PER_SOURCE};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{ApplicationFile, OwnerFile};
-use lucia_proto::orders::application::{Application, ApplicationError};
-use lucia_proto::orders::owner::{self, OwnerId, OwnerName};
+use lucia_proto::owners::application::{Application, ApplicationError};
+use lucia_proto::owners::owner::{self, OwnerId, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, KeyError, NodePublicKey, VerificationCode};
 
 use super::People;

@@ -6,9 +6,9 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, APPLICATIONS_MAX, APPLICATIONS_OPEN_PER_SOURCE};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{ApplicationFile, OwnerFile, RejectionFile};
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner::{KeyUse, OwnerId};
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner::{KeyUse, OwnerId};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use crate::bridge::owners::OwnerQueue;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use lucia_people::read_only::{ReadOnlyView, ReadScope};
 use lucia_proto::base::limits::{SESSION_LIFETIME, SESSIONS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 
 #[derive(Clone, Debug)]

@@ -11,13 +11,13 @@ use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::owner_api::RosterView;
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::QUEUE_FILE_MAX;
 use lucia_proto::files::owner_queue::{BUNDLE_FILE, ROSTER_FILE};
-use lucia_proto::node::challenge::Scope;
-use lucia_proto::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
-use lucia_proto::orders::owner_proof::{Method, OwnerProof, OwnerProofError, ReceivedRequest, VerifiedRequest};
-use lucia_proto::orders::roster::VerifiedRoster;
+use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
+use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerProofError, ReceivedRequest, VerifiedRequest};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, Signature};
 
 use super::People;

@@ -12,7 +12,7 @@ use lucia_people::sign_in::SessionView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{SESSION_IDLE, SESSION_LIFETIME, SESSIONS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,10 +11,10 @@ use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::PASSKEYS_PER_OWNER_MAX;
-use lucia_proto::node::challenge::Scope;
-use lucia_proto::orders::owner::{OwnerId, OwnerName, PageOrigin, Role};
+use lucia_proto::owners::owner::{OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 
 use super::People;

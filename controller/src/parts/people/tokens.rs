@@ -11,7 +11,7 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKENS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::Role;
+use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use subtle::ConstantTimeEq as _;
 

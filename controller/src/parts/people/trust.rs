@@ -9,7 +9,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX};
 use lucia_proto::orders::lists::SignedRevokedKeys;
-use lucia_proto::orders::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::owners::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root;
 

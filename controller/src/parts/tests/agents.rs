@@ -6,7 +6,8 @@ use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::node::agent::{extensions, features};
 use lucia_proto::node::heartbeat::Heartbeat;
-use lucia_proto::orders::{OrderKind, OrderPolicy, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::policy::{OrderPolicy, Rule};
 
 use super::bench::{Machine, World};
 

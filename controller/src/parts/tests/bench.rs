@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lucia_people::host_api::{ApproveForm, Minutes};
 use lucia_proto::base::bounded::{Text, Version};
+use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId, TaskId};
@@ -15,7 +16,6 @@ use lucia_proto::base::time::{Clock, ManualClock, UnixTime};
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::worker_status::WorkerStatus;
 use lucia_proto::node::answer::SignedAnswer;
-use lucia_proto::node::challenge::{Challenge, Scope};
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState};
 use lucia_proto::node::heartbeat::Heartbeat;

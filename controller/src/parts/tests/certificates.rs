@@ -180,7 +180,7 @@ fn machine_call_requires_the_machines_own_key() {
         world.parts.enrollment.issue_grant(other.id(), &MachineCall { proof }, machine.from).map(drop),
     );
     // A key that does not match the id.
-    let challenge = world.parts.challenges.issue(&lucia_proto::node::challenge::Scope::Boot, machine.from).challenge();
+    let challenge = world.parts.challenges.issue(&lucia_proto::base::challenge::Scope::Boot, machine.from).challenge();
     let mut call = machine.discover_call(&challenge);
     call.public_key_pem = other.node.key.public().to_pem();
     assert_identity_invalid(world.parts.enrollment.discover(call, machine.from).map(drop));

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
+use lucia_proto::base::challenge::{ChallengeId, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::node::challenge::{ChallengeId, Scope};
 
 use super::bench::{Machine, World, refusal_code};
 

@@ -12,8 +12,8 @@ use lucia_proto::base::limits::{
     APPLICATION_CLOCK, APPLICATION_LIFETIME, APPLICATIONS_MAX, APPLICATIONS_OPEN_PER_SOURCE,
 };
 use lucia_proto::files::owner_queue::{ApplicationFile, RejectionFile};
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerKey};
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerKey};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
 
@@ -164,7 +164,7 @@ fn granted_and_invalid_applications_are_removed() {
     apply_as(&world, "mallory", &fleet.mallory.key, ip(1)).unwrap();
     publish_roster(&world, &fleet);
     assert_eq!(application_count(&world), 1);
-    let entry = fleet.mallory.entry(lucia_proto::orders::owner::Role::Viewer);
+    let entry = fleet.mallory.entry(lucia_proto::owners::owner::Role::Viewer);
     fleet.change_roster(|roster| roster.owners.push(entry));
     publish_roster(&world, &fleet);
     assert_eq!(application_count(&world), 0);
@@ -213,7 +213,7 @@ fn owner_confirmed_order_passkey_is_relayed() {
     assert_eq!(refusal_code(world.parts.people.apply(forged, ip(1))), Some(Code::InvalidOnboardingRequest));
     assert_eq!(application_count(&world), 0);
     let applied = world.parts.people.apply(good.clone(), ip(1)).unwrap();
-    assert_eq!(applied.verification_code, lucia_proto::orders::owner::verification_code(passkey.public()));
+    assert_eq!(applied.verification_code, lucia_proto::owners::owner::verification_code(passkey.public()));
     let owner = OwnerId::from_first_key(&passkey.public().fingerprint());
     let path = world.file(&format!("nodes/owner-requests/application-{owner}.json"));
     let queued = || ApplicationFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().application;

@@ -5,8 +5,8 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use lucia_durable::crash_point::hold_at;
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
-use lucia_proto::node::challenge::Scope;
 use lucia_proto::node::report::Proof;
 
 use super::bench::{Machine, World, refusal_code};

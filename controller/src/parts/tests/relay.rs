@@ -4,19 +4,19 @@ use lucia_durable::crash_point::fail_at;
 use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, FRESHNESS_QUERY_LIFETIME, ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile};
-use lucia_proto::node::challenge::Nonce;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Proof};
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
-use lucia_proto::orders::freshness::{FreshnessAnswer, FreshnessRequest, SignedFreshness};
 use lucia_proto::orders::{
     Body, CloneDecision, Decision, Draft, OrderCode, OrderHead, OrderId, OrderKind, SignedOrder, Terms,
 };
+use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessRequest, SignedFreshness};
 use lucia_proto::test_support::OrderWorld;
 
 use super::bench::{Machine, World, refusal_code, write};

@@ -7,16 +7,16 @@ use lucia_people::audit::AuditVia;
 use lucia_people::sign_in::{self, PasskeyForm, PasskeyView, SignIn};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::KeyLabel;
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{
     OWNER_CALLS_PER_SOURCE, PASSKEY_REQUEST_LIFETIME, PASSKEY_REQUESTS_MAX, PASSKEY_REQUESTS_OPEN_PER_SOURCE,
     PASSKEYS_PER_OWNER_MAX, SIGN_INS_PER_SOURCE,
 };
-use lucia_proto::node::challenge::Scope;
-use lucia_proto::orders::application::Application;
-use lucia_proto::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerKey, PageOrigin, Role};
 use lucia_proto::orders::passkey_challenge;
-use lucia_proto::orders::roster::Roster;
+use lucia_proto::owners::application::Application;
+use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerKey, PageOrigin, Role};
+use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::{OrderWorld, TestOwner, assertion, key};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
-use lucia_proto::node::challenge::Scope;
 
 use super::super::challenges::ChallengeUser;
 use super::bench::{Machine, OPERATOR, World, refusal_code};

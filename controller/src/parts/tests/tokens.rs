@@ -8,7 +8,7 @@ use lucia_people::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKEN_CALLS_PER_SOURCE, TOKENS_PER_OWNER_MAX};
-use lucia_proto::orders::owner::Role;
+use lucia_proto::owners::owner::Role;
 use lucia_proto::test_support::{OrderWorld, TestOwner};
 
 use super::bench::{World, refusal_code};

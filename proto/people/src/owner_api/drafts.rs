@@ -8,8 +8,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_OUTCOMES_PER_ANSWER_MAX, DRAFTS_PER_ANSWER_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::owner::OwnerId;
 use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature, Subject};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::name_order::natural_sort_key;

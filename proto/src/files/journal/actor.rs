@@ -5,7 +5,7 @@ use serde_with::SerializeDisplay;
 
 use crate::base::bounded::{BadText, Text};
 use crate::base::limits::ACTOR_MAX;
-use crate::orders::owner::OwnerName;
+use crate::owners::owner::OwnerName;
 
 /// Who caused an event. It is stored as it is displayed.
 #[derive(Clone, Debug, PartialEq, Eq, strum::Display, SerializeDisplay, Deserialize)]

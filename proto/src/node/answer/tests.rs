@@ -115,7 +115,7 @@ fn enclosed_roster_must_be_worker_signed_for_this_fleet() {
     assert!(text.len() <= ANSWER_MAX);
     let other = crate::test_support::key(60);
     let forged = SignedRoster::sign(world.roster.roster(), &other).unwrap();
-    let foreign = crate::orders::roster::Roster { fleet: Digest::of(b"another"), ..world.roster.roster().clone() };
+    let foreign = crate::owners::roster::Roster { fleet: Digest::of(b"another"), ..world.roster.roster().clone() };
     let foreign = SignedRoster::sign(&foreign, &world.ca.worker_key).unwrap();
     for roster in [forged, foreign] {
         let answer = AnswerPayload { roster: Some(roster), ..world.ca.answer(&node, NOW) };

@@ -9,8 +9,8 @@ use crate::base::ids::{NodeId, StartId, TaskId};
 use crate::base::limits::CHAIN_PEM_MAX;
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::files::journal::Instance;
 use crate::node::heartbeat::Heartbeat;
+use crate::node::instance::Instance;
 use crate::node::liveness::Liveness;
 use crate::pki::key::Fingerprint;
 

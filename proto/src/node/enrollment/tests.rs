@@ -4,6 +4,7 @@ use strum::VariantArray as _;
 
 use super::*;
 use crate::files::journal::Journal;
+use crate::files::journal_check::check_against_journal;
 use crate::node::heartbeat::Heartbeat;
 use crate::node::liveness::Liveness;
 use crate::node::phase::{MachinePhase, TaskPhase};

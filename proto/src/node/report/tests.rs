@@ -1,8 +1,8 @@
 use zeroize::Zeroizing;
 
 use super::*;
+use crate::base::challenge::Challenge;
 use crate::base::time::UnixTime;
-use crate::node::challenge::Challenge;
 
 fn key(byte: u8) -> PrivateKey {
     PrivateKey::from_random(&Zeroizing::new([byte; 32])).unwrap()

@@ -69,7 +69,6 @@ impl TryFrom<String> for PlainSshKey {
 pub struct BadPlainSshKey;
 
 impl OrderBody for SshKeys {
-    const NAME: &'static str = "ssh-key";
     const TITLE: &'static str = "Set an account's SSH keys";
     const FLOW: Flow = Flow::State;
     const ACTORS: &'static [Actor] = &[Actor::Node];

@@ -22,7 +22,6 @@ pub struct Admit {
 }
 
 impl OrderBody for Admit {
-    const NAME: &'static str = "admit";
     const TITLE: &'static str = "Admit a machine";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Worker];

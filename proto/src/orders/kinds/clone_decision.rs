@@ -31,7 +31,6 @@ pub enum Decision {
 }
 
 impl OrderBody for CloneDecision {
-    const NAME: &'static str = "clone-decision";
     const TITLE: &'static str = "Resolve a clone";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node, Actor::Worker, Actor::Controller];

@@ -117,7 +117,6 @@ impl Exec {
 }
 
 impl OrderBody for Exec {
-    const NAME: &'static str = "exec";
     const TITLE: &'static str = "Run a script";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];

@@ -14,7 +14,6 @@ pub struct ExecStop {
 }
 
 impl OrderBody for ExecStop {
-    const NAME: &'static str = "exec-stop";
     const TITLE: &'static str = "Stop a script";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node];

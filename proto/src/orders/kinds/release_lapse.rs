@@ -31,7 +31,6 @@ pub struct ReleaseLapse {
 }
 
 impl OrderBody for ReleaseLapse {
-    const NAME: &'static str = "release-lapse";
     const TITLE: &'static str = "Let an expired node renew";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Worker];

@@ -16,7 +16,6 @@ pub struct RemoveIdentity {
 }
 
 impl OrderBody for RemoveIdentity {
-    const NAME: &'static str = "remove-identity";
     const TITLE: &'static str = "Remove an identity";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node, Actor::Worker, Actor::Controller];

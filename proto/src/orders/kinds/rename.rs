@@ -18,7 +18,6 @@ pub struct RenameNode {
 }
 
 impl OrderBody for RenameNode {
-    const NAME: &'static str = "rename";
     const TITLE: &'static str = "Rename a node";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node, Actor::Worker, Actor::Controller];

@@ -13,7 +13,6 @@ pub struct Restart {
 }
 
 impl OrderBody for Restart {
-    const NAME: &'static str = "restart";
     const TITLE: &'static str = "Restart a server";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];

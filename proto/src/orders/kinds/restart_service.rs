@@ -34,7 +34,6 @@ pub struct RestartService {
 }
 
 impl OrderBody for RestartService {
-    const NAME: &'static str = "restart-service";
     const TITLE: &'static str = "Restart a service";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];

@@ -27,7 +27,6 @@ pub struct InstallUpdates {
 }
 
 impl OrderBody for InstallUpdates {
-    const NAME: &'static str = "install-updates";
     const TITLE: &'static str = "Install updates";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];

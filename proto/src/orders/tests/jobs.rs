@@ -57,7 +57,7 @@ fn scripts_leave_memory_capacity_for_a_stop() {
     let world = world();
     let mut memory = json!(world.memory);
     memory["nonces"] =
-        vec![json!({"nonce": crate::node::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 960].into();
+        vec![json!({"nonce": crate::base::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 960].into();
     let memory = serde_json::from_value(memory).unwrap();
     let by = CheckContext { memory: &memory, ..world.check_context(OrderKind::Exec) };
     assert_refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);

@@ -1,11 +1,11 @@
 //! Tests of the order memory.
 
 use super::*;
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_NONCES_MAX, ORDER_SUBJECTS_MAX};
 use crate::base::time::UnixTime;
-use crate::node::challenge::Nonce;
-use crate::orders::freshness::OrderTime;
+use crate::owners::freshness::OrderTime;
 
 const KIND: OrderKind = OrderKind::RemoveIdentity;
 

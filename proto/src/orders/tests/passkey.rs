@@ -1,13 +1,14 @@
 //! Passkeys: what a page may do, and what a malicious one can gain.
 
 use super::*;
+use crate::base::challenge::Nonce;
+use crate::base::challenge::{Challenge, ChallengeId};
 use crate::base::digest::Digest;
-use crate::node::challenge::Nonce;
-use crate::node::challenge::{Challenge, ChallengeId};
 use crate::orders::head::signed_text;
+use crate::owners::owner::PageOrigin;
+use crate::owners::owner_proof;
 use crate::pki::key::PrivateKey;
 use crate::test_support::assertion;
-use owner::PageOrigin;
 
 const KIND: OrderKind = OrderKind::SshKey;
 

@@ -1,11 +1,11 @@
 //! The signed text, and the lines derived from it.
 
 use super::*;
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::json::JsonErrorKind;
 use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_MAX, ORDER_NODES_MAX};
 use crate::base::time::UnixTime;
-use crate::node::challenge::Nonce;
 use crate::test_support::json_error_summary;
 use proptest::prelude::*;
 

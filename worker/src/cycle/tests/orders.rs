@@ -1,10 +1,10 @@
 //! Owners' orders at the worker: carried out once, through every crash.
 
 use lucia_durable::crash_point::{StepFate, decide_with};
-use lucia_proto::orders::owner::Role;
 use lucia_proto::orders::{
     Body, CloneDecision, Decision, OrderCode, OrderId, OrderRefusal, RemoveIdentity, SignedOrder,
 };
+use lucia_proto::owners::owner::Role;
 use lucia_proto::test_support::TestNode;
 
 use super::owners::{alice, bob};

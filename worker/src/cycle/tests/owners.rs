@@ -5,10 +5,11 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ORDER_LIFETIME_MAX, OWNER_KEYS_MAX, SIGNED_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::AnswerPayload;
-use lucia_proto::orders::freshness::Freshness;
-use lucia_proto::orders::owner::{KeyUse, OwnerKey, OwnerName, Role};
-use lucia_proto::orders::roster::{Roster, SignedRoster, VerifiedRoster};
-use lucia_proto::orders::{OrderKind, Rule};
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::freshness::Freshness;
+use lucia_proto::owners::owner::{KeyUse, OwnerKey, OwnerName, Role};
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::{Roster, SignedRoster, VerifiedRoster};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner, key};
 

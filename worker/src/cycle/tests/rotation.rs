@@ -3,8 +3,8 @@
 use lucia_durable::crash_point::{crash_at, record};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::roster::{SignedRoster, VerifiedRoster};
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::roster::{SignedRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::key;

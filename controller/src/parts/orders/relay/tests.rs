@@ -2,7 +2,7 @@
 
 use super::*;
 use lucia_proto::orders::OrderKind;
-use lucia_proto::orders::freshness::FreshnessAnswer;
+use lucia_proto::owners::freshness::FreshnessAnswer;
 use lucia_proto::test_support::OrderWorld;
 
 /// What an agent of this version carries out.

@@ -12,8 +12,8 @@ use lucia_proto::files::owner_queue::FreshnessFile;
 use lucia_proto::node::queries::{QueryAnswer, QueryKind, QueryRefusal};
 use lucia_proto::node::report::NodeCall;
 use lucia_proto::node::requests::{REQUESTS, RequestsReply, RequestsReport};
-use lucia_proto::orders::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::orders::{Body, ExecStop};
+use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 
 use super::*;
 use crate::parts::long_polls::OpenPoll;

@@ -2,8 +2,9 @@
 
 use lucia_people::owner_api::DraftState;
 use lucia_proto::base::code::Code;
-use lucia_proto::orders::owner::Role;
-use lucia_proto::orders::{Actor, OrderCode, OrderHead, OrderKind, Rule, SignedOrder};
+use lucia_proto::orders::{Actor, OrderCode, OrderHead, OrderKind, SignedOrder};
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::policy::Rule;
 
 use super::super::bench::{World, refusal_code};
 use super::super::owners::publish_roster;
@@ -16,7 +17,7 @@ use super::{
 fn change_and_publish_roster(
     world: &World,
     fleet: &mut OrderWorld,
-    what: impl FnOnce(&mut lucia_proto::orders::roster::Roster),
+    what: impl FnOnce(&mut lucia_proto::owners::roster::Roster),
 ) {
     fleet.change_roster(what);
     publish_roster(world, fleet);
@@ -36,7 +37,7 @@ fn former_owners_orders_are_not_delivered() {
         let request = world.file(&format!("nodes/owner-requests/intent-{for_worker}.json"));
         assert_eq!(delivered_order(&world, &node, &fleet), Some(waits));
         assert!(request.exists());
-        let owner = |roster: &mut lucia_proto::orders::roster::Roster| match name {
+        let owner = |roster: &mut lucia_proto::owners::roster::Roster| match name {
             "left" => roster.owners.retain(|owner| owner.id != alice),
             _ => {
                 let owner = roster.owners.iter_mut().find(|owner| owner.id == alice).unwrap();
@@ -92,7 +93,7 @@ fn order_survives_if_remaining_signatures_suffice() {
         change_and_publish_roster(&world, &mut fleet, |roster| {
             roster.owners.retain(|owner| owner.id != bob);
             if two {
-                roster.policy = lucia_proto::orders::OrderPolicy::allow_all().with_default(Rule::TwoOwners);
+                roster.policy = lucia_proto::owners::policy::OrderPolicy::allow_all().with_default(Rule::TwoOwners);
             }
         });
         world.parts.tick();

@@ -45,8 +45,8 @@ fn order_for_a_removed_node_is_not_done() {
 fn half_signed_draft_stays_a_draft_after_node_removal() {
     let (world, mut fleet, node) = world_with_owners();
     fleet.change_roster(|roster| {
-        roster.policy =
-            lucia_proto::orders::OrderPolicy::allow_all().with_default(lucia_proto::orders::Rule::TwoOwners);
+        roster.policy = lucia_proto::owners::policy::OrderPolicy::allow_all()
+            .with_default(lucia_proto::owners::policy::Rule::TwoOwners);
     });
     super::super::owners::publish_roster(&world, &fleet);
     let draft = key_draft(&fleet, 4);

@@ -1,19 +1,11 @@
-//! Order kinds from later versions, as named in a roster or a node's policy.
+//! The kinds of order that the roster allows a passkey to sign on the page.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::OrderKind;
-use crate::base::names::is_identifier;
-use crate::checked_text;
-
-checked_text! {
-    /// An order kind unknown to this version, as named in a roster or a node's policy. It allows nothing here.
-    LaterKind, BadLaterKind, "an order kind from a later version: a-z first, then up to 63 of a-z, 0-9 and -",
-    |text| is_identifier(text, 64, "", "-") && OrderKind::from_name(text).is_none()
-}
+use crate::base::order_kind::{LaterKind, OrderKind};
 
 /// Kinds that may be signed on the page. It lists the kinds that this version knows, and preserves others by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,30 +65,5 @@ impl<'de> Deserialize<'de> for PageKinds {
             }
         }
         Ok(kinds)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::orders::Actor;
-
-    // spec: IN-1
-    #[test]
-    fn each_kind_has_a_unique_name_and_an_actor() {
-        let mut words = BTreeSet::new();
-        for kind in OrderKind::ALL {
-            assert!(words.insert(kind.as_str()), "{kind:?}");
-            assert_eq!(serde_json::to_string(kind).unwrap(), format!("\"{}\"", kind.as_str()));
-            assert_eq!(OrderKind::from_name(kind.as_str()), Some(*kind));
-            assert!(!kind.actors().is_empty());
-        }
-        for word in ["", "Admit", "later", "all", "ssh_key"] {
-            assert_eq!(OrderKind::from_name(word), None);
-        }
-        // The worker decides about a machine's key and name; the node decides what is written on it.
-        assert_eq!(OrderKind::Admit.actors(), [Actor::Worker]);
-        assert_eq!(OrderKind::SshKey.actors(), [Actor::Node]);
-        assert_eq!(OrderKind::ReleaseLapse.actors(), [Actor::Worker]);
     }
 }

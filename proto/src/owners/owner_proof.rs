@@ -10,14 +10,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use crate::base::challenge::{Challenge, ChallengeId, Nonce, frame_with_challenge};
 use crate::base::code::Code;
 use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{JSON_DEPTH_MAX, OWNER_PROOF_HEADER_MAX, OWNER_REQUEST_MAX, REQUEST_TARGET_MAX};
 use crate::checked_text;
-use crate::node::challenge::{Challenge, ChallengeId, Nonce, frame_with_challenge};
-use crate::orders::owner::{Owner, OwnerId, Role};
-use crate::orders::roster::VerifiedRoster;
+use crate::owners::owner::{Owner, OwnerId, Role};
+use crate::owners::roster::VerifiedRoster;
 use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey, Signature, Signer};
 
 /// First line of every text that an owner signs for a request.

@@ -1,6 +1,7 @@
 use super::*;
-use crate::orders::owner::OwnerKey;
-use crate::orders::{LaterKind, OrderKind, Rule};
+use crate::orders::{LaterKind, OrderKind};
+use crate::owners::owner::OwnerKey;
+use crate::owners::policy::Rule;
 use crate::pki::signed::signed_text;
 use crate::test_support::{OrderWorld, TestCa, TestOwner, key};
 

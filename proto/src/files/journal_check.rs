@@ -2,10 +2,10 @@
 
 use thiserror::Error;
 
-use super::EnrollmentRequest;
 use crate::base::limits::REQUEST_LIFETIME_MAX;
 use crate::base::time::UnixTime;
 use crate::files::journal::Journal;
+use crate::node::enrollment::EnrollmentRequest;
 use crate::node::phase::{MachinePhase, TaskPhase};
 
 /// The first field in which a request and the journal differ. Values are omitted because they come from the controller.

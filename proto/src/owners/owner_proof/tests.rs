@@ -1,7 +1,7 @@
 use super::*;
 use crate::base::time::UnixTime;
 use crate::node::report::{BareReport, Proof, Purpose};
-use crate::orders::owner::{KeyUse, OwnerId, OwnerKey};
+use crate::owners::owner::{KeyUse, OwnerId, OwnerKey};
 use crate::test_support::{OrderWorld, TestOwner, key};
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::limits::APPLICATION_CLOCK;
 use crate::base::time::UnixTime;
-use crate::orders::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
-use crate::orders::roster::VerifiedRoster;
+use crate::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
+use crate::owners::roster::VerifiedRoster;
 use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey, Signature, Signer};
 
 /// First line of the text that an applicant signs.

@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::OrderKind;
-use super::kind::LaterKind;
+use crate::base::order_kind::{LaterKind, OrderKind};
 
 /// The key of the rule for unlisted kinds.
 const DEFAULT: &str = "default";

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::Version;
+use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError, json_file};
@@ -17,7 +18,6 @@ use crate::base::limits::{
     FRESHNESS_FILE_MAX, FRESHNESS_INTERVAL, FRESHNESS_MAX, FRESHNESS_QUERY_LIFETIME, JSON_DEPTH_MAX,
 };
 use crate::base::time::UnixTime;
-use crate::node::challenge::Nonce;
 use crate::pki::bundle::VerifiedBundle;
 use crate::pki::key::PrivateKey;
 use crate::pki::signed::{SignedPayload, signed_kind};
