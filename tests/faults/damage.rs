@@ -76,7 +76,7 @@ async fn f_10_damaged_journal_blocks_start_until_restored() {
                 drop(controller);
                 let stored = Journal::from_bytes(&fs::read(&path).unwrap()).unwrap();
                 let ids = |journal: &Journal| -> Vec<_> {
-                    journal.machines.iter().map(|row| (row.machine_id.clone(), row.phase)).collect()
+                    journal.machines.iter().map(|row| (row.node_id.clone(), row.phase)).collect()
                 };
                 assert!(what.contains("flipped"), "{what}");
                 assert_eq!(ids(&stored), ids(&before), "{what}");

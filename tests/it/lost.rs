@@ -26,7 +26,7 @@ fn assert_one_node(world: &World, machine: &Machine, what: &str) {
     assert_eq!(kinds, ["initialised", "admitted", "issued"], "{what}");
     let journal = world.journal();
     assert_eq!((journal.machines.len(), journal.tasks.len()), (1, 1), "{what}");
-    assert_eq!(journal.machines[0].machine_id, machine.id(), "{what}");
+    assert_eq!(journal.machines[0].node_id, machine.id(), "{what}");
     assert_eq!(journal.machines[0].phase, MachinePhase::Managed, "{what}");
 }
 

@@ -38,7 +38,7 @@ async fn admit_replacement(world: &World, machine: &mut Machine, old: &NodeId) {
     let id = machine.id();
     assert_ne!(id, *old, "a key that is gone never comes back");
     let journal = world.journal();
-    let task = journal.tasks.iter().find(|task| task.machine_id == id).unwrap();
+    let task = journal.tasks.iter().find(|task| task.node_id == id).unwrap();
     assert_eq!((task.kind(), task.replaces.as_ref()), (TaskKind::Join, Some(old)));
     // The controller's approval alone is not enough.
     machine.run(10 * MINUTE).await;

@@ -137,9 +137,7 @@ async fn old_name_stays_until_the_new_one_is_approved() {
         let last = world.last_report(Endpoint::Heartbeat, &id);
         assert!(last.contains("\"hostname\":\"web\"") && !last.contains("newHostname"), "{last}");
         let events = world.journal().events;
-        assert!(
-            events.iter().any(|event| event.kind == AuditAction::Renamed && event.machine_id.as_ref() == Some(&id))
-        );
+        assert!(events.iter().any(|event| event.kind == AuditAction::Renamed && event.node_id.as_ref() == Some(&id)));
 
         // The new name survives a reboot and a day.
         machine.reboot(0);

@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 fn event_kinds(world: &World, id: &lucia_proto::base::ids::NodeId) -> Vec<AuditAction> {
     let journal = world.journal();
-    journal.events.iter().filter(|event| event.machine_id.as_ref() == Some(id)).map(|event| event.kind).collect()
+    journal.events.iter().filter(|event| event.node_id.as_ref() == Some(id)).map(|event| event.kind).collect()
 }
 
 /// From the installer's second boot to Managed under the old name, in both admission modes. The approval removes the
@@ -69,7 +69,7 @@ async fn reinstalled_machine_regains_its_name_only_by_replacement() {
             .journal()
             .events
             .iter()
-            .find(|event| event.kind == AuditAction::Enrolled && event.machine_id.as_ref() == Some(&new_id))
+            .find(|event| event.kind == AuditAction::Enrolled && event.node_id.as_ref() == Some(&new_id))
             .unwrap()
             .at;
         assert!(view.samples.iter().all(|sample| sample.at >= joined), "seed {seed}: samples are its own");

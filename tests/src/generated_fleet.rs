@@ -78,7 +78,7 @@ fn rows(number: u32, now: UnixTime) -> Result<(MachineRow, TaskRow), Failure> {
     let inventory = inventory()?;
     let hash = inventory.inventory_hash();
     let machine = MachineRow {
-        machine_id: fingerprint.node_id(),
+        node_id: fingerprint.node_id(),
         fingerprint,
         public_key_pem: PemText::try_from(key.public().to_pem())?,
         phase: MachinePhase::Managed,
@@ -100,7 +100,7 @@ fn rows(number: u32, now: UnixTime) -> Result<(MachineRow, TaskRow), Failure> {
     };
     let task = TaskRow {
         task_id,
-        machine_id: fingerprint.node_id(),
+        node_id: fingerprint.node_id(),
         hostname,
         disk_id: Some("sim-disk".parse()?),
         fingerprint,

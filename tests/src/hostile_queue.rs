@@ -247,17 +247,17 @@ pub const ROWS: &[(&str, &str, Change)] = &[
         change_machine(journal, id, |machine| machine.inventory_revision += 1);
     }),
     ("nobody", "nodeId", |journal, id| {
-        journal.machines.retain(|machine| machine.machine_id != *id);
-        journal.tasks.retain(|task| task.machine_id != *id);
+        journal.machines.retain(|machine| machine.node_id != *id);
+        journal.tasks.retain(|task| task.node_id != *id);
     }),
 ];
 
 fn change_machine(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::MachineRow)) {
-    journal.machines.iter_mut().filter(|machine| machine.machine_id == *id).for_each(change);
+    journal.machines.iter_mut().filter(|machine| machine.node_id == *id).for_each(change);
 }
 
 fn change_tasks(journal: &mut Journal, id: &NodeId, change: impl Fn(&mut lucia_proto::files::journal::TaskRow)) {
-    journal.tasks.iter_mut().filter(|task| task.machine_id == *id).for_each(change);
+    journal.tasks.iter_mut().filter(|task| task.node_id == *id).for_each(change);
 }
 
 /// Replaces the journal at a path, given the true journal and the bytes of an earlier one.

@@ -104,16 +104,16 @@ impl FakeController {
 
     /// Advances the journal with an event of this kind about this node.
     pub(crate) fn record_event(&mut self, kind: AuditAction, node: Option<&NodeId>) {
-        let (at, actor, machine_id) = (self.now.get(), "operator:1000".parse().unwrap(), node.cloned());
-        self.journal.record(Event { machine_id, ..Event::new(at, kind, actor) }).unwrap();
+        let (at, actor, node_id) = (self.now.get(), "operator:1000".parse().unwrap(), node.cloned());
+        self.journal.record(Event { node_id, ..Event::new(at, kind, actor) }).unwrap();
         self.journal.generation += 1;
         self.write_journal();
     }
 
     /// Drops a node's rows from the journal, without an event and without writing it.
     pub(crate) fn forget(&mut self, id: &NodeId) {
-        self.journal.machines.retain(|machine| machine.machine_id != *id);
-        self.journal.tasks.retain(|task| task.machine_id != *id);
+        self.journal.machines.retain(|machine| machine.node_id != *id);
+        self.journal.tasks.retain(|task| task.node_id != *id);
     }
 
     /// Removes a node as the controller does: the file first, then the journal.
@@ -175,7 +175,7 @@ fn inventory() -> HardwareInventory {
 pub(crate) fn journal_rows(node: &TestNode, now: UnixTime) -> (MachineRow, TaskRow) {
     let request_bytes = *node.task_id.as_str().as_bytes().first_chunk::<16>().unwrap();
     let machine = MachineRow {
-        machine_id: node.node_id.clone(),
+        node_id: node.node_id.clone(),
         fingerprint: node.fingerprint,
         public_key_pem: PemText::try_from(node.key.public().to_pem()).unwrap(),
         phase: MachinePhase::AwaitingEnrollment,
@@ -197,7 +197,7 @@ pub(crate) fn journal_rows(node: &TestNode, now: UnixTime) -> (MachineRow, TaskR
     };
     let task = TaskRow {
         task_id: node.task_id.clone(),
-        machine_id: node.node_id.clone(),
+        node_id: node.node_id.clone(),
         hostname: node.hostname.clone(),
         disk_id: Some("virtio-1".parse().unwrap()),
         fingerprint: node.fingerprint,

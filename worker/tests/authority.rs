@@ -325,7 +325,7 @@ impl Site {
     fn rename_in_journal(&mut self, name: &str) -> TestNode {
         let node = named(1, name);
         let journal = &mut self.controller.journal;
-        let machine = journal.machines.iter_mut().find(|row| row.machine_id == node.node_id).expect("a device");
+        let machine = journal.machines.iter_mut().find(|row| row.node_id == node.node_id).expect("a device");
         let task = journal.tasks.iter_mut().find(|row| row.task_id == node.task_id).expect("a task");
         (machine.phase, task.phase) = (MachinePhase::Managed, TaskPhase::Managed);
         machine.former_hostname = machine.hostname.replace(node.hostname.clone());

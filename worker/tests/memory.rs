@@ -55,7 +55,7 @@ fn journal(now: UnixTime, part: usize) -> Vec<u8> {
         let der = number.to_be_bytes();
         let mut row = row.clone();
         row.fingerprint = Digest::of(&der).to_string().parse().unwrap();
-        row.machine_id = row.fingerprint.node_id();
+        row.node_id = row.fingerprint.node_id();
         row.verification_code = row.fingerprint.verification_code();
         row.public_key_pem = PemText::try_from(pem::encode(&der, "PUBLIC KEY")).unwrap();
         row

@@ -239,15 +239,15 @@ fn q6_journal_mismatch_is_refused_by_field() {
     let rows: Vec<(&str, Change)> = vec![
         ("taskId", |_, queued| queued.task_id = TestNode::new(9).task_id),
         ("taskId", |site, _| {
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.node_id == bad().node_id).unwrap();
             task.task_id = TestNode::new(9).task_id;
-            let machine = site.controller.journal.machines.iter_mut().find(|d| d.machine_id == bad().node_id).unwrap();
+            let machine = site.controller.journal.machines.iter_mut().find(|d| d.node_id == bad().node_id).unwrap();
             machine.task_id = Some(TestNode::new(9).task_id);
         }),
         ("phase", |site, _| {
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.node_id == bad().node_id).unwrap();
             task.phase = TaskPhase::Installing;
-            let machine = site.controller.journal.machines.iter_mut().find(|d| d.machine_id == bad().node_id).unwrap();
+            let machine = site.controller.journal.machines.iter_mut().find(|d| d.node_id == bad().node_id).unwrap();
             machine.phase = MachinePhase::Installing;
         }),
         ("nodeId", |_, queued| queued.public_key_fingerprint = TestNode::new(9).fingerprint),
@@ -258,7 +258,7 @@ fn q6_journal_mismatch_is_refused_by_field() {
         }),
         ("progressExpiresAt", |site, _| {
             let at = site.controller.now.get();
-            let task = site.controller.journal.tasks.iter_mut().find(|task| task.machine_id == bad().node_id).unwrap();
+            let task = site.controller.journal.tasks.iter_mut().find(|task| task.node_id == bad().node_id).unwrap();
             let grant = task.grant.as_mut().unwrap();
             (grant.granted_at, grant.progress_expires_at) = (at.minus(secs(7200)), at.minus(secs(1)));
             (task.approved_at, task.authority_expires_at) = (at.minus(secs(7300)), at.minus(secs(6400)));

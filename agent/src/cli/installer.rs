@@ -132,7 +132,7 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
     })?
     .map_err(|error| call_failed(&error))?;
     session.write_status(AgentPhase::AwaitingApproval);
-    if found.machine_id != node_id || found.verification_code != fingerprint.verification_code() {
+    if found.node_id != node_id || found.verification_code != fingerprint.verification_code() {
         return Err(Exit::failed(
             "the controller answered for a different machine; nothing was approved. Check what is answering at \
              controller-url",

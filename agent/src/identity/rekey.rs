@@ -269,7 +269,7 @@ mod tests {
         let key = key::load(&state).unwrap();
         let grant = Grant {
             task_id: lucia_proto::base::ids::TaskId::from_random([1; 16]),
-            machine_id: id(&state),
+            node_id: id(&state),
             request_id: lucia_proto::base::ids::RequestId::from_random([1; 16]),
             hostname: "n2".parse().unwrap(),
             disk_id: None,
@@ -295,7 +295,7 @@ mod tests {
         let machine: MachineId = "22222222222242228222222222222222".parse().unwrap();
         let grant = |number| Grant {
             task_id: lucia_proto::base::ids::TaskId::from_random([number; 16]),
-            machine_id: id(&state),
+            node_id: id(&state),
             request_id: lucia_proto::base::ids::RequestId::from_random([1; 16]),
             hostname: "n2".parse().unwrap(),
             disk_id: Some("d".parse().unwrap()),

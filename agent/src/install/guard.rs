@@ -97,7 +97,7 @@ pub fn check_may_erase<'a>(
         return Err(GuardRefusal::Disk(disk.clone()));
     }
     let agreed = matches!(machine.phase, MachinePhase::Approved | MachinePhase::Installing)
-        && machine.machine_id == grant.machine_id
+        && machine.node_id == grant.node_id
         && machine.inventory_revision == grant.inventory_revision
         && machine.task_id.as_ref() == Some(&grant.task_id);
     if !agreed {

@@ -46,7 +46,7 @@ fn node() -> TestNode {
 fn grant() -> Grant {
     Grant {
         task_id: node().task_id,
-        machine_id: node().node_id,
+        node_id: node().node_id,
         request_id: RequestId::from_random([5; 16]),
         hostname: node().hostname,
         disk_id: Some("wwn-1".parse().unwrap()),
@@ -68,7 +68,7 @@ fn granted_installation() -> Installation {
 
 fn machine_state(phase: MachinePhase) -> MachineState {
     MachineState {
-        machine_id: node().node_id,
+        node_id: node().node_id,
         phase,
         verification_code: node().fingerprint.verification_code(),
         inventory_revision: 2,
@@ -133,7 +133,7 @@ fn guard_passes_only_when_all_conditions_hold() {
     assert_eq!(judge(Some(&good), &boot(), DISK, &machine_state(MachinePhase::Installing), later(7201)), Err(21));
     let changed = MachineState { inventory_revision: 3, ..approved.clone() };
     assert_eq!(judge(Some(&good), &boot(), DISK, &changed, now), Err(24));
-    let other = MachineState { machine_id: TestNode::new(8).node_id, ..approved.clone() };
+    let other = MachineState { node_id: TestNode::new(8).node_id, ..approved.clone() };
     assert_eq!(judge(Some(&good), &boot(), DISK, &other, now), Err(24));
     let other = MachineState { task_id: None, ..approved };
     assert_eq!(judge(Some(&good), &boot(), DISK, &other, now), Err(24));
@@ -172,7 +172,7 @@ fn approving_controller(
 fn api_installation(can_request: bool) -> lucia_proto::node::first_contact::Installation {
     let grant = grant();
     lucia_proto::node::first_contact::Installation {
-        machine_id: grant.machine_id,
+        node_id: grant.node_id,
         inventory_revision: grant.inventory_revision,
         task_id: grant.task_id,
         authority_expires_at: grant.expires_at,
@@ -261,7 +261,7 @@ async fn wait_with_stored(
 async fn grant_that_differs_from_the_request_is_rejected() {
     type Change = fn(&mut Grant);
     let cases: [(&str, Change); 6] = [
-        ("device", |grant| grant.machine_id = TestNode::new(8).node_id),
+        ("device", |grant| grant.node_id = TestNode::new(8).node_id),
         ("task", |grant| grant.task_id = TestNode::new(8).task_id),
         ("request", |grant| grant.request_id = RequestId::from_random([6; 16])),
         ("inventory", |grant| grant.inventory_revision = 3),

@@ -194,7 +194,7 @@ pub(crate) async fn obtain_grant<T: Transport>(
     };
     let grant: Grant = client.call(Endpoint::Grant, &request, None).await?.json()?;
     for (field, same) in [
-        ("device", grant.machine_id == request.node_id),
+        ("device", grant.node_id == request.node_id),
         ("task", grant.task_id == stored.task_id),
         ("request", grant.request_id == request.request_id),
         ("inventory", grant.inventory_revision == request.inventory_revision),

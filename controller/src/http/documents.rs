@@ -146,7 +146,7 @@ impl DocumentCall {
                     return render(&RemovedPage::new(frame(&removed.name()), &removed, &recent_events(parts, id)));
                 }
                 let onboarding = parts.enrollment.onboarding();
-                if let Some(machine) = onboarding.machines.iter().find(|machine| machine.machine_id == *id) {
+                if let Some(machine) = onboarding.machines.iter().find(|machine| machine.node_id == *id) {
                     let title = match &machine.task {
                         Some(task) => task.hostname.to_string(),
                         None => format!("Machine {}", machine.verification_code),
@@ -355,7 +355,7 @@ fn recent_events(parts: &Parts, id: &NodeId) -> Vec<EventLine> {
     let most = u64::try_from(EVENTS_PER_ANSWER_MAX).unwrap_or(u64::MAX);
     let mut events = parts.journal.events(last.saturating_sub(most), EVENTS_PER_ANSWER_MAX).events;
     events.reverse();
-    events.retain(|event| event.machine_id.as_ref() == Some(id));
+    events.retain(|event| event.node_id.as_ref() == Some(id));
     events.truncate(NODE_EVENTS_MAX);
     events
 }

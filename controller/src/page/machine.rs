@@ -128,5 +128,5 @@ fn admit_button(machine: &MachineView) -> Option<OrderButton> {
         }
         None => format!("Admits this machine as {}.", task.hostname),
     };
-    OrderButton::new("Draft the admission", &machine.machine_id, &body, words)
+    OrderButton::new("Draft the admission", &machine.node_id, &body, words)
 }

@@ -116,7 +116,7 @@ impl UsageHistory {
         if self.swept.load(Ordering::Relaxed) == journal.generation {
             return Ok(());
         }
-        let existing: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.machine_id).collect();
+        let existing: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.node_id).collect();
         let files = lock(&self.files);
         let mut gone = files.nodes()?;
         gone.retain(|node| self.keep_days == 0 || !existing.contains(node));

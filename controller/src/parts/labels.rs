@@ -34,8 +34,8 @@ impl FleetLabels {
     pub fn all(&self) -> LabelsView {
         let (journal, table) = (self.journal.read(), lock(&self.table));
         let labelled = |machine: &MachineRow| {
-            let labels = table.rows().get(&machine.machine_id)?.labels.clone();
-            Some(NodeLabels { node_id: machine.machine_id.clone(), hostname: machine.hostname.clone()?, labels })
+            let labels = table.rows().get(&machine.node_id)?.labels.clone();
+            Some(NodeLabels { node_id: machine.node_id.clone(), hostname: machine.hostname.clone()?, labels })
         };
         let mut nodes: Vec<NodeLabels> = journal.machines.iter().filter_map(labelled).collect();
         nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));

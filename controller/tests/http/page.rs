@@ -324,7 +324,7 @@ fn page_without_ticks_shows_it_is_not_live() {
 
 fn phase(site: &Site, machine: &Machine) -> MachinePhase {
     let view: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
-    view.machines.iter().find(|view_row| view_row.machine_id == *machine.id()).expect("the machine").phase
+    view.machines.iter().find(|view_row| view_row.node_id == *machine.id()).expect("the machine").phase
 }
 
 // spec: PG-94

@@ -320,7 +320,7 @@ fn clone_is_resolved_and_another_session_is_ended() {
     browser.click("#approve-form button[type='submit']");
     let phase = || {
         let onboarding: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
-        onboarding.machines.iter().find(|machine| machine.machine_id == *waiting.id()).unwrap().phase
+        onboarding.machines.iter().find(|machine| machine.node_id == *waiting.id()).unwrap().phase
     };
     assert_eq!(phase(), MachinePhase::Discovered, "the form is not sent");
     let form = format!(

@@ -154,7 +154,7 @@ pub struct WorkerView {
 pub struct MachineView {
     /// The machine's id.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// The full fingerprint, to compare with the machine's own screen.
     pub fingerprint: Fingerprint,
     /// Its short form.
@@ -453,7 +453,7 @@ pub struct EventLine {
     pub actor: Label,
     /// The machine or node concerned.
     #[serde(rename = "deviceId")]
-    pub machine_id: Option<NodeId>,
+    pub node_id: Option<NodeId>,
     /// The installation concerned.
     pub task_id: Option<TaskId>,
     /// The instances, for an event about a duplicate identity.

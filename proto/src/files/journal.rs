@@ -69,7 +69,7 @@ pub struct Journal {
 pub struct MachineRow {
     /// First half of the fingerprint.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// SHA-256 of its public key.
     pub fingerprint: Fingerprint,
     /// Its public key.
@@ -120,7 +120,7 @@ pub struct TaskRow {
     pub task_id: TaskId,
     /// The machine.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// The approved name.
     pub hostname: Hostname,
     /// The disk that may be erased; absent in a [`TaskKind::Join`], which erases nothing.
@@ -172,7 +172,7 @@ pub struct Event {
     pub actor: EventActor,
     /// The machine concerned.
     #[serde(rename = "deviceId")]
-    pub machine_id: Option<NodeId>,
+    pub node_id: Option<NodeId>,
     /// The task concerned.
     pub task_id: Option<TaskId>,
     /// The instances that claimed the identity, if the event is about that; at most two.
@@ -195,7 +195,7 @@ impl Event {
             at,
             kind,
             actor,
-            machine_id: None,
+            node_id: None,
             task_id: None,
             instances: Vec::new(),
             names: None,
@@ -274,7 +274,7 @@ impl Journal {
     /// Returns the machine with this id.
     #[must_use]
     pub fn machine(&self, id: &NodeId) -> Option<&MachineRow> {
-        self.machines.iter().find(|machine| machine.machine_id == *id)
+        self.machines.iter().find(|machine| machine.node_id == *id)
     }
 
     /// Returns the task with this id.
@@ -285,7 +285,7 @@ impl Journal {
 
     /// Returns the machine with this id, mutably.
     pub fn machine_mut(&mut self, id: &NodeId) -> Option<&mut MachineRow> {
-        self.machines.iter_mut().find(|machine| machine.machine_id == *id)
+        self.machines.iter_mut().find(|machine| machine.node_id == *id)
     }
 
     /// Returns the task with this id, mutably.

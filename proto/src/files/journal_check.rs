@@ -47,7 +47,7 @@ pub fn check_against_journal(
     let task = journal
         .task(&request.task_id)
         .ok_or(JournalMismatch { field: "taskId", reason: "this task is not in the journal" })?;
-    ensure(task.machine_id == request.node_id, "taskId", "belongs to another node")?;
+    ensure(task.node_id == request.node_id, "taskId", "belongs to another node")?;
     ensure(task.fingerprint == fingerprint, "publicKeyFingerprint", "differs from what was approved")?;
     let managed = machine.phase == MachinePhase::Managed && task.phase == TaskPhase::Managed;
     // A node that is being renamed keeps a valid certificate under its old name.

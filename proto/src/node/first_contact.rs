@@ -14,7 +14,7 @@ use crate::pki::key::VerificationCode;
 pub struct Discovered {
     /// The machine.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// The code that people compare.
     pub verification_code: VerificationCode,
     /// The deadline for approval.
@@ -28,7 +28,7 @@ pub struct Discovered {
 pub struct MachineState {
     /// The machine.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// Its phase.
     pub phase: MachinePhase,
     /// The code that people compare.
@@ -52,7 +52,7 @@ pub struct MachineState {
 pub struct Installation {
     /// The machine.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// The inventory that was approved.
     pub inventory_revision: u32,
     /// The approved installation.
@@ -76,7 +76,7 @@ pub struct Grant {
     pub task_id: TaskId,
     /// The machine.
     #[serde(rename = "deviceId")]
-    pub machine_id: NodeId,
+    pub node_id: NodeId,
     /// The request it answers.
     pub request_id: RequestId,
     /// The approved name.

@@ -173,7 +173,7 @@ fn forged_journal_and_queue_admit_nobody() {
     {
         let mut queue = story.disk.queue();
         queue.change(|journal| {
-            for task in journal.tasks.iter_mut().filter(|task| task.machine_id == stranger.node_id) {
+            for task in journal.tasks.iter_mut().filter(|task| task.node_id == stranger.node_id) {
                 task.replaces = Some(copied.node_id.clone());
             }
         });

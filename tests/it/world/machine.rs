@@ -264,7 +264,7 @@ impl Machine {
             let running = is_installed_system(&session.state).map_err(|error| error_chain(&error))?;
             match discover(&mut session.client, &session.inventory, running).await {
                 Ok(found) => {
-                    assert_eq!(found.machine_id, session.key.public().fingerprint().node_id());
+                    assert_eq!(found.node_id, session.key.public().fingerprint().node_id());
                     return Ok(());
                 }
                 Err(error) => sleep(backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after())).await,

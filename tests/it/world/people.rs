@@ -56,7 +56,7 @@ impl World {
                         disk_id: disk,
                         replaces: replaces.cloned(),
                     };
-                    let _ = controller.enrollment.approve(&machine.machine_id, &form, ACTOR);
+                    let _ = controller.enrollment.approve(&machine.node_id, &form, ACTOR);
                 }
             }
             sleep(Duration::from_secs(5)).await;

@@ -120,7 +120,7 @@ impl Pass<'_> {
     /// Suspends nodes that the controller removed, bars as many as may be barred automatically, and cleans up after
     /// barred nodes. Once there is an owner, barring always needs an owner's order or `confirm-removals`.
     fn process_removals(&mut self, ids: &[NodeId], journal: &Journal) -> Result<(), CycleError> {
-        let here: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.machine_id).collect();
+        let here: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.node_id).collect();
         let removal_files: BTreeSet<&NodeId> = ids.iter().collect();
         // Copy the few that need action, since the ledger changes in between.
         let records = self.transaction.records().nodes();
@@ -143,9 +143,7 @@ impl Pass<'_> {
     fn is_removed(&mut self, record: &NodeRecord, removal_files: &BTreeSet<&NodeId>, journal: &Journal) -> bool {
         let id = &record.names.node_id;
         let has_event = journal.events.iter().rev().any(|event| {
-            event.kind == AuditAction::Removed
-                && event.machine_id.as_ref() == Some(id)
-                && event.at >= record.admitted_at
+            event.kind == AuditAction::Removed && event.node_id.as_ref() == Some(id) && event.at >= record.admitted_at
         });
         if has_event || !removal_files.contains(id) {
             return has_event;

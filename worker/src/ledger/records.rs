@@ -197,7 +197,7 @@ impl Records {
 
     /// Returns the nodes in this journal whose keys are barred.
     pub fn revoked_in<'a>(&'a self, journal: &'a Journal) -> impl Iterator<Item = &'a NodeRecord> {
-        let known = journal.machines.iter().filter_map(|machine| self.node(&machine.machine_id));
+        let known = journal.machines.iter().filter_map(|machine| self.node(&machine.node_id));
         known.filter(|record| record.revoked_at.is_some())
     }
 

@@ -126,9 +126,9 @@ async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<O
                  command will wait briefly before exiting.",
             );
         }
-        let next = waiting.into_iter().find(|machine| !seen.contains(&machine.machine_id));
+        let next = waiting.into_iter().find(|machine| !seen.contains(&machine.node_id));
         if let Some(machine) = next.filter(|_| batch.len() < BATCH_MAX) {
-            seen.insert(machine.machine_id.clone());
+            seen.insert(machine.node_id.clone());
             let Some(system) = machine.inventory.system.as_ref().filter(|_| machine.running) else {
                 let code = &machine.verification_code;
                 note(&format!("Skipping {code}, which did not run join. luciactl machines shows how to approve it."));
@@ -179,7 +179,7 @@ async fn compare_machine(
         return Ok(None);
     }
     let Some(fingerprint) = prompt_matching_fingerprint(machine, name)? else { return Ok(None) };
-    let name_owner = node_with_name(client, name).await?.filter(|(id, _)| *id != machine.machine_id);
+    let name_owner = node_with_name(client, name).await?.filter(|(id, _)| *id != machine.node_id);
     if let Some((_, consequence)) = &name_owner {
         note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
         if !prompt_yes_no(&format!("Type yes to replace {name} (Enter to skip): "), "yes", "")? {

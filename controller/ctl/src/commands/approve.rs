@@ -123,7 +123,7 @@ pub(super) async fn approve(session: &Session, args: Approve) -> Result<(), Fail
     confirm(&sentence, args.yes || args.erase.is_some()).map_err(|error| ended(error.into()))?;
     let confirmation = args.disk.as_ref().map(|_| ERASE.to_owned());
     let form = ApproveForm { hostname: args.hostname, disk_id: args.disk, confirmation, replaces };
-    let view = client.post(PeopleCall::Approve, &machine.machine_id, &form).await;
+    let view = client.post(PeopleCall::Approve, &machine.node_id, &form).await;
     let view = view.map_err(|error| ended(error.into()))?;
     if let (Some(me), Some(draft)) = (client.identity(), &admission) {
         note(&submit_admission(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
@@ -244,7 +244,7 @@ async fn check_approvable(
         _ => {
             let (name, nodes) = (&approval.hostname, client.nodes().await?.nodes);
             let is_taken = |node: &&NodeLine| {
-                node.has_name(name.as_str()) && Some(&node.node_id) != replaces && node.node_id != machine.machine_id
+                node.has_name(name.as_str()) && Some(&node.node_id) != replaces && node.node_id != machine.node_id
             };
             let Some(node) = nodes.iter().find(is_taken) else { return Ok(()) };
             ApproveError::NameTaken(name.clone(), node.node_id.clone(), node.display_name())

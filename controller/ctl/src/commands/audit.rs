@@ -234,7 +234,7 @@ async fn node_id(client: &Client, text: &str) -> Result<NodeId, Failure> {
     }
     Ok(match lookup(client, text).await? {
         NodeLookup::Node(id) => id,
-        NodeLookup::Machine(machine, _) => machine.machine_id,
+        NodeLookup::Machine(machine, _) => machine.node_id,
     })
 }
 

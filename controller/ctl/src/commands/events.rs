@@ -33,7 +33,7 @@ pub(super) async fn events(session: &Session, args: Events) -> Result<(), Failur
         let view: EventsView = session.client.events(after, follow).await?;
         list.write(
             &view.events,
-            |event| event.machine_id.iter(),
+            |event| event.node_id.iter(),
             |event, names, screen| (row(event, names, screen), instance_lines(event)),
         )
         .await?;
@@ -53,9 +53,9 @@ fn row(line: &EventLine, names: &DisplayNames, screen: Screen) -> PrintedRow {
         plain(screen.time(line.at)),
         plain(display::describe_event(line.kind.as_str())),
         plain(display::actor_name(line.actor.as_str())),
-        plain_or(line.machine_id.as_ref().map(|id| names.name_of(id)), ""),
+        plain_or(line.node_id.as_ref().map(|id| names.name_of(id)), ""),
         plain_or(line.names.as_ref().map(|names| format!("{} -> {}", names.from, names.to)), ""),
-        plain_or(line.machine_id.as_ref(), ""),
+        plain_or(line.node_id.as_ref(), ""),
     ]
 }
 

@@ -91,7 +91,7 @@ async fn change_machine(session: &Session, endpoint: PeopleCall, code: IdPrefix)
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let codes = view.machines.iter().map(|machine| machine.verification_code.clone()).collect();
     let machine = machine_by_code(view, code.resolve_code("luciactl machines", async { Ok(codes) }).await?)?;
-    print_onboarding(session.out, &client.call(endpoint, &machine.machine_id).await?)
+    print_onboarding(session.out, &client.call(endpoint, &machine.node_id).await?)
 }
 
 /// Prints the onboarding view, which most changes return.

@@ -20,7 +20,7 @@ pub(crate) async fn removals(client: &Client) -> Result<Vec<(NodeId, Option<Host
         let view: EventsView = client.events(after, false).await?;
         let newest = view.events.last().map(|event| event.sequence);
         let removed = view.events.into_iter().filter(|event| event.kind.as_str() == "DeviceRemoved");
-        removals.extend(removed.filter_map(|event| Some((event.machine_id?, event.hostname))));
+        removals.extend(removed.filter_map(|event| Some((event.node_id?, event.hostname))));
         match newest {
             Some(newest) if newest > after && newest < view.last_sequence => after = newest,
             Some(_) | None => break,

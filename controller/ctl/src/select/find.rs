@@ -57,7 +57,7 @@ pub(crate) async fn find_node_or_machine(client: &Client, text: &str) -> Result<
     }
     let (machine, _) = find_machine(client, text).await?.ok_or_else(|| FindError::NoNode(text.to_owned()))?;
     let code = machine.verification_code.as_str().to_owned();
-    Ok((machine.machine_id, code))
+    Ok((machine.node_id, code))
 }
 
 /// Finds a machine by its approved hostname, id or code. Also returns the controller's time.
@@ -66,7 +66,7 @@ async fn find_machine(client: &Client, text: &str) -> Result<Option<(MachineView
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let is_match = |machine: &MachineView| {
         machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == text)
-            || machine.machine_id.as_str() == text
+            || machine.node_id.as_str() == text
             || Some(&machine.verification_code) == code.as_ref()
     };
     let now = view.server_time;
@@ -91,7 +91,7 @@ pub(crate) async fn lookup(client: &Client, text: &str) -> Result<NodeLookup, Fa
         // It may have become a node between the two calls.
         let is_node = machine.phase == MachinePhase::Managed;
         return Ok(if is_node {
-            NodeLookup::Node(machine.machine_id)
+            NodeLookup::Node(machine.node_id)
         } else {
             NodeLookup::Machine(Box::new(machine), now)
         });

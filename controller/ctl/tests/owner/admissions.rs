@@ -20,7 +20,7 @@ fn joining_machine(world: &OrderWorld, number: u8, name: &str) -> MachineView {
     let system = format!(r#"{{"os":"Debian 13","kernel":"6.12.0","requestedName":"{name}","wantsDirectory":false}}"#);
     let fingerprint = key(100 + number).public().fingerprint();
     MachineView {
-        machine_id: fingerprint.node_id(),
+        node_id: fingerprint.node_id(),
         verification_code: fingerprint.verification_code(),
         fingerprint,
         running: true,
@@ -68,7 +68,7 @@ impl<'a> Dialogue<'a> {
 }
 
 fn approval_call(machine: &MachineView) -> String {
-    format!("POST /api/host/devices/{}/approve-install", machine.machine_id)
+    format!("POST /api/host/devices/{}/approve-install", machine.node_id)
 }
 
 /// Returns whether it succeeded, the screen, and the admissions that were signed.

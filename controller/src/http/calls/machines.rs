@@ -21,7 +21,7 @@ pub(super) async fn discover(state: &AppState, request: &CheckedCall<'_>) -> Res
     let (call, from) = (request.json_body::<on::Discover>()?, request.source_address()?);
     let discovered = blocking(state, move |parts| parts.enrollment.discover(call, from)).await?;
     // The path has no id, but the machine's next call does.
-    let next = state.shared.parts.challenges.issue(&Scope::Node(discovered.machine_id.clone()), from);
+    let next = state.shared.parts.challenges.issue(&Scope::Node(discovered.node_id.clone()), from);
     let mut answer = json_ok::<on::Discover>(Ok(discovered))?;
     answer.headers.extend(HeaderName::try_from(NEXT_CHALLENGE_HEADER).ok().zip(next.to_header().try_into().ok()));
     Ok(answer)

@@ -94,7 +94,7 @@ impl Enrollment {
         let machine =
             journal.machine(id).ok_or_else(|| Refusal::invalid_identity(format!("machine {id} was removed")))?;
         Ok(MachineState {
-            machine_id: id.clone(),
+            node_id: id.clone(),
             phase: machine.phase,
             verification_code: machine.verification_code.clone(),
             inventory_revision: machine.inventory_revision,

@@ -22,7 +22,7 @@ impl Enrollment {
             .iter()
             .filter(|machine| machine.phase != MachinePhase::Managed)
             .map(|machine| MachineView {
-                machine_id: machine.machine_id.clone(),
+                node_id: machine.node_id.clone(),
                 fingerprint: machine.fingerprint,
                 verification_code: machine.verification_code.clone(),
                 phase: machine.phase,
@@ -32,7 +32,7 @@ impl Enrollment {
                 inventory_revision: machine.inventory_revision,
                 inventory: machine.inventory.clone(),
                 running: machine.running,
-                task: task_view(&journal, machine, || queue.queued_request(&machine.machine_id)),
+                task: task_view(&journal, machine, || queue.queued_request(&machine.node_id)),
                 message: machine.message.as_ref().and_then(|text| Message::truncated(text.as_str())),
                 barred: self.fleet.is_key_revoked(&machine.fingerprint),
                 same_machine_id: find_machine_id_twin(&journal, machine),
@@ -76,7 +76,7 @@ fn find_machine_id_twin(journal: &Journal, machine: &MachineRow) -> Option<Machi
         |other: &MachineRow| other.left_at.is_some() && other.hostname.as_ref() == Some(&own.requested_name);
     journal.machines.iter().filter(|other| !is_former(other)).find_map(|other| {
         let system = other.inventory.system.as_ref()?;
-        (system.machine_id == Some(id) && other.machine_id != machine.machine_id).then(|| MachineTwin {
+        (system.machine_id == Some(id) && other.node_id != machine.node_id).then(|| MachineTwin {
             hostname: other.hostname.as_ref().unwrap_or(&system.requested_name).clone(),
             verification_code: other.verification_code.clone(),
         })

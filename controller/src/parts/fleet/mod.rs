@@ -82,7 +82,7 @@ impl Fleet {
         let mut known = load_records(&files, &snapshot)?;
         let mut to_freeze = BTreeSet::new();
         for machine in &snapshot.machines {
-            let id = &machine.machine_id;
+            let id = &machine.node_id;
             let key = NodePublicKey::from_pem(machine.public_key_pem.as_str()).map_err(failed(format!(
                 "machine {id} has no usable key in the journal; run `lucia-controller doctor` to see how to restore \
                  it"
@@ -91,10 +91,10 @@ impl Fleet {
             if let Some(record) = &mut record
                 && clones::reconcile(&mut record.lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref())
             {
-                to_freeze.insert(machine.machine_id.clone());
+                to_freeze.insert(machine.node_id.clone());
             }
             nodes.add(key, record, machine.phase == MachinePhase::Managed);
-            if let Some(known) = nodes.get(&machine.machine_id) {
+            if let Some(known) = nodes.get(&machine.node_id) {
                 lock(&known.state).sync_name(Some(machine));
             }
         }
@@ -144,8 +144,8 @@ impl Fleet {
         let (now, journal) = (self.clock.now(), self.journal.read());
         let mut counts = NodeCounts::default();
         for machine in journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed) {
-            if let Some(known) = self.nodes.get(&machine.machine_id) {
-                let refused = self.is_refused(&machine.machine_id);
+            if let Some(known) = self.nodes.get(&machine.node_id) {
+                let refused = self.is_refused(&machine.node_id);
                 counts.add(&lock(&known.state), machine, refused, now);
             }
         }
@@ -210,8 +210,8 @@ impl Fleet {
         if self.synced_generation.swap(journal.generation, Ordering::Relaxed) == journal.generation {
             return;
         }
-        let machine_ids: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.machine_id).collect();
-        self.nodes.retain(|id| machine_ids.contains(id));
+        let node_ids: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.node_id).collect();
+        self.nodes.retain(|id| node_ids.contains(id));
     }
 }
 

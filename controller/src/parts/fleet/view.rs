@@ -132,7 +132,7 @@ impl Fleet {
     pub(crate) fn server_rows(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
         let now = self.clock.now();
         let server = |machine: &MachineRow| {
-            let revoked = self.is_refused(&machine.machine_id);
+            let revoked = self.is_refused(&machine.node_id);
             self.with_state(machine, |state| {
                 let line = line(machine, state, revoked, now)?;
                 let (sample, loads) = (state.samples.last(now), state.samples.loads(now));
@@ -156,7 +156,7 @@ impl Fleet {
     pub fn updates(&self) -> UpdatesView {
         let now = self.clock.now();
         let line = |machine: &MachineRow| {
-            let (id, hostname) = (machine.machine_id.clone(), machine.hostname.clone()?);
+            let (id, hostname) = (machine.node_id.clone(), machine.hostname.clone()?);
             let revoked = self.is_refused(&id);
             self.with_state(machine, |state| {
                 Some(UpdatesLine::new(id, hostname, state.liveness(machine, revoked, now), state.updates()))
@@ -183,7 +183,7 @@ impl Fleet {
 
     fn agent_line(&self, machine: &MachineRow) -> Option<AgentLine> {
         self.with_state(machine, |state| {
-            Some(AgentLine::new(machine.machine_id.clone(), machine.hostname.clone()?, state.heartbeat()?))
+            Some(AgentLine::new(machine.node_id.clone(), machine.hostname.clone()?, state.heartbeat()?))
         })
     }
 
@@ -219,12 +219,12 @@ impl Fleet {
     }
 
     fn node_line(&self, machine: &MachineRow, now: UnixTime) -> Option<NodeLine> {
-        let refused = self.is_refused(&machine.machine_id);
+        let refused = self.is_refused(&machine.node_id);
         self.with_state(machine, |state| line(machine, state, refused, now))
     }
 
     fn with_state<T>(&self, machine: &MachineRow, view: impl FnOnce(&NodeState) -> Option<T>) -> Option<T> {
-        let known = self.nodes.get(&machine.machine_id)?;
+        let known = self.nodes.get(&machine.node_id)?;
         let state = lock(&known.state);
         view(&state)
     }
@@ -244,7 +244,7 @@ fn line(machine: &MachineRow, state: &NodeState, refused: bool, now: UnixTime) -
     let heartbeat = state.heartbeat();
     let new_hostname = heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone());
     Some(NodeLine {
-        node_id: machine.machine_id.clone(),
+        node_id: machine.node_id.clone(),
         new_hostname: new_hostname.filter(|new| Some(new) != machine.hostname.as_ref()),
         former_hostname: machine.former_hostname.clone(),
         rename_step: None,
@@ -275,7 +275,7 @@ fn frozen_row(machine: &MachineRow, state: &NodeState) -> Option<FrozenRow> {
 
 /// Returns a node's last renames that are still in the journal's events, oldest first.
 fn recent_renames(journal: &Journal, id: &NodeId) -> Vec<Rename> {
-    let of_it = journal.events.iter().rev().filter(|event| event.machine_id.as_ref() == Some(id));
+    let of_it = journal.events.iter().rev().filter(|event| event.node_id.as_ref() == Some(id));
     let mut last: Vec<Rename> = of_it
         .filter_map(|event| {
             let (names, actor) = (event.names.clone()?, Label::truncated(&event.actor.to_string())?);

@@ -144,7 +144,7 @@ impl Jobs {
         let journal = self.journal.read();
         let removed = removals(&journal).into_iter().map(|(id, event)| (id, &event.hostname));
         for (id, hostname) in
-            removed.chain(journal.machines.iter().map(|machine| (&machine.machine_id, &machine.hostname)))
+            removed.chain(journal.machines.iter().map(|machine| (&machine.node_id, &machine.hostname)))
         {
             let at = view.nodes.binary_search_by(|node| node.node_id.cmp(id));
             if let Some(node) = at.ok().and_then(|at| view.nodes.get_mut(at)) {
@@ -196,7 +196,7 @@ impl Jobs {
     fn prune_results(&self) -> Result<(), JsonFileError> {
         let journal = self.journal.read();
         if self.swept.load(Ordering::Relaxed) != journal.generation
-            && self.files.retain(&journal.machines.iter().map(|machine| &machine.machine_id).collect())?
+            && self.files.retain(&journal.machines.iter().map(|machine| &machine.node_id).collect())?
         {
             self.swept.store(journal.generation, Ordering::Relaxed);
         }

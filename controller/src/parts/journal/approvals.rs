@@ -59,7 +59,7 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
     check_disk(machine, form.disk_id.as_ref())?;
     let row = TaskRow {
         task_id: task_id.clone(),
-        machine_id: id.clone(),
+        node_id: id.clone(),
         hostname: form.hostname.clone(),
         disk_id: form.disk_id.clone(),
         fingerprint: machine.fingerprint,
@@ -103,9 +103,9 @@ pub(crate) fn has_name(machine: &MachineRow, name: &Hostname) -> bool {
 /// Returns the node, or the machine with an unfinished task, that has this name.
 pub(super) fn hostname_owner<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
     let named = |machine: &&MachineRow| machine.phase.needs_task() && has_name(machine, hostname);
-    let machine = journal.machines.iter().find(named).map(|machine| &machine.machine_id);
+    let machine = journal.machines.iter().find(named).map(|machine| &machine.node_id);
     let open = |task: &&TaskRow| !task.phase.is_ended() && task.hostname == *hostname;
-    machine.or_else(|| journal.tasks.iter().find(open).map(|task| &task.machine_id))
+    machine.or_else(|| journal.tasks.iter().find(open).map(|task| &task.node_id))
 }
 
 /// Describes who has a name and how to give it to another machine. A node being renamed also keeps its former name, but

@@ -45,7 +45,7 @@ fn expired_tasks(journal: &Journal, now: UnixTime) -> Vec<(NodeId, TaskId, bool)
             None => (task.authority_expires_at, false),
             Some(grant) => (grant.progress_expires_at, true),
         };
-        (until <= now).then(|| (task.machine_id.clone(), task.task_id.clone(), granted))
+        (until <= now).then(|| (task.node_id.clone(), task.task_id.clone(), granted))
     })
     .collect()
 }

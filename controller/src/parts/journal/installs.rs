@@ -30,7 +30,7 @@ fn machine_and_task<'a>(journal: &'a Journal, id: &NodeId) -> Result<(&'a Machin
 pub(crate) fn installation(journal: &Journal, id: &NodeId, now: UnixTime) -> Result<Installation, Refusal> {
     let (machine, task) = machine_and_task(journal, id)?;
     Ok(Installation {
-        machine_id: id.clone(),
+        node_id: id.clone(),
         inventory_revision: task.inventory_revision,
         task_id: task.task_id.clone(),
         authority_expires_at: task.authority_expires_at,
@@ -94,7 +94,7 @@ pub(crate) fn grant(journal: &mut Journal, request: &GrantRequest, now: UnixTime
 fn grant_reply(task: &TaskRow, grant: &GrantRow) -> Grant {
     Grant {
         task_id: task.task_id.clone(),
-        machine_id: task.machine_id.clone(),
+        node_id: task.node_id.clone(),
         request_id: grant.request_id.clone(),
         hostname: task.hostname.clone(),
         disk_id: task.disk_id.clone(),

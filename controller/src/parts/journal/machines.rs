@@ -49,11 +49,7 @@ pub(crate) fn discover(journal: &mut Journal, discovery: Discovery<'_>, now: Uni
         Some(_) => rediscover(journal, &id, discovery, now)?,
     }
     let machine = journal.machine(&id).ok_or_else(|| super::machine_removed(&id))?;
-    Ok(Discovered {
-        machine_id: id,
-        verification_code: machine.verification_code.clone(),
-        expires_at: machine.expires_at,
-    })
+    Ok(Discovered { node_id: id, verification_code: machine.verification_code.clone(), expires_at: machine.expires_at })
 }
 
 fn add_machine(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: UnixTime) -> Result<(), Refusal> {
@@ -74,7 +70,7 @@ fn add_machine(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now
     let public_key_pem = PemText::try_from(discovery.key.to_pem())
         .map_err(|error| Refusal::new(Code::BadKey, format!("The public key is invalid: expected {error}.")))?;
     journal.machines.push(MachineRow {
-        machine_id: id.clone(),
+        node_id: id.clone(),
         fingerprint,
         public_key_pem,
         phase: MachinePhase::Discovered,
@@ -130,7 +126,7 @@ fn oldest_expired(journal: &Journal, now: UnixTime) -> Option<NodeId> {
         .iter()
         .filter(|machine| machine.phase == MachinePhase::Discovered && machine.expires_at <= now)
         .min_by_key(|machine| machine.expires_at)
-        .map(|machine| machine.machine_id.clone())
+        .map(|machine| machine.node_id.clone())
 }
 
 fn registry_full(max: usize) -> Refusal {
@@ -264,6 +260,6 @@ pub(crate) fn remove(journal: &mut Journal, id: &NodeId, actor: &EventActor, now
 }
 
 fn delete_machine(journal: &mut Journal, id: &NodeId) {
-    journal.machines.retain(|machine| machine.machine_id != *id);
-    journal.tasks.retain(|task| task.machine_id != *id);
+    journal.machines.retain(|machine| machine.node_id != *id);
+    journal.tasks.retain(|task| task.node_id != *id);
 }

@@ -148,17 +148,17 @@ fn append_event(
     at: UnixTime,
     kind: AuditAction,
     actor: &EventActor,
-    machine_id: Option<&NodeId>,
+    node_id: Option<&NodeId>,
     task_id: Option<&TaskId>,
 ) -> Result<(), Refusal> {
-    let event = Event { machine_id: machine_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
+    let event = Event { node_id: node_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
     journal.record(event).map_err(Refusal::persistence)
 }
 
 /// Appends an event about a machine and its current task.
 fn append_machine_event(journal: &mut Journal, id: &NodeId, event: Event) -> Result<(), Refusal> {
     let task_id = journal.machine(id).and_then(|machine| machine.task_id.clone());
-    journal.record(Event { machine_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
+    journal.record(Event { node_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
 }
 
 fn machine_row_mut<'a>(journal: &'a mut Journal, id: &NodeId) -> Result<&'a mut MachineRow, Refusal> {

@@ -16,16 +16,16 @@ pub(crate) fn removal_of<'a>(journal: &'a Journal, id: &NodeId) -> Option<&'a Ev
     if journal.machine(id).is_some() {
         return None;
     }
-    let is_its = |event: &&Event| event.kind == AuditAction::Removed && event.machine_id.as_ref() == Some(id);
+    let is_its = |event: &&Event| event.kind == AuditAction::Removed && event.node_id.as_ref() == Some(id);
     journal.events.iter().rev().find(is_its)
 }
 
 /// Returns the removals of all nodes at once, since a list of orders may name many.
 pub(crate) fn removals(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
     let removed = journal.events.iter().filter(|event| event.kind == AuditAction::Removed);
-    let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.machine_id.as_ref()?, event))).collect();
+    let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.node_id.as_ref()?, event))).collect();
     for machine in &journal.machines {
-        removals.remove(&machine.machine_id);
+        removals.remove(&machine.node_id);
     }
     removals
 }
@@ -34,9 +34,9 @@ impl JournalStore {
     /// Returns the name of every machine that has one, or had one when it was removed.
     pub fn hostnames(&self) -> BTreeMap<NodeId, Hostname> {
         let journal = self.read();
-        let was = journal.events.iter().filter_map(|event| Some((event.machine_id.clone()?, event.hostname.clone()?)));
+        let was = journal.events.iter().filter_map(|event| Some((event.node_id.clone()?, event.hostname.clone()?)));
         let is =
-            journal.machines.iter().filter_map(|machine| Some((machine.machine_id.clone(), machine.hostname.clone()?)));
+            journal.machines.iter().filter_map(|machine| Some((machine.node_id.clone(), machine.hostname.clone()?)));
         was.chain(is).collect()
     }
 
@@ -68,7 +68,7 @@ fn event_line(event: &Event) -> Option<EventLine> {
         at: event.at,
         kind: Label::truncated(event.kind.journal_name())?,
         actor: Label::truncated(&event.actor.to_string())?,
-        machine_id: event.machine_id.clone(),
+        node_id: event.node_id.clone(),
         task_id: event.task_id.clone(),
         instances: event.instances.clone(),
         names: event.names.clone(),

@@ -33,9 +33,7 @@ impl Orders {
         let event = removal_of(&journal, id)?;
         let before = event.sequence.checked_sub(1);
         let replaced = journal.events.iter().find(|other| {
-            Some(other.sequence) == before
-                && other.kind == AuditAction::Replaced
-                && other.machine_id.as_ref() == Some(id)
+            Some(other.sequence) == before && other.kind == AuditAction::Replaced && other.node_id.as_ref() == Some(id)
         });
         let task = replaced.and_then(|event| event.task_id.as_ref());
         let heir = journal.machines.iter().find(|machine| task.is_some() && machine.task_id.as_ref() == task);

@@ -54,7 +54,7 @@ fn only_an_installer_is_approved_with_a_disk() {
     let journal = world.parts.journal.read();
     assert_eq!(journal.task(&runs.node.task_id).unwrap().kind(), TaskKind::Join);
     let view = world.parts.enrollment.onboarding();
-    let row = view.machines.iter().find(|row| row.machine_id == *runs.id()).unwrap();
+    let row = view.machines.iter().find(|row| row.node_id == *runs.id()).unwrap();
     assert!(row.running && row.task.as_ref().unwrap().disk_id.is_none());
 }
 

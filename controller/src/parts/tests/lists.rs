@@ -201,7 +201,7 @@ fn revoked_key_is_flagged_and_cannot_be_approved() {
     barred.discover(&world).unwrap();
     other.discover(&world).unwrap();
     let view = world.parts.enrollment.onboarding();
-    let of = |machine: &Machine| view.machines.iter().find(|row| row.machine_id == *machine.id()).unwrap();
+    let of = |machine: &Machine| view.machines.iter().find(|row| row.node_id == *machine.id()).unwrap();
     assert!(of(&barred).barred && !of(&other).barred);
     assert_eq!(NextStep::for_machine(of(&barred), world.now()), NextStep::Revoked);
     let journal = world.journal_bytes();

@@ -112,10 +112,7 @@ fn node_can_only_take_the_name_it_reports() {
     assert_eq!((&row.hostname, &row.former_hostname), (&Some(name("web")), &Some(name("n1"))));
     assert_eq!(journal.task(row.task_id.as_ref().unwrap()).unwrap().hostname, name("web"));
     let last = journal.events.last().unwrap();
-    assert_eq!(
-        (last.kind, last.machine_id.as_ref(), &last.actor),
-        (AuditAction::Renamed, Some(machine.id()), OPERATOR)
-    );
+    assert_eq!((last.kind, last.node_id.as_ref(), &last.actor), (AuditAction::Renamed, Some(machine.id()), OPERATOR));
     assert_eq!(last.names, Some(names("n1", "web")));
     drop(journal);
     let line = line(&world, &machine);

@@ -43,7 +43,7 @@ fn name_in_use_requires_replaces() {
     assert_eq!(task.replaces.as_ref(), Some(old.id()));
     let last: Vec<_> = journal.events.iter().rev().take(3).collect();
     assert_eq!(
-        [last[2], last[1], last[0]].map(|event| (event.kind, event.machine_id.as_ref(), &event.actor)),
+        [last[2], last[1], last[0]].map(|event| (event.kind, event.node_id.as_ref(), &event.actor)),
         [
             (AuditAction::Replaced, Some(old.id()), OPERATOR),
             (AuditAction::Removed, Some(old.id()), OPERATOR),

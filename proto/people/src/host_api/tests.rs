@@ -42,7 +42,7 @@ fn events_view_round_trips_through_json() {
             at: UnixTime::from_secs(0),
             kind: "AdmissionOpened".parse().unwrap(),
             actor: "operator".parse().unwrap(),
-            machine_id: None,
+            node_id: None,
             task_id: None,
             instances: Vec::new(),
             names: None,

@@ -28,7 +28,7 @@ impl Journal {
     #[must_use]
     pub fn has_room_for(&self, id: &NodeId, inventory: &HardwareInventory, machines: usize, tasks: usize) -> bool {
         let Some(room) = inventory_capacity(machines, tasks) else { return false };
-        let others = self.machines.iter().filter(|machine| machine.machine_id != *id);
+        let others = self.machines.iter().filter(|machine| machine.node_id != *id);
         let (mut count, mut used) = (1_usize, inventory_size(inventory));
         for other in others {
             count += 1;
@@ -102,11 +102,11 @@ mod tests {
         task.disk_id = Some("d".repeat(256).parse().unwrap());
         (task.inventory_revision, task.approved_at, task.authority_expires_at) = (u32::MAX, late, late);
         task.grant = task.grant.map(|grant| GrantRow { granted_at: late, progress_expires_at: late, ..grant });
-        task.replaces = Some(task.machine_id.clone());
+        task.replaces = Some(task.node_id.clone());
         assert!(json_size(&task) < TASK_ROW_MAX, "{}", json_size(&task));
         let actor = Text::try_from("\u{1f980}".repeat(crate::base::limits::ACTOR_MAX)).unwrap().into();
-        let (machine_id, task_id) = (Some(machine.machine_id), Some(TaskId::from_random([7; 16])));
-        let event = Event { machine_id, task_id, ..Event::new(late, AuditAction::ReportedInstalled, actor) };
+        let (node_id, task_id) = (Some(machine.node_id), Some(TaskId::from_random([7; 16])));
+        let event = Event { node_id, task_id, ..Event::new(late, AuditAction::ReportedInstalled, actor) };
         let of_clones = Event { kind: AuditAction::Frozen, actor: longest_actor(), instances, ..event.clone() };
         let (from, to) = ("h".repeat(63).parse().unwrap(), "g".repeat(63).parse().unwrap());
         let names = Some(NameChange { from, to });

@@ -20,7 +20,7 @@ impl Journal {
         check_row_count("devices", self.machines.len(), MACHINES_MAX)?;
         check_row_count("tasks", self.tasks.len(), TASKS_MAX)?;
         check_row_count("events", self.events.len(), EVENTS_MAX)?;
-        let machines: BTreeMap<_, _> = self.machines.iter().map(|row| (&row.machine_id, row)).collect();
+        let machines: BTreeMap<_, _> = self.machines.iter().map(|row| (&row.node_id, row)).collect();
         let tasks: BTreeMap<_, _> = self.tasks.iter().map(|row| (&row.task_id, row)).collect();
         self.check_machines(&tasks)?;
         self.check_tasks(&machines)?;
@@ -30,15 +30,15 @@ impl Journal {
     fn check_machines(&self, tasks: &BTreeMap<&TaskId, &TaskRow>) -> Result<(), JournalError> {
         let (mut ids, mut codes, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for row in &self.machines {
-            let refuse = |field, rule| Err(JournalError::Machine { machine: row.machine_id.clone(), field, rule });
+            let refuse = |field, rule| Err(JournalError::Machine { machine: row.node_id.clone(), field, rule });
             let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
-            ensure(row.fingerprint.node_id() == row.machine_id, "fingerprint", "belongs to another machine")?;
+            ensure(row.fingerprint.node_id() == row.node_id, "fingerprint", "belongs to another machine")?;
             let key = pem::decode_one(row.public_key_pem.as_str(), PUBLIC_KEY_LABEL, PUBLIC_KEY_PEM_MAX);
             let is_its_key = key.is_ok_and(|der| Digest::of(&der).to_string() == row.fingerprint.to_string());
             ensure(is_its_key, "publicKeyPem", "does not match the fingerprint")?;
             let code = row.fingerprint.verification_code();
             ensure(code == row.verification_code, "verificationCode", "does not match the fingerprint")?;
-            ensure(ids.insert(&row.machine_id), "deviceId", "is a duplicate")?;
+            ensure(ids.insert(&row.node_id), "deviceId", "is a duplicate")?;
             ensure(codes.insert(&row.verification_code), "verificationCode", "is a duplicate")?;
             ensure(
                 row.inventory.inventory_hash() == row.inventory_hash,
@@ -56,7 +56,7 @@ impl Journal {
                 None => None,
                 Some(id) => match tasks.get(id) {
                     None => return refuse("taskId", "names a task that does not exist"),
-                    Some(task) if task.machine_id != row.machine_id => {
+                    Some(task) if task.node_id != row.node_id => {
                         return refuse("taskId", "names another machine's task");
                     }
                     Some(task) => Some(task),
@@ -88,11 +88,11 @@ impl Journal {
             let refuse = |field, rule| Err(JournalError::Task { task: row.task_id.clone(), field, rule });
             let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
             ensure(ids.insert(&row.task_id), "taskId", "is a duplicate")?;
-            ensure(row.fingerprint.node_id() == row.machine_id, "fingerprint", "belongs to another machine")?;
+            ensure(row.fingerprint.node_id() == row.node_id, "fingerprint", "belongs to another machine")?;
             ensure(row.inventory_revision != 0, "inventoryRevision", "must be at least 1")?;
-            ensure(row.replaces.as_ref() != Some(&row.machine_id), "replaces", "names the machine itself")?;
+            ensure(row.replaces.as_ref() != Some(&row.node_id), "replaces", "names the machine itself")?;
             let joins = row.kind() == TaskKind::Join;
-            if !row.phase.is_ended() && machines.get(&row.machine_id).is_some_and(|machine| machine.running != joins) {
+            if !row.phase.is_ended() && machines.get(&row.node_id).is_some_and(|machine| machine.running != joins) {
                 return refuse("diskId", "is required for an installation and not allowed for a running machine");
             }
             ensure(row.authority_expires_at >= row.approved_at, "authorityExpiresAt", "is before approvedAt")?;
@@ -103,7 +103,7 @@ impl Journal {
                 ensure(grant.progress_expires_at >= grant.granted_at, "progressExpiresAt", "is before grantedAt")?;
                 ensure(requests.insert(&grant.request_id), "requestId", "is a duplicate")?;
             }
-            match machines.get(&row.machine_id) {
+            match machines.get(&row.node_id) {
                 Some(machine) if machine.fingerprint != row.fingerprint => {
                     return refuse("fingerprint", "does not match its machine");
                 }

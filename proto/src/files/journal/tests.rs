@@ -18,7 +18,7 @@ fn machine_row(number: u8, phase: MachinePhase) -> MachineRow {
     let public = key(number);
     let fingerprint = public.public().fingerprint();
     MachineRow {
-        machine_id: fingerprint.node_id(),
+        node_id: fingerprint.node_id(),
         fingerprint,
         public_key_pem: PemText::try_from(public.public().to_pem()).unwrap(),
         phase,
@@ -53,7 +53,7 @@ pub(super) fn machine_with_task(number: u8, phase: MachinePhase, task_phase: Tas
     };
     let task = TaskRow {
         task_id,
-        machine_id: machine.machine_id.clone(),
+        node_id: machine.node_id.clone(),
         hostname,
         disk_id: Some("virtio-1".parse().unwrap()),
         fingerprint: machine.fingerprint,
@@ -130,7 +130,7 @@ fn journal_with_legacy_text_still_loads() {
 fn inconsistent_rows_are_refused() {
     let cases: [(&str, Change); 43] = [
         ("fingerprint", |j| j.machines[0].fingerprint = j.machines[1].fingerprint),
-        ("fingerprint", |j| j.machines[0].machine_id = "0123456789abcdef0123456789abcdef".parse().unwrap()),
+        ("fingerprint", |j| j.machines[0].node_id = "0123456789abcdef0123456789abcdef".parse().unwrap()),
         ("publicKeyPem", |j| j.machines[0].public_key_pem = j.machines[1].public_key_pem.clone()),
         ("publicKeyPem", |j| j.machines[0].public_key_pem = PemText::try_from("-----BEGIN X-----".to_owned()).unwrap()),
         ("verificationCode", |j| j.machines[0].verification_code = j.machines[1].verification_code.clone()),
@@ -161,7 +161,7 @@ fn inconsistent_rows_are_refused() {
         ("taskId", |j| j.tasks.push(j.tasks[6].clone())),
         ("diskId", |j| j.tasks[1].disk_id = None),
         ("diskId", |j| j.machines[3].running = true),
-        ("replaces", |j| j.tasks[6].replaces = Some(j.tasks[6].machine_id.clone())),
+        ("replaces", |j| j.tasks[6].replaces = Some(j.tasks[6].node_id.clone())),
         ("fingerprint", |j| j.tasks[6].fingerprint = j.tasks[5].fingerprint),
         // A key with the same id, which would take a collision on half of a SHA-256.
         ("fingerprint", |j| {
@@ -217,7 +217,7 @@ fn the_chain_covers_every_event_and_its_order() {
         ("kind", |j| j.events[0].kind = AuditAction::WindowClosed),
         ("time", |j| j.events[1].at = UnixTime::EPOCH),
         ("actor", |j| j.events[1].actor = "someone".parse().unwrap()),
-        ("device", |j| j.events[1].machine_id = Some(j.machines[0].machine_id.clone())),
+        ("device", |j| j.events[1].node_id = Some(j.machines[0].node_id.clone())),
         ("head", |j| j.chain_head = Digest::ZERO),
         ("base", |j| j.chain_base = Digest::of(b"x")),
         ("first cut", |j| drop(j.events.remove(0))),
@@ -379,8 +379,8 @@ fn only_rename_events_have_two_distinct_names() {
         let names = Some(NameChange { from: from.parse().unwrap(), to: to.parse().unwrap() });
         let mut journal = journal();
         let actor = actor.parse().unwrap();
-        let (machine_id, task_id, instances) = (None, None, Vec::new());
-        let event = Event { machine_id, task_id, instances, names, ..Event::new(NOW, kind, actor) };
+        let (node_id, task_id, instances) = (None, None, Vec::new());
+        let event = Event { node_id, task_id, instances, names, ..Event::new(NOW, kind, actor) };
         journal.record(event).unwrap();
         journal
     };
@@ -422,8 +422,8 @@ fn only_removal_events_have_a_hostname() {
     let removed = |kind, actor: &str| {
         let mut journal = journal();
         let (actor, hostname) = (actor.parse().unwrap(), Some("web-1".parse().unwrap()));
-        let (machine_id, task_id, instances) = (None, None, Vec::new());
-        journal.record(Event { machine_id, task_id, instances, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
+        let (node_id, task_id, instances) = (None, None, Vec::new());
+        journal.record(Event { node_id, task_id, instances, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
         journal
     };
     let good = removed(AuditAction::Removed, "owner:alice");

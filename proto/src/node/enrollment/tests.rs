@@ -51,7 +51,7 @@ fn the_first_field_that_differs_is_named() {
         ("taskId", |r, _| r.task_id = TaskId::from_random([9; 16])),
         ("taskId", |_, j| j.machines[0].task_id = None),
         ("taskId", |_, j| j.tasks.clear()),
-        ("taskId", |_, j| j.tasks[0].machine_id = other_key().node_id()),
+        ("taskId", |_, j| j.tasks[0].node_id = other_key().node_id()),
         ("hostname", |r, _| r.hostname = "web-02".parse().unwrap()),
         ("hostname", |_, j| j.machines[0].hostname = None),
         ("hostname", |_, j| j.tasks[0].hostname = "web-02".parse().unwrap()),

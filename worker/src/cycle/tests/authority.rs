@@ -51,7 +51,7 @@ impl Story {
     /// The node is managed and asks once more.
     fn renew(&mut self, number: u8, at: UnixTime) {
         let node = TestNode::new(number);
-        let find = self.controller.journal.machines.iter_mut().find(|machine| machine.machine_id == node.node_id);
+        let find = self.controller.journal.machines.iter_mut().find(|machine| machine.node_id == node.node_id);
         find.unwrap().phase = MachinePhase::Managed;
         let find = self.controller.journal.tasks.iter_mut().find(|task| task.task_id == node.task_id);
         find.unwrap().phase = TaskPhase::Managed;

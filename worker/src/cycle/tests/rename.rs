@@ -47,7 +47,7 @@ impl Story {
         let mut node = TestNode::new(1);
         node.hostname = name.parse().unwrap();
         let journal = &mut self.controller.journal;
-        let machine = journal.machines.iter_mut().find(|row| row.machine_id == node.node_id).unwrap();
+        let machine = journal.machines.iter_mut().find(|row| row.node_id == node.node_id).unwrap();
         let task = journal.tasks.iter_mut().find(|row| row.task_id == node.task_id).unwrap();
         (machine.phase, task.phase) = (MachinePhase::Managed, TaskPhase::Managed);
         machine.former_hostname = machine.hostname.replace(node.hostname.clone());
