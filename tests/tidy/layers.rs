@@ -172,25 +172,29 @@ fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o st
     above.copied().filter(|later| code.clone().any(|line| line.contains(&format!("crate::{later}::")))).collect()
 }
 
-// spec: AG-322
-#[test]
-fn programs_connect_by_one_piece_of_code() {
-    const REACH: &str = "proto/daemon/src/dial.rs";
-    let connects =
-        |text: &str| ["TcpStream::connect", "lookup_host", "to_socket_addrs"].map(|word| text.contains(word));
-    assert_eq!(connects(&crate::tree::read(REACH)), [true, true, false], "what is looked for is what connects");
+/// Asserts that `home` is the only file of the programs with any of these words, and that it has the first.
+fn assert_only_in(home: &str, words: &[&str]) {
+    assert!(crate::tree::read(home).contains(words[0]), "{home} no longer has `{}`", words[0]);
     for path in crate::tree::rust_files() {
         let is_program = ["agent/src/", "controller/src/", "controller/ctl/src/", "worker/src/", "proto/"];
         let is_test = path.contains("/tests/") || path.ends_with("tests.rs");
-        if is_test || path == REACH || !is_program.iter().any(|folder| path.starts_with(folder)) {
+        if is_test || path == home || !is_program.iter().any(|folder| path.starts_with(folder)) {
             continue;
         }
-        assert_eq!(
-            connects(&crate::tree::read(&path)),
-            [false; 3],
-            "{path} connects by itself; lucia_daemon::dial does"
-        );
+        let text = crate::tree::read(&path);
+        assert_eq!(words.iter().find(|word| text.contains(**word)), None, "{path} does what {home} is for");
     }
+}
+
+// spec: AG-322
+#[test]
+fn programs_connect_by_one_piece_of_code() {
+    assert_only_in("proto/daemon/src/dial.rs", &["TcpStream::connect", "lookup_host", "to_socket_addrs"]);
+}
+
+#[test]
+fn programs_share_one_http_client() {
+    assert_only_in("proto/daemon/src/http.rs", &["hyper::client", "client::conn", "hyper_util::client"]);
 }
 
 #[test]

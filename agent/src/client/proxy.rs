@@ -5,24 +5,18 @@
 //! proxy credentials, so a proxy that asks for them (407) gets its own error and fix.
 
 use std::error::Error as _;
-use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::client::conn::http1::Builder;
+use hyper::Request;
 use hyper::header::HOST;
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use lucia_daemon::http::{HeadLimits, Stream, TunnelError, open_tunnel};
 use lucia_daemon::tls::{TlsFailure, classify_error, client_config_with_roots};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -162,11 +156,6 @@ impl ProxyError {
     }
 }
 
-/// A stream that can carry TLS to the controller.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
 /// A proxy and everything needed to connect through it.
 pub(super) struct ProxyConnector {
     pub(super) proxy: Proxy,
@@ -235,32 +224,14 @@ fn classify_http_error(error: hyper::Error, name: &str) -> ProxyError {
     }
 }
 
-/// Sends one CONNECT. We send first in the tunnel, so any earlier data from the proxy is unsolicited.
 async fn send_connect(stream: Box<dyn Stream>, to: &str, name: &str) -> Result<Box<dyn Stream>, ProxyError> {
-    let request = Request::connect(to).header(HOST, to).body(Full::<Bytes>::default());
+    let request = Request::connect(to).header(HOST, to).body(());
     let request = request.map_err(|error| ProxyError::ConnectionLost(io::Error::other(error)))?;
-    let refused = |error| classify_http_error(error, name);
-    let mut how = Builder::new();
-    how.max_headers(LINES_MAX).max_buf_size(HEAD_MAX).title_case_headers(true);
-    let connected = how.handshake(TokioIo::new(stream)).await;
-    let (mut sender, mut connection) = connected.map_err(refused)?;
-    let mut answer = pin!(sender.send_request(request));
-    let answer = tokio::select! {
-        biased;
-        answer = &mut answer => answer,
-        // The connection future ends when the tunnel opens or the stream ends; the response says which.
-        _ = poll_fn(|context| connection.poll_without_shutdown(context)) => answer.await,
-    };
-    match answer.map_err(refused)?.status() {
-        StatusCode::OK => {}
-        status => return Err(ProxyError::Refused(status.as_u16())),
-    }
-    let parts = connection.into_parts();
-    if parts.read_buf.is_empty() {
-        Ok(parts.io.into_inner())
-    } else {
-        Err(ProxyError::InvalidResponse(BadHead::BytesAfter))
-    }
+    open_tunnel(stream, request, HeadLimits { bytes: HEAD_MAX, lines: LINES_MAX }).await.map_err(|error| match error {
+        TunnelError::Broken(error) => classify_http_error(error, name),
+        TunnelError::Refused(status) => ProxyError::Refused(status),
+        TunnelError::BytesAfter => ProxyError::InvalidResponse(BadHead::BytesAfter),
+    })
 }
 
 #[cfg(test)]

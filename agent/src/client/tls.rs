@@ -8,12 +8,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap, RETRY_AFTER};
-use hyper_util::rt::TokioIo;
 use lucia_daemon::dial::{ConnectError, Dialer};
+use lucia_daemon::http::{Connection, Stream};
 use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, http_client_config};
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::digest::Digest;
@@ -26,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::config::Config;
-use super::proxy::{ProxyConnector, ProxyError, Stream, authority};
+use super::proxy::{ProxyConnector, ProxyError, authority};
 use super::retry::parse_retry_after;
 use super::transport::{Request, Response, Transport, TransportError};
 use crate::host::failed::{Failed, OrFailed as _};
@@ -44,7 +41,7 @@ pub struct TlsTransport {
     tls: TlsConnector,
     /// The first hop: the controller or the proxy.
     reach: Dialer,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Connection>,
 }
 
 /// The controller and the route to it.
@@ -86,7 +83,7 @@ impl TlsTransport {
         Ok(move || Self::with_route(server.clone(), tls.clone()))
     }
 
-    async fn connect(&mut self) -> Result<SendRequest<Full<Bytes>>, TransportError> {
+    async fn connect(&mut self) -> Result<Connection, TransportError> {
         let Self { server, reach, tls, .. } = self;
         let connected =
             reach.connect(CONNECT_TIMEOUT, async |address, tcp| server.start_http(tls, address, tcp).await).await;
@@ -193,20 +190,10 @@ impl ControllerRoute {
         tls: &TlsConnector,
         address: SocketAddr,
         tcp: TcpStream,
-    ) -> Result<SendRequest<Full<Bytes>>, TransportError> {
+    ) -> Result<Connection, TransportError> {
         let tls = tls.connect(self.name.clone(), self.tunnel(tcp).await?).await;
         let tls = tls.map_err(|source| self.tls_error(self.describe_address(address), source))?;
-        // Boxed so that one HTTP connection type also serves the tunnel's CONNECT.
-        let tls: Box<dyn Stream> = Box::new(tls);
-        let (sender, connection) =
-            handshake(TokioIo::new(tls)).await.map_err(|error| TransportError::ConnectionLost(error.into()))?;
-        // The task ends when the sender is dropped or the peer closes; the next send notices either.
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!("connection: {}", crate::host::error_chain(&error));
-            }
-        });
-        Ok(sender)
+        Ok(Connection::start(Box::new(tls)).await?)
     }
 
     fn tls_error(&self, to: String, source: io::Error) -> TransportError {
@@ -222,35 +209,27 @@ impl TlsTransport {
     async fn exchange(&mut self, request: &Request) -> Result<Response, TransportError> {
         // Detect a connection that the peer has closed before sending anything on it.
         let mut existing = self.connection.take();
-        if let Some(sender) = &mut existing
-            && sender.ready().await.is_err()
+        if let Some(connection) = &mut existing
+            && !connection.is_open().await
         {
             existing = None;
         }
-        let mut sender = match existing {
-            Some(sender) => sender,
+        let mut connection = match existing {
+            Some(connection) => connection,
             None => self.connect().await?,
         };
-        let message = self.to_http_request(request)?;
-        let cut = |error: hyper::Error| TransportError::ConnectionLost(error.into());
-        let answer = sender.send_request(message).await.map_err(cut)?;
-        let (head, body) = answer.into_parts();
-        let body = match Limited::new(body, ANSWER_MAX).collect().await {
-            Ok(body) => body.to_bytes().to_vec(),
-            Err(error) if error.is::<LengthLimitError>() => return Err(TransportError::TooLarge),
-            Err(error) => return Err(TransportError::ConnectionLost(error)),
-        };
-        self.connection = Some(sender);
+        let (head, body) = connection.send(self.to_http_request(request)?, ANSWER_MAX).await?.into_parts();
+        self.connection = Some(connection);
         Ok(Response {
             status: head.status.as_u16(),
             json: header_text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(is_json),
             next_challenge: header_text(&head.headers, NEXT_CHALLENGE_HEADER).map(str::to_owned),
             retry_after: header_text(&head.headers, RETRY_AFTER.as_str()).and_then(parse_retry_after),
-            body,
+            body: body.to_vec(),
         })
     }
 
-    fn to_http_request(&self, request: &Request) -> Result<hyper::Request<Full<Bytes>>, TransportError> {
+    fn to_http_request(&self, request: &Request) -> Result<hyper::Request<Vec<u8>>, TransportError> {
         let host = self.server.name.to_str();
         let mut message = hyper::Request::builder()
             .method(request.method)
@@ -263,7 +242,7 @@ impl TlsTransport {
         if request.body.is_some() {
             message = message.header(CONTENT_TYPE, "application/json");
         }
-        let body = Full::new(Bytes::from(request.body.clone().unwrap_or_default()));
+        let body = request.body.clone().unwrap_or_default();
         message.body(body).map_err(|error| TransportError::ConnectionLost(error.into()))
     }
 }

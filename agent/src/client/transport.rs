@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::http::HttpError;
 use thiserror::Error;
 
 use super::proxy::ProxyError;
@@ -70,6 +71,15 @@ pub enum TransportError {
     /// The response is larger than any the controller sends.
     #[error("the response exceeds 64 KiB, so it is not from the controller")]
     TooLarge,
+}
+
+impl From<HttpError> for TransportError {
+    fn from(error: HttpError) -> Self {
+        match error {
+            HttpError::Broken(error) => Self::ConnectionLost(error.into()),
+            HttpError::TooLarge => Self::TooLarge,
+        }
+    }
 }
 
 impl TransportError {

@@ -1,10 +1,9 @@
 //! A read-only client for the Docker engine's socket. It sends only GET requests, and the only text from the controller
 //! that reaches a path is a validated container name.
 
-use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use lucia_daemon::http::{Connection, read_body};
 use lucia_proto::base::names::ContainerName;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -102,10 +101,8 @@ impl<'a> DockerClient<'a> {
 
     async fn get(self, path: &str) -> Result<Option<Incoming>, Failed> {
         let stream = UnixStream::connect(self.0.join("run/docker.sock")).await.or_failed("cannot reach Docker")?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let response =
-            sender.send_request(Request::get(path).header("host", "docker").body(Empty::<Bytes>::new())?).await?;
+        let request = Request::get(path).header("host", "docker").body(Vec::new())?;
+        let response = Connection::start(Box::new(stream)).await?.send_streaming(request).await?;
         match response.status() {
             StatusCode::OK => Ok(Some(response.into_body())),
             StatusCode::NOT_FOUND => Ok(None),
@@ -122,5 +119,5 @@ impl<'a> DockerClient<'a> {
 }
 
 async fn collect_body(body: Incoming) -> Result<Bytes, Failed> {
-    Ok(Limited::new(body, JSON_MAX).collect().await.or_failed("cannot read Docker's answer")?.to_bytes())
+    read_body(body, JSON_MAX).await.or_failed("cannot read Docker's answer")
 }

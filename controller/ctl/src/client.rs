@@ -9,10 +9,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{HeaderMap, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
+use lucia_daemon::http::{Connection, HttpError, Stream};
 use lucia_people::agents::{AgentLine, AgentsView};
 use lucia_people::calls::PeopleCall;
 use lucia_people::display;
@@ -38,7 +36,6 @@ use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::{Signer, VerificationCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
@@ -177,7 +174,7 @@ impl OwnerIdentity {
     async fn send_once(&self, call: &Call, proof: Option<String>) -> Result<HttpReply, CallError> {
         let stream = self.tls.connect().await?;
         let closed = || self.tls.address.unreachable(std::io::ErrorKind::ConnectionAborted.into());
-        let answer = exchange(stream, call.to_request(&self.tls.address.authority(), proof)?, closed).await?;
+        let answer = exchange(Box::new(stream), call.to_request(&self.tls.address.authority(), proof)?, closed).await?;
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
             *self.challenge.lock().await = Some(next.challenge());
@@ -412,7 +409,7 @@ impl Call {
         Ok(Self { body: json::to_string(form).map_err(malformed_response)?, ..self })
     }
 
-    fn to_request(&self, host: &str, proof: Option<String>) -> Result<Request<Full<Bytes>>, CallError> {
+    fn to_request(&self, host: &str, proof: Option<String>) -> Result<Request<Vec<u8>>, CallError> {
         let mut request = Request::builder().method(self.method.as_str()).uri(self.target.as_str());
         request = request.header(header::HOST, host).header(header::ACCEPT, "application/json");
         request = request.header(header::USER_AGENT, concat!("luciactl/", env!("CARGO_PKG_VERSION")));
@@ -422,7 +419,7 @@ impl Call {
         if let Some(proof) = proof {
             request = request.header(OWNER_PROOF_HEADER, proof);
         }
-        request.body(Full::from(self.body.clone())).map_err(malformed_response)
+        request.body(self.body.clone().into_bytes()).map_err(malformed_response)
     }
 }
 
@@ -454,23 +451,21 @@ impl HttpReply {
 async fn send_over_socket(path: &Path, call: &Call) -> Result<HttpReply, CallError> {
     let unreachable = |err| CallError::NoSocket(path.to_owned(), err);
     let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-    exchange(stream, call.to_request("localhost", None)?, || CallError::Closed).await
+    exchange(Box::new(stream), call.to_request("localhost", None)?, || CallError::Closed).await
 }
 
-async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send>(
-    stream: S,
-    request: Request<Full<Bytes>>,
+async fn exchange(
+    stream: Box<dyn Stream>,
+    request: Request<Vec<u8>>,
     closed: impl Fn() -> CallError,
 ) -> Result<HttpReply, CallError> {
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|_| closed())?;
-    let answer = async move {
-        let response = sender.send_request(request).await.map_err(|_| closed())?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, HOST_ANSWER_MAX).collect().await;
-        let body =
-            body.map_err(|error| if error.is::<hyper::Error>() { closed() } else { malformed_response(error) })?;
-        Ok(HttpReply { status: head.status, headers: head.headers, body: body.to_bytes() })
+    let to_call_error = |error| match error {
+        HttpError::Broken(_) => closed(),
+        HttpError::TooLarge => malformed_response(error),
     };
-    // The connection must be polled for the response to arrive. It ends once the sender is dropped.
-    tokio::join!(answer, connection).0
+    let mut connection = Connection::start(stream).await.map_err(to_call_error)?;
+    let response = connection.send(request, HOST_ANSWER_MAX).await;
+    connection.close().await;
+    let (head, body) = response.map_err(to_call_error)?.into_parts();
+    Ok(HttpReply { status: head.status, headers: head.headers, body })
 }

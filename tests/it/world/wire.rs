@@ -6,12 +6,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{CONTENT_TYPE, HOST};
-use hyper_util::rt::TokioIo;
 use lucia_agent::client::transport::{Request, Response, Transport, TransportError};
+use lucia_daemon::http::Connection;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::{Code, ErrorBody, ErrorKind, ErrorText};
 use lucia_proto::base::ids::NodeId;
@@ -113,7 +111,7 @@ pub(crate) struct Wire {
     world: World,
     node: NodeId,
     from: IpAddr,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Connection>,
 }
 
 /// An answer with all its headers.
@@ -139,13 +137,13 @@ impl Wire {
     /// Sends a request without tampering or random faults.
     pub(crate) async fn send_raw(&mut self, request: &Request) -> Result<Raw, TransportError> {
         let mut reused = self.connection.take();
-        if let Some(sender) = &mut reused
-            && sender.ready().await.is_err()
+        if let Some(connection) = &mut reused
+            && !connection.is_open().await
         {
             reused = None;
         }
-        let mut sender = match reused {
-            Some(sender) => sender,
+        let mut connection = match reused {
+            Some(connection) => connection,
             None => self.connect().await?,
         };
         let mut message =
@@ -156,25 +154,18 @@ impl Wire {
         if request.body.is_some() {
             message = message.header(CONTENT_TYPE, "application/json");
         }
-        let body = Full::new(Bytes::from(request.body.clone().unwrap_or_default()));
-        let cut = |error: hyper::Error| TransportError::ConnectionLost(error.into());
-        let answer = sender.send_request(message.body(body).unwrap()).await.map_err(cut)?;
-        let (head, body) = answer.into_parts();
-        let body = body.collect().await.map_err(cut)?.to_bytes();
-        self.connection = Some(sender);
-        Ok(hyper::Response::from_parts(head, body))
+        let message = message.body(request.body.clone().unwrap_or_default()).unwrap();
+        let answer = connection.send(message, usize::MAX).await?;
+        self.connection = Some(connection);
+        Ok(answer)
     }
 
-    async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, TransportError> {
+    async fn connect(&self) -> Result<Connection, TransportError> {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         if !self.world.accept(theirs, self.from) {
             return Err(down());
         }
-        let (sender, connection) =
-            handshake(TokioIo::new(ours)).await.map_err(|error| TransportError::ConnectionLost(error.into()))?;
-        // The next send notices if it has closed.
-        tokio::spawn(async move { drop(connection.await) });
-        Ok(sender)
+        Ok(Connection::start(Box::new(ours)).await?)
     }
 
     async fn deliver(&mut self, call: Endpoint, request: &Request) -> Result<Response, TransportError> {

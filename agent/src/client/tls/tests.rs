@@ -164,7 +164,7 @@ async fn connection_is_reused_and_reopened_after_close() {
             // The peer closes the connection now; wait until that is noticed.
             let mut connection = transport.connection.take().unwrap();
             let ended = async {
-                while connection.ready().await.is_ok() {
+                while connection.is_open().await {
                     tokio::task::yield_now().await;
                 }
             };

@@ -11,14 +11,12 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Builder;
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, Response, StatusCode};
 use lucia_daemon::dial::{ConnectError, Dialer};
+use lucia_daemon::http::{Connection, HttpError};
 use lucia_daemon::tls::{self, TlsFailure};
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
@@ -140,11 +138,11 @@ impl StepCa {
         let lasts = lifetime.min(self.issuing.not_after.since(now)).as_secs();
         let question = SignRequest { csr, ott: &ott, not_after: format!("{lasts}s") };
         let body = serde_json::to_vec(&question).map_err(|_| self.protocol_error("cannot build a request for it"))?;
-        let (status, body) = self.send(Request::post(SIGN), body)?;
-        Ok(self.parse_response(status, &body)?)
+        let response = self.send(Request::post(SIGN), body)?;
+        Ok(self.parse_response(response.status(), response.body())?)
     }
 
-    fn send(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
+    fn send(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
         let answer =
             block_on_with_timeout(self.limits.total, self.exchange(request, body)).map_err(StepError::Runtime)?;
         answer.unwrap_or_else(|| Err(self.timeout_error(self.limits.total)))
@@ -158,26 +156,15 @@ impl StepCa {
         StepError::Slow { limit, to: self.site.authority() }
     }
 
-    async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<(StatusCode, Bytes), StepError> {
-        let strange = |error: &dyn std::error::Error| self.protocol_error(crate::error_chain(error));
-        let connected = self.connect().await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(connected)).await.map_err(|e| strange(&e))?;
-        // The task ends with the runtime; its errors surface in the response.
-        let _driver = tokio::spawn(connection);
-        let request = request
-            .header(HOST, self.site.authority())
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|e| strange(&e))?;
-        let answer = sender.send_request(request).await.map_err(|e| strange(&e))?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                return self.protocol_error(format!("its response exceeds {} kB", ANSWER_MAX / 1024));
-            }
-            strange(error.as_ref())
-        })?;
-        Ok((status, body.to_bytes()))
+    async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
+        let to_step_error = |error| match error {
+            HttpError::Broken(error) => self.protocol_error(crate::error_chain(&error)),
+            HttpError::TooLarge => self.protocol_error(format!("its response exceeds {} kB", ANSWER_MAX / 1024)),
+        };
+        let mut connection = Connection::start(Box::new(self.connect().await?)).await.map_err(to_step_error)?;
+        let request = request.header(HOST, self.site.authority()).header(CONTENT_TYPE, "application/json").body(body);
+        let request = request.map_err(|error| self.protocol_error(crate::error_chain(&error)))?;
+        connection.send(request, ANSWER_MAX).await.map_err(to_step_error)
     }
 
     async fn connect(&self) -> Result<tokio_rustls::client::TlsStream<TcpStream>, StepError> {
@@ -243,7 +230,7 @@ impl Ca for StepCa {
 
     fn health(&self) -> Result<String, CaError> {
         let to = self.site.authority();
-        let (status, _) = self.send(Request::get(HEALTH), Vec::new())?;
+        let status = self.send(Request::get(HEALTH), Vec::new())?.status();
         if status != StatusCode::OK {
             let message = format!("{HEALTH} does not report it healthy");
             return Err(StepError::Failed { status: status.as_u16(), message }.into());
