@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_daemon::notify::Notifier;
+use lucia_daemon::random;
 use lucia_proto::base::time::Clock;
 use nix::sys::resource::{Resource, getrlimit};
 use thiserror::Error;
@@ -60,8 +61,7 @@ impl App {
     /// # Errors
     /// See [`AppError`]; nothing is served then.
     pub async fn open(config: &Config, clock: Arc<dyn Clock>, timeouts: Timeouts) -> Result<Self, AppError> {
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(Failure::no_randomness)?;
+        let secret = *random::bytes().map_err(Failure::from)?;
         let now = clock.now();
         if let Some(mebibytes) = mib_needed_if_over_unit_limit(config) {
             tracing::warn!(

@@ -17,9 +17,11 @@ impl Failure {
     pub(crate) fn new(what: impl Into<String>) -> Self {
         Self { what: what.into(), source: None }
     }
+}
 
-    pub(crate) fn no_randomness(error: getrandom::Error) -> Self {
-        Self::new(format!("cannot read random bytes from the system: {error}"))
+impl From<lucia_daemon::random::NoRandomness> for Failure {
+    fn from(error: lucia_daemon::random::NoRandomness) -> Self {
+        Self::new(lucia_proto::base::text::error_chain(&error))
     }
 }
 

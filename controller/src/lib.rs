@@ -15,7 +15,6 @@ mod lock;
 mod metrics;
 mod page;
 pub mod parts;
-mod random;
 pub mod refusal;
 mod source;
 pub mod store;

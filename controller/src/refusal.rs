@@ -1,5 +1,6 @@
 //! A refusal has a stable code and two texts: one for the peer and one for the log.
 
+use lucia_daemon::random::NoRandomness;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 pub(crate) use lucia_proto::base::text::error_chain;
@@ -19,6 +20,12 @@ pub struct Refusal {
     pub(crate) close: bool,
     /// The path's methods, for `method_not_allowed`.
     pub(crate) allow: Option<String>,
+}
+
+impl From<NoRandomness> for Refusal {
+    fn from(error: NoRandomness) -> Self {
+        Self::logged(Code::Busy, "The controller cannot read random bytes from the system.", error_chain(&error))
+    }
 }
 
 impl Refusal {

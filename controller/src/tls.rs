@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
+use lucia_daemon::random;
 use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir, crash_point};
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
 use lucia_proto::base::pem::{self};
@@ -27,7 +28,6 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::failure::{Failure, failed};
 use crate::lock::{read, write};
-use crate::random;
 use crate::refusal::error_chain;
 use crate::store::layout::file_name;
 

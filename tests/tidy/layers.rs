@@ -198,6 +198,11 @@ fn programs_share_one_http_client() {
 }
 
 #[test]
+fn programs_share_one_source_of_randomness() {
+    assert_only_in("proto/daemon/src/random.rs", &["getrandom", "ring::rand", "OsRng", "/dev/urandom"]);
+}
+
+#[test]
 fn modules_name_only_modules_to_their_left() {
     for (krate, order) in ORDER {
         for path in crate::tree::rust_files() {

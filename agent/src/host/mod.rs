@@ -4,7 +4,6 @@ pub mod boot;
 pub mod command;
 pub mod etc;
 pub mod failed;
-pub mod random;
 pub mod root;
 pub mod run;
 #[cfg(test)]

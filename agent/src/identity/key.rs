@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use lucia_daemon::random::{self, NoRandomness};
 use lucia_durable::crash_point;
 use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
-use crate::host::random::{self, NoRandomness};
 use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status;
 
@@ -76,18 +76,9 @@ pub fn load_or_generate(state: &mut StateDir) -> Result<PrivateKey, KeyError> {
     if known {
         return Err(KeyError::Lost(key_path(state)));
     }
-    let key = generate()?;
+    let key = random::key()?;
     store(state, &key)?;
     Ok(key)
-}
-
-/// Generates a new key.
-pub(super) fn generate() -> Result<PrivateKey, NoRandomness> {
-    loop {
-        if let Some(key) = PrivateKey::from_random(&random::bytes()?) {
-            return Ok(key);
-        }
-    }
 }
 
 /// Writes the first key and records that it exists.

@@ -4,6 +4,7 @@
 //! The steps are ordered so that a crash leaves either the old identity, intact or repairable, or only the new key:
 //! mark this as an installed system, back up the old key, remove what was issued to it, then write the new key.
 
+use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -105,7 +106,7 @@ pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
 /// [`Failed`]; a retry resumes where this attempt stopped.
 pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failed> {
     let PreviousKey { node_id, key: former } = previous_key(state)?;
-    let key = key::generate()?;
+    let key = random::key()?;
     // This command implies an installed, running system, whatever other state was lost.
     system_marker::mark_installed(state)?;
     if let Some((name, bytes)) = &former {

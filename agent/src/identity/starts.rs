@@ -12,13 +12,13 @@
 
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::limits::FORMER_STARTS_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::host::failed::{Failed, OrFailed as _};
-use crate::host::random;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status;
 

@@ -3,6 +3,7 @@
 //! Staging is idempotent: a second run produces the same files, even after a crash. `installed.json` is written last,
 //! so that on a half-staged system the agent refuses to start rather than starting without a key.
 
+use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact::{Accepted, Grant};
@@ -19,7 +20,6 @@ use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::boot::{BootId, MachineId};
 use crate::host::failed::{Failed, OrFailed as _};
-use crate::host::random;
 use crate::host::root::AGENT_BINARY;
 use crate::host::state::StateDir;
 use crate::identity::installed::InstalledFacts;

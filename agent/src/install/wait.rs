@@ -1,5 +1,6 @@
 //! `wait-install`: waits for approval, then obtains the grant.
 
+use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::RequestId;
@@ -16,7 +17,6 @@ use crate::client::transport::Transport;
 use crate::client::{CallError, Client, hint};
 use crate::host::boot::BootId;
 use crate::host::failed::{Failed, OrFailed as _};
-use crate::host::random;
 use crate::host::state::StateDir;
 use crate::identity::system_marker::is_installed_system;
 

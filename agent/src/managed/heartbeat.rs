@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
@@ -29,7 +30,6 @@ use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::failed::{Failed, tolerate_write_error};
-use crate::host::random;
 use crate::host::status::AgentPhase;
 use crate::identity::Certificate;
 use crate::identity::starts::StartHistory;

@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::time::UnixTime;
@@ -29,7 +30,6 @@ use super::job::{Job, Properties, base_properties, micros};
 use super::program::{ENVIRONMENT, Invocation};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 use crate::host::failed::Failed;
-use crate::host::random::{self, NoRandomness};
 
 /// The system bus, regardless of the environment.
 const BUS: &str = "unix:path=/run/dbus/system_bus_socket";

@@ -5,13 +5,13 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ROOT_PEM_MAX;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::NodePublicKey;
 
 use crate::failure::{Failure, failed};
-use crate::random;
 
 /// The fleet's root, and a dummy key.
 pub struct Verifier {

@@ -11,4 +11,5 @@ pub mod http;
 pub mod log;
 pub mod notify;
 pub mod process;
+pub mod random;
 pub mod tls;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::certificate::LeafRules;
@@ -13,7 +14,6 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
 };
 use time::OffsetDateTime;
-use zeroize::Zeroizing;
 
 use super::contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
 use super::issuing::check_server;
@@ -86,13 +86,7 @@ pub fn make_issuing(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaErro
 /// # Errors
 /// [`CaError::Random`].
 pub(crate) fn new_key() -> Result<PrivateKey, CaError> {
-    loop {
-        let mut bytes = Zeroizing::new([0; 32]);
-        getrandom::fill(bytes.as_mut_slice()).map_err(|_| CaError::Random)?;
-        if let Some(key) = PrivateKey::from_random(&bytes) {
-            return Ok(key);
-        }
-    }
+    random::key().map_err(|_| CaError::Random)
 }
 
 fn signer(key: &PrivateKey) -> Result<KeyPair, CaError> {
@@ -109,8 +103,7 @@ fn ca_params(name: &str, now: UnixTime, lifetime: Duration) -> Result<Certificat
 
 /// A common name in UTF-8, a lifetime, a random serial number, and nothing else.
 fn base_params(common_name: &str, from: UnixTime, to: UnixTime) -> Result<CertificateParams, CaError> {
-    let mut serial = [0; 16];
-    getrandom::fill(&mut serial).map_err(|_| CaError::Random)?;
+    let mut serial = *random::bytes::<16>().map_err(|_| CaError::Random)?;
     // Positive, and always 16 bytes.
     let [first, ..] = &mut serial;
     *first = (*first & 0x3f) | 0x40;

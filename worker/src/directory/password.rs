@@ -7,6 +7,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use lucia_daemon::random;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -41,22 +42,12 @@ impl NewPassword {
     /// # Errors
     /// [`DirectoryError::Random`].
     pub fn generate() -> Result<Self, DirectoryError> {
-        let secret = random::<32>()?;
+        let secret = random::bytes::<32>().map_err(|_| DirectoryError::Random)?;
         let clear = Zeroizing::new(URL_SAFE_NO_PAD.encode(secret.as_slice()));
-        let salt = random::<SALT_LEN>()?;
+        let salt = random::bytes::<SALT_LEN>().map_err(|_| DirectoryError::Random)?;
         let stored = PasswordHash::compute(&clear, &salt);
         Ok(Self { clear, stored })
     }
-}
-
-/// Fresh random bytes.
-///
-/// # Errors
-/// [`DirectoryError::Random`].
-pub fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, DirectoryError> {
-    let mut bytes = Zeroizing::new([0; N]);
-    getrandom::fill(bytes.as_mut_slice()).map_err(|_| DirectoryError::Random)?;
-    Ok(bytes)
 }
 
 impl PasswordHash {

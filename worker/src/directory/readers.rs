@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
@@ -188,7 +189,7 @@ impl Readers {
             Some(before) if reuse && names(&before.access) => before,
             before => {
                 let new = password::NewPassword::generate()?;
-                let ephemeral = password::random::<32>()?;
+                let ephemeral = random::bytes::<32>().map_err(|_| DirectoryError::Random)?;
                 let sealed = SealedSecret::seal(
                     new.clear.as_bytes(),
                     subject.key,

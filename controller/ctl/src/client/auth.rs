@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::sync::{Arc, Once};
 
+use lucia_daemon::random;
 use lucia_people::calls::PeopleCall;
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use lucia_proto::base::code::Code;
@@ -11,7 +12,7 @@ use lucia_proto::owners::owner::OwnerId;
 
 use super::{Call, HttpReply, OwnerIdentity};
 use crate::call_error::CallError;
-use crate::keys::owner_key;
+use crate::keys::owner_key::OwnerKeyError;
 use crate::keys::session_file::{SessionFileError, SessionKey, is_opted_out};
 use crate::keys::signer::key_call_error;
 use crate::output::note;
@@ -84,7 +85,7 @@ impl OwnerIdentity {
     }
 
     async fn register_session(&self, scope: ReadScope) -> Result<(SessionKey, ReadOnlyView), CallError> {
-        let key = owner_key::generate().map_err(|error| key_call_error(&error))?;
+        let key = random::key().map_err(|error| key_call_error(&OwnerKeyError::from(error)))?;
         let form = ReadOnlyForm { public_key_pem: key.public().to_pem(), scope };
         let view = self
             .send_with_owner_key(&Call::new(PeopleCall::StartReadOnly, &"", "")?.with_body(&form)?)

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::pem;
-use lucia_proto::base::text::escape;
+use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::pki::key::PrivateKey;
 use pkcs8::pkcs5::{pbes2, scrypt};
 use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef};
@@ -35,14 +36,18 @@ problems! {
     }
 }
 
+impl From<NoRandomness> for OwnerKeyError {
+    fn from(error: NoRandomness) -> Self {
+        Self::Make(error_chain(&error))
+    }
+}
+
 /// Generates and stores a key, unencrypted only if `passphrase` is `None`.
 pub(crate) fn create(path: &Path, passphrase: Option<&str>) -> Result<PrivateKey, OwnerKeyError> {
-    let key = generate()?;
+    let key = random::key()?;
     let text = match passphrase {
         Some(passphrase) => {
-            let mut salt_and_iv = [0; 32];
-            random(&mut salt_and_iv)?;
-            seal(&key, passphrase, salt_and_iv).map_err(|error| OwnerKeyError::Make(error.to_string()))?
+            seal(&key, passphrase, *random::bytes()?).map_err(|error| OwnerKeyError::Make(error.to_string()))?
         }
         None => key.to_pem().map_err(|error| OwnerKeyError::Make(error.to_string()))?,
     };
@@ -62,22 +67,6 @@ pub(crate) fn open(path: &Path, source: PassphraseSource<'_>) -> Result<PrivateK
         })
     } else {
         PrivateKey::from_pem(&text).map_err(|_| OwnerKeyError::NotKey(name.into_owned()))
-    }
-}
-
-/// Fills `bytes` with secure random data.
-pub(crate) fn random(bytes: &mut [u8]) -> Result<(), OwnerKeyError> {
-    getrandom::fill(bytes).map_err(|error| OwnerKeyError::Make(error.to_string()))
-}
-
-/// Generates a key in memory only.
-pub(crate) fn generate() -> Result<PrivateKey, OwnerKeyError> {
-    loop {
-        let mut bytes = Zeroizing::new([0; 32]);
-        random(bytes.as_mut_slice())?;
-        if let Some(key) = PrivateKey::from_random(&bytes) {
-            return Ok(key);
-        }
     }
 }
 

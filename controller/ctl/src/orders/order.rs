@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::now;
+use lucia_daemon::random;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -11,7 +12,7 @@ use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::orders::{Body, Draft, DraftError, OrderHead, Terms};
 
 use crate::client::OwnerIdentity;
-use crate::keys::owner_key;
+use crate::keys::owner_key::OwnerKeyError;
 use crate::problem::{FAILED, Failure, problems};
 
 problems! {
@@ -33,8 +34,7 @@ pub(crate) fn draft_once_within(
     body: &Body,
     lifetime: Duration,
 ) -> Result<Draft, Failure> {
-    let mut nonce = [0; 32];
-    owner_key::random(&mut nonce)?;
+    let nonce = random::bytes().map_err(OwnerKeyError::from)?;
     let terms = Terms::Once { not_after: now().plus(lifetime), nonce: Nonce::from_bytes(&nonce) };
     Ok(draft_with_terms(me, nodes, body, terms)?)
 }

@@ -3,6 +3,7 @@
 //! A renamed node may call under either name until it sends a heartbeat under the new one. The controller cannot know
 //! which certificate it has: a collected answer may have been lost, and a lost one may be requested again.
 
+use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_people::host_api::{ApproveForm, Minutes, RenameForm};
 use lucia_proto::base::actions::AuditAction;
@@ -16,7 +17,6 @@ use super::Enrollment;
 use crate::bridge::queue::EnrollmentQueue;
 use crate::lock::lock;
 use crate::parts::journal::{self, Approval, RenameRequest};
-use crate::random;
 use crate::refusal::Refusal;
 
 impl Enrollment {
@@ -83,7 +83,7 @@ impl Enrollment {
     /// See [`Refusal`]; nothing is changed then.
     pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &EventActor) -> Result<(), Refusal> {
         self.check_approvable(id)?;
-        let task_id = TaskId::from_random(random::bytes::<16>()?);
+        let task_id = TaskId::from_random(*random::bytes()?);
         let approval = Approval { id, form, actor, task_id, own_names: &self.names, tasks_max: self.limits.tasks };
         let now = self.clock.now();
         let queue = lock(&self.queue);

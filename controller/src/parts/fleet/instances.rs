@@ -1,5 +1,6 @@
 //! Frozen identities: recording them in the journal, and applying the operator's decision.
 
+use lucia_daemon::random;
 use lucia_people::host_api::KeepInstanceForm;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -15,7 +16,6 @@ use super::clones::{self, HeartbeatEffect, HeartbeatVerdict, InstanceClaim, Keep
 use super::nodes::NodeState;
 use crate::lock::lock;
 use crate::parts::{challenges, journal};
-use crate::random;
 use crate::refusal::Refusal;
 
 impl Fleet {
@@ -33,7 +33,7 @@ impl Fleet {
         let record = record.as_mut()?;
         let claim = InstanceClaim::from_heartbeat(heartbeat, from, challenges::issue_order(&call.proof.challenge_id));
         // Without randomness the chain does not advance, but the heartbeat is still accepted.
-        let fresh = random::bytes().ok().map(|bytes: [u8; 32]| Digest::of(&bytes));
+        let fresh = random::bytes::<32>().ok().map(|bytes| Digest::of(bytes.as_slice()));
         let is_new = clones::is_new_start(record.lineage.as_ref(), &claim);
         let heard = clones::apply_heartbeat(&mut record.lineage, thread, &claim, fresh, now);
         if is_new && !*first {

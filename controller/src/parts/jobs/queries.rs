@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_people::jobs::{LogView, QueryForm, QueryView, WaitReason};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
@@ -20,7 +21,6 @@ use super::Jobs;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::long_polls::QueryTicket;
-use crate::random;
 use crate::refusal::Refusal;
 
 /// Following a script or a log repeats one ask every few seconds. It gets one audit line in this time.
@@ -76,7 +76,7 @@ impl Jobs {
             }
         }
         let word = kind.as_str().parse().map_err(|_| query_refusal(kind, QueryRefusal::Unknown))?;
-        Ok(Query { id: RequestId::from_random(random::bytes()?), kind: word, body })
+        Ok(Query { id: RequestId::from_random(*random::bytes()?), kind: word, body })
     }
 }
 

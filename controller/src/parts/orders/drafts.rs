@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::diagnosis::WipeState;
 use lucia_people::owner_api::{
@@ -38,7 +39,6 @@ use super::summary::IssuedRevisions;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removals;
-use crate::random;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::OrderRow;
 
@@ -260,7 +260,7 @@ impl Orders {
             (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
             (false, None, None) => Terms::Once {
                 not_after: now.plus(draft_lifetime(form.kind)),
-                nonce: Nonce::from_bytes(&random::bytes::<32>()?),
+                nonce: Nonce::from_bytes(&*random::bytes()?),
             },
             _ => {
                 return Err(Refusal::invalid(

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
@@ -25,7 +26,6 @@ use super::wave_gate::{WaveGate, evaluate_gate, needs_signature};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removal_of;
-use crate::random;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
 
@@ -101,7 +101,7 @@ impl Orders {
         let (issued_at, fleet) = (self.clock.now(), self.require_roster()?.roster().fleet);
         let body = Body::InstallUpdates(InstallUpdates { scope: form.scope, held_too: form.held_too });
         let draft = |nodes: &[NodeId]| {
-            let nonce = Nonce::from_bytes(&random::bytes::<32>()?);
+            let nonce = Nonce::from_bytes(&*random::bytes()?);
             let terms = Terms::Once { not_after: issued_at.plus(ORDER_LIFETIME_MAX), nonce };
             let (kind, owner, mut nodes) = (body.kind(), owner.clone(), nodes.to_vec());
             nodes.sort();

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
@@ -24,7 +25,6 @@ use super::sessions::Session;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::challenges::ChallengeUser;
-use crate::random;
 use crate::refusal::{Refusal, error_chain};
 use crate::source::Source;
 use crate::store::passkeys::Passkey;
@@ -101,7 +101,7 @@ impl People {
             return Err(sign_in_refusal("this passkey is now in the roster as a passkey for orders"));
         }
         self.challenges.consume(&sign_in.challenge_id, ChallengeUser::Owner(&passkey.owner))?;
-        let token = URL_SAFE_NO_PAD.encode(random::bytes::<32>()?);
+        let token = URL_SAFE_NO_PAD.encode(random::bytes::<32>()?.as_slice());
         let session = Session {
             owner: passkey.owner,
             name: name.clone(),

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use lucia_daemon::random;
 use lucia_people::token::{CreatedToken, TokenForm, TokenName, TokenScopes, TokenSecret, TokenView, TokensView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
@@ -18,7 +19,6 @@ use subtle::ConstantTimeEq as _;
 use super::{People, TokenUse};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
-use crate::random;
 use crate::refusal::Refusal;
 use crate::source::{Bucket, Rate};
 use crate::store::tokens::Token;
@@ -105,7 +105,7 @@ impl People {
             if own.count() >= TOKENS_PER_OWNER_MAX {
                 return refuse(format!("You already have {TOKENS_PER_OWNER_MAX} tokens; remove one first."));
             }
-            let secret = TokenSecret::from_random(&random::bytes::<32>()?);
+            let secret = TokenSecret::from_random(&*random::bytes()?);
             let token = Token {
                 owner: id.clone(),
                 name: form.name,

@@ -17,6 +17,7 @@ use hyper::http::request::Builder;
 use hyper::{Request, Response, StatusCode};
 use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::http::{Connection, HttpError};
+use lucia_daemon::random;
 use lucia_daemon::tls::{self, TlsFailure};
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
@@ -128,8 +129,7 @@ impl StepCa {
         lifetime: Duration,
         now: UnixTime,
     ) -> Result<PemChain, CaError> {
-        let mut jti = [0; 16];
-        getrandom::fill(&mut jti).map_err(|_| CaError::Random)?;
+        let jti = *random::bytes().map_err(|_| CaError::Random)?;
         let audience = format!("https://{}{SIGN}", self.site.authority());
         let (iss, aud) = (self.site.provisioner.as_str(), audience.as_str());
         let claims = Claims { iss, aud, sub: subject, sans: names, sha: &self.root };
