@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::random;
 use lucia_proto::base::time::Clock;
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
-use crate::failure::{Failure, failed};
 use crate::http::{
     AppState, Timeouts, bind_operator, bind_tls, connection_limit_warning, mib_needed_if_over_unit_limit,
     serve_observers, serve_operator, serve_tls, stopped,
@@ -73,28 +73,28 @@ impl App {
         if let Some(warning) = connection_limit_warning(config, open_files) {
             tracing::warn!("{warning}");
         }
-        let parts = Parts::open(config, clock, secret).map_err(failed("cannot open the controller's state"))?;
+        let parts = Parts::open(config, clock, secret).or_failed("cannot open the controller's state")?;
         let controller = Arc::new(parts);
         let certificate =
-            EndpointCertificate::open(&config.state_dir, config.names.clone()).map_err(failed(TLS_KEY_ERROR))?;
+            EndpointCertificate::open(&config.state_dir, config.names.clone()).or_failed(TLS_KEY_ERROR)?;
         let certificate = Arc::new(certificate.with_root(controller.verifier.root()));
-        let operator = bind_operator(&config.socket).map_err(failed("cannot use the operator's socket"))?;
+        let operator = bind_operator(&config.socket).or_failed("cannot use the operator's socket")?;
         let no_port = format!(
             "cannot listen on {}; check that the port is free and that `listen` is an address of this machine. A \
              port other than 8443 needs SocketBindAllow= in the unit: systemctl edit lucia-controller",
             config.listen
         );
-        let tls = bind_tls(config.listen).map_err(failed(&no_port))?;
+        let tls = bind_tls(config.listen).or_failed(no_port.clone())?;
         let metrics = match config.metrics {
-            Some(address) => Some(TcpListener::bind(address).await.map_err(failed(format!(
+            Some(address) => Some(TcpListener::bind(address).await.or_failed(format!(
                 "cannot listen on {address} (metrics.listen); check that the port is free. A port other than 9464 \
                  needs SocketBindAllow= in the unit: systemctl edit lucia-controller"
-            )))?),
+            ))?),
             None => None,
         };
         let (stop, stop_signal) = watch::channel(false);
         // Use the assigned port if 0 was configured, because the page's origin includes it.
-        let bound = Config { listen: tls.local_addr().map_err(failed(no_port))?, ..config.clone() };
+        let bound = Config { listen: tls.local_addr().or_failed(no_port)?, ..config.clone() };
         let state =
             AppState::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
         Ok(Self { controller, certificate, state, tls, operator, metrics, stop })
@@ -128,7 +128,7 @@ impl App {
     /// One of its tasks ended unexpectedly.
     pub async fn serve(self, notify: &Notifier) -> Result<(), AppError> {
         let Self { controller, certificate, state, tls, operator, metrics, stop } = self;
-        let tls_config = server_config(Arc::clone(&certificate)).map_err(failed(TLS_KEY_ERROR))?;
+        let tls_config = server_config(Arc::clone(&certificate)).or_failed(TLS_KEY_ERROR)?;
         let mut stop_signal = stop.subscribe();
         let mut parts = JoinSet::new();
         parts.spawn(run_named("the operator's socket", serve_operator(operator, state.clone())));
@@ -219,7 +219,7 @@ fn renew_tls_certificate(controller: &Parts, certificate: &EndpointCertificate) 
     match certificate.reload() {
         Ok(true) => tracing::info!("reloaded the TLS certificate from its file"),
         Ok(false) => {}
-        Err(error) => problem = Some(error_chain(&error)),
+        Err(error) => problem = Some(error_chain(&*error)),
     }
     if let Err(refusal) = controller.enrollment.request_endpoint_certificate(certificate.csr()) {
         problem = Some(refusal.log);
@@ -228,7 +228,7 @@ fn renew_tls_certificate(controller: &Parts, certificate: &EndpointCertificate) 
         Ok(Some(answer)) => match certificate.install_if_better(&answer) {
             Ok(true) => tracing::info!("received a new TLS certificate"),
             Ok(false) => {}
-            Err(error) => problem = Some(error_chain(&error)),
+            Err(error) => problem = Some(error_chain(&*error)),
         },
         Ok(None) => {}
         Err(refusal) => problem = Some(refusal.log),

@@ -12,6 +12,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::{self, Exit};
+use lucia_daemon::failure::OrFailed as _;
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::harden;
@@ -22,7 +23,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::{App, AppError};
 use crate::config::{Config, DEFAULT_FILE};
-use crate::failure::failed;
 use crate::http::Timeouts;
 use crate::parts::read_root;
 use crate::refusal::error_chain;
@@ -133,7 +133,7 @@ fn dispatch(verb: Subcommands) -> Result<(), Exit> {
             print_line(&format!("{}: the settings are valid", config.display()));
             // Not an error in the settings, but it would be the next thing to prevent a start.
             if let Err(error) = read_root(&settings.root_file) {
-                print_line(&format!("before it can start: {}", error_chain(&error)));
+                print_line(&format!("before it can start: {}", error_chain(&*error)));
             }
             Ok(())
         }
@@ -154,7 +154,7 @@ fn load_config(path: &Path) -> Result<Config, Exit> {
     let config = |text| Exit::new(exit::CONFIG, text);
     let text = fs::read_to_string(path)
         .map_err(|error| config(format!("cannot read the settings file {}: {error}", path.display())))?;
-    Config::parse(&text).map_err(|error| config(format!("{}: {}", path.display(), error_chain(&error))))
+    Config::parse(&text).map_err(|error| config(format!("{}: {}", path.display(), error_chain(&*error))))
 }
 
 /// Asks `/health/ready`, so that the image needs no HTTP client.
@@ -243,7 +243,7 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
         // Blocking calls are serialised on one journal, so more threads would only use more memory.
         .max_blocking_threads(16)
         .build()
-        .map_err(failed("cannot start the runtime"))
+        .or_failed("cannot start the runtime")
         .map_err(AppError::from)
         .and_then(|runtime| runtime.block_on(serve(&config, ready_file)));
     result.map_err(|error| {
@@ -253,17 +253,17 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
 }
 
 async fn serve(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed("cannot install signal handlers"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("cannot install signal handlers"))?;
+    let mut terminate = signal(SignalKind::terminate()).or_failed("cannot install signal handlers")?;
+    let mut interrupt = signal(SignalKind::interrupt()).or_failed("cannot install signal handlers")?;
     let notify = Notifier::from_environment();
     let app = App::open(config, Arc::new(SystemClock), Timeouts::default()).await?;
-    let address = app.address().map_err(failed("cannot determine the listening port"))?;
+    let address = app.address().or_failed("cannot determine the listening port")?;
     if let Some(address) = app.metrics_address() {
         tracing::info!(%address, "serving metrics and health checks on loopback");
     }
     tracing::info!(%address, socket = %config.socket.display(), "lucia-controller {}", env!("CARGO_PKG_VERSION"));
     if let Some(path) = ready_file {
-        fs::write(path, address.to_string()).map_err(failed(format!("cannot write {}", path.display())))?;
+        fs::write(path, address.to_string()).or_failed(format!("cannot write {}", path.display()))?;
     }
     let stop = app.stop_handle();
     tokio::spawn(async move {

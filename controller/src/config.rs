@@ -6,14 +6,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, TASKS_DEFAULT};
 use lucia_proto::files::journal::inventory_capacity;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
-
-use crate::failure::{Failure, failed};
 
 pub use network::{BadNetwork, Network};
 
@@ -219,7 +218,7 @@ impl Config {
     /// # Errors
     /// Invalid TOML, an unknown setting, or an unusable value. The message names the setting.
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let raw: RawConfig = toml::from_str(text).map_err(failed("cannot parse the settings"))?;
+        let raw: RawConfig = toml::from_str(text).or_failed("cannot parse the settings")?;
         let names = raw
             .names
             .iter()

@@ -9,7 +9,6 @@ pub mod app;
 pub mod bridge;
 pub mod cli;
 pub mod config;
-pub mod failure;
 pub mod http;
 mod lock;
 mod metrics;

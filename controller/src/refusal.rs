@@ -1,5 +1,6 @@
 //! A refusal has a stable code and two texts: one for the peer and one for the log.
 
+use lucia_daemon::failure::Failure;
 use lucia_daemon::random::NoRandomness;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -82,17 +83,17 @@ impl Refusal {
     }
 
     /// For a file that failed to be read on demand.
-    pub(crate) fn unreadable(error: impl std::error::Error) -> Self {
+    pub(crate) fn unreadable(error: impl Into<Failure>) -> Self {
         Self::logged(
             Code::PersistenceFailed,
             "The controller cannot read that file; see its log for the reason.",
-            error_chain(&error),
+            error_chain(&*error.into()),
         )
     }
 
     /// For a disk failure.
-    pub(crate) fn persistence(error: impl std::error::Error) -> Self {
+    pub(crate) fn persistence(error: impl Into<Failure>) -> Self {
         let message = "The controller cannot write its state; see its log for the reason.";
-        Self::logged(Code::PersistenceFailed, message, error_chain(&error))
+        Self::logged(Code::PersistenceFailed, message, error_chain(&*error.into()))
     }
 }

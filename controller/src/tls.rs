@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir, crash_point};
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
@@ -26,7 +27,6 @@ use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::failure::{Failure, failed};
 use crate::lock::{read, write};
 use crate::refusal::error_chain;
 use crate::store::layout::file_name;
@@ -77,12 +77,12 @@ impl EndpointCertificate {
     /// not, because the worker signs another.
     pub fn open(state_dir: &Path, names: EndpointNames) -> Result<Self, Failure> {
         let dir = PrivateDir::create(&state_dir.join("tls"), DirRules::private())
-            .map_err(failed("cannot use the directory of the controller's TLS key"))?;
+            .or_failed("cannot use the directory of the controller's TLS key")?;
         let key = load_key(&dir)?;
-        let pkcs8 = key.to_pem().map_err(failed(NO_TLS))?;
-        let der = pem::decode_one(&pkcs8, "PRIVATE KEY", usize::MAX).map_err(failed(NO_TLS))?;
+        let pkcs8 = key.to_pem().or_failed(NO_TLS)?;
+        let der = pem::decode_one(&pkcs8, "PRIVATE KEY", usize::MAX).or_failed(NO_TLS)?;
         let signing =
-            ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).map_err(failed(NO_TLS))?;
+            ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).or_failed(NO_TLS)?;
         let csr = csr::build_endpoint(&names, &key);
         let endpoint = Self {
             dir,
@@ -95,7 +95,7 @@ impl EndpointCertificate {
             current: RwLock::new(None),
         };
         if let Err(error) = endpoint.reload() {
-            tracing::warn!("ignoring the TLS certificate file: {}", error_chain(&error));
+            tracing::warn!("ignoring the TLS certificate file: {}", error_chain(&*error));
         }
         Ok(endpoint)
     }
@@ -124,9 +124,9 @@ impl EndpointCertificate {
     /// The file is unusable. The served certificate stays.
     pub fn reload(&self) -> Result<bool, Failure> {
         let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
-        let loaded = self.dir.read(&self.file, max, FileRules::private()).map_err(failed(UNREADABLE))?;
+        let loaded = self.dir.read(&self.file, max, FileRules::private()).or_failed(UNREADABLE)?;
         let Loaded::Found(bytes) = loaded else { return Ok(false) };
-        let text = String::from_utf8(bytes).map_err(failed(NOT_OURS))?;
+        let text = String::from_utf8(bytes).or_failed(NOT_OURS)?;
         if self.is_serving(&text) {
             return Ok(false);
         }
@@ -148,8 +148,8 @@ impl EndpointCertificate {
             // No better than the current certificate, whether installed by hand or from an earlier answer.
             return Ok(false);
         }
-        crash_point!("controller/endpoint-answered", self.dir.path()).map_err(failed(UNWRITABLE))?;
-        self.dir.replace(&self.file, chain.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
+        crash_point!("controller/endpoint-answered", self.dir.path()).or_failed(UNWRITABLE)?;
+        self.dir.replace(&self.file, chain.as_bytes(), MODE).or_failed(UNWRITABLE)?;
         self.set_current(current);
         Ok(true)
     }
@@ -177,14 +177,14 @@ impl EndpointCertificate {
 
     fn parse_chain(&self, chain: String) -> Result<ServedCertificate, Failure> {
         let ders = pem::decode_many(&chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX)
-            .map_err(failed("the controller's TLS certificate is not a PEM chain"))?;
+            .or_failed("the controller's TLS certificate is not a PEM chain")?;
         let leaf = ders.first().ok_or_else(|| Failure::new(NOT_OURS))?;
-        let leaf = x509_cert::Certificate::from_der(leaf).map_err(failed(NOT_OURS))?;
+        let leaf = x509_cert::Certificate::from_der(leaf).or_failed(NOT_OURS)?;
         let not_after = leaf.tbs_certificate().validity().not_after.to_unix_duration().as_secs();
         let ours = self.is_for_our_names(&leaf);
         let certificates = ders.into_iter().map(CertificateDer::from).collect();
         let certified = CertifiedKey::new(certificates, Arc::clone(&self.signing));
-        certified.keys_match().map_err(failed(NOT_OURS))?;
+        certified.keys_match().or_failed(NOT_OURS)?;
         Ok(ServedCertificate { pem: chain, certified, not_after: UnixTime::from_secs(not_after), covers_names: ours })
     }
 }
@@ -214,14 +214,14 @@ fn load_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
     let file = file_name("endpoint.key")?;
     let hint =
         format!("{} is not a private key; move it away, and a new one will be created", dir.path_of(&file).display());
-    if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).map_err(failed(UNREADABLE))? {
+    if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).or_failed(UNREADABLE)? {
         let text = zeroize::Zeroizing::new(bytes);
-        let text = std::str::from_utf8(&text).map_err(failed(&hint))?;
-        return PrivateKey::from_pem(text).map_err(failed(hint));
+        let text = std::str::from_utf8(&text).or_failed(hint.clone())?;
+        return PrivateKey::from_pem(text).or_failed(hint);
     }
     let key = random::key()?;
-    let text = key.to_pem().map_err(failed(hint))?;
-    dir.create_new(&file, text.as_bytes(), MODE).map_err(failed(UNWRITABLE))?;
+    let text = key.to_pem().or_failed(hint)?;
+    dir.create_new(&file, text.as_bytes(), MODE).or_failed(UNWRITABLE)?;
     Ok(key)
 }
 
@@ -233,7 +233,7 @@ fn load_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
 pub fn server_config(certificate: Arc<EndpointCertificate>) -> Result<Arc<rustls::ServerConfig>, Failure> {
     let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(failed(NO_TLS))?
+        .or_failed(NO_TLS)?
         .with_no_client_auth()
         .with_cert_resolver(certificate);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -251,7 +251,7 @@ fn restore_journal(world: &World, generation: Generation) {
     for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Controller);
         let Err(error) = restore(&config, generation) else { return };
-        assert!(world.deaths().is_dead(Program::Controller), "{}", lucia_worker::error_chain(&error));
+        assert!(world.deaths().is_dead(Program::Controller), "{}", lucia_worker::error_chain(&*error));
     }
     panic!("the restore died {CRASHES_MAX} times");
 }

@@ -203,6 +203,11 @@ fn programs_share_one_source_of_randomness() {
 }
 
 #[test]
+fn programs_share_one_wrapper_for_any_error() {
+    assert_only_in("proto/daemon/src/failure.rs", &["Box<dyn Error", "Box<dyn std::error::Error", "anyhow"]);
+}
+
+#[test]
 fn modules_name_only_modules_to_their_left() {
     for (krate, order) in ORDER {
         for path in crate::tree::rust_files() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::limits::{UPDATE_COUNT_MAX, UPDATE_PACKAGES_MAX};
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::node::heartbeat::{Message, Package, UpdateState, Updates};
@@ -14,7 +15,6 @@ use super::machine::{self, APT_GET};
 use super::output::{AptSimulation, to_plain_ascii};
 use super::plan::{AptSurvey, apt_setting, run_with_timeout, services_to_restart, write_private};
 use crate::host::error_chain;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 
 const LISTS_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -48,7 +48,7 @@ pub async fn run(root: &Root, force_refresh: bool) -> UpdateFindings {
     })
 }
 
-fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failed> {
+fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
     let (lists_from, message) = refresh_lists(root, force_refresh);
     let survey = AptSurvey::read(root)?;
     let plan = |scope| survey.plan(root, &InstallUpdates { scope, held_too: false });

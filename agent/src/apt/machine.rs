@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::text::format_bytes;
 use lucia_proto::base::time::UnixTime;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use super::output::InstalledPackages;
 use super::version;
-use crate::host::failed::Failed;
 use crate::host::read_text;
 use crate::host::root::Root;
 
@@ -27,8 +27,8 @@ pub const APT_LOCKS: [&str; 4] =
 const LISTS: &str = "/var/lib/apt/lists";
 
 /// Fails on a machine without apt.
-pub fn require_apt(root: &Root) -> Result<(), Failed> {
-    if root.join(APT_GET).exists() { Ok(()) } else { Err(Failed::new("this node does not use apt")) }
+pub fn require_apt(root: &Root) -> Result<(), Failure> {
+    if root.join(APT_GET).exists() { Ok(()) } else { Err(Failure::new("this node does not use apt")) }
 }
 
 fn file_names(dir: &Path) -> impl Iterator<Item = String> + use<> {
@@ -50,10 +50,10 @@ pub fn lock_owner(root: &Root) -> Option<String> {
 }
 
 /// Waits until apt is free. Fails at the deadline, naming the program that holds the lock.
-pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failed> {
+pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failure> {
     while let Some(owner) = lock_owner(root) {
         if Instant::now() >= deadline {
-            return Err(Failed::new(format!("{owner} holds apt's lock; try again once it has finished")));
+            return Err(Failure::new(format!("{owner} holds apt's lock; try again once it has finished")));
         }
         sleep(Duration::from_secs(1)).await;
     }
@@ -61,7 +61,7 @@ pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failed
 }
 
 /// Fails with a suggested fix if dpkg has unfinished work.
-pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(), Failed> {
+pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(), Failure> {
     let broken: Vec<_> =
         packages.iter().filter(|(_, package)| !package.is_configured).map(|(name, _)| name.as_str()).take(4).collect();
     let what = if !broken.is_empty() {
@@ -71,7 +71,7 @@ pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(
     } else {
         return Ok(());
     };
-    Err(Failed::new(format!("{what}; run `dpkg --configure -a; apt-get --fix-broken install` on the node")))
+    Err(Failure::new(format!("{what}; run `dpkg --configure -a; apt-get --fix-broken install` on the node")))
 }
 
 /// The time and size of dpkg's database and journal. Changes whenever dpkg changes a package.
@@ -134,7 +134,7 @@ pub fn kernel_bytes(root: &Root) -> u64 {
 }
 
 /// Fails with a suggested fix unless each directory has the given bytes free. Needs on the same file system add up.
-pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failed> {
+pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failure> {
     let mut disks = BTreeMap::new();
     for &(dir, need) in needs {
         let (Ok(file), Ok(disk)) = (root.join(dir).metadata(), statvfs(&root.join(dir))) else { continue };
@@ -147,6 +147,6 @@ pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failed> {
             return Ok(());
         }
         let (free, need) = (format_bytes(free), format_bytes(need));
-        Err(Failed::new(format!("{dir} has {free} free and the updates need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
+        Err(Failure::new(format!("{dir} has {free} free and the updates need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
     })
 }

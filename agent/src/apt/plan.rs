@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::bounded::Counted;
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
@@ -20,7 +21,6 @@ use super::output::{
 };
 use super::version::compare;
 use crate::host::command::clean_command;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// Docker and containerd, as Debian, Docker and Moby package them.
@@ -65,7 +65,7 @@ const SPARE_BYTES: u64 = 64 << 20;
 pub fn run_with_timeout<'a>(
     program: &'static str,
     arguments: impl IntoIterator<Item = &'a str>,
-) -> Result<String, Failed> {
+) -> Result<String, Failure> {
     let output = clean_command("/usr/bin/timeout")
         .args(["--kill-after=10", "300", program])
         .args(arguments)
@@ -74,14 +74,14 @@ pub fn run_with_timeout<'a>(
     let errors = String::from_utf8_lossy(&output.stderr);
     match (output.status.code(), values_with_prefix(&errors, "E: ").chain(errors.lines()).next()) {
         (Some(0), _) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        (Some(124), _) => Err(Failed::new(format!("{program} timed out"))),
-        (_, Some(error)) => Err(Failed::new(format!("{error:.300}"))),
-        (_, None) => Err(Failed::new(format!("{program} failed with {}", output.status))),
+        (Some(124), _) => Err(Failure::new(format!("{program} timed out"))),
+        (_, Some(error)) => Err(Failure::new(format!("{error:.300}"))),
+        (_, None) => Err(Failure::new(format!("{program} failed with {}", output.status))),
     }
 }
 
 /// Returns an apt setting, or an empty string if it is unset.
-pub fn apt_setting(key: &str) -> Result<String, Failed> {
+pub fn apt_setting(key: &str) -> Result<String, Failure> {
     Ok(run_with_timeout("/usr/bin/apt-config", ["shell", "V", key])?
         .trim()
         .trim_start_matches("V=")
@@ -90,7 +90,7 @@ pub fn apt_setting(key: &str) -> Result<String, Failed> {
 }
 
 /// Reads dpkg's database.
-pub fn installed_packages() -> Result<InstalledPackages, Failed> {
+pub fn installed_packages() -> Result<InstalledPackages, Failure> {
     let native = run_with_timeout("/usr/bin/dpkg", ["--print-architecture"])?;
     Ok(output::parse_packages(&run_with_timeout("/usr/bin/dpkg-query", ["--show", PACKAGE_FORMAT])?, native.trim()))
 }
@@ -109,12 +109,12 @@ pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
 }
 
 /// Writes a file in `/run`, which need not survive a crash.
-pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Failed> {
+pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(bytes)).or_failed(format!("cannot write {}", path.display()))
 }
 
-fn simulate(pins: Option<&str>) -> Result<AptSimulation, Failed> {
+fn simulate(pins: Option<&str>) -> Result<AptSimulation, Failure> {
     let output = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(pins).chain(["--simulate"]));
     Ok(AptSimulation::parse(&output.or_failed("`apt-get --simulate upgrade` fails on the node")?))
 }
@@ -130,7 +130,7 @@ pub struct AptSurvey {
 
 impl AptSurvey {
     /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair.
-    pub fn read(root: &Root) -> Result<Self, Failed> {
+    pub fn read(root: &Root) -> Result<Self, Failure> {
         let installed = installed_packages()?;
         machine::require_configured(root, &installed)?;
         let mut available = simulate(None)?;
@@ -158,7 +158,7 @@ impl AptSurvey {
     }
 
     /// Plans what this order would install.
-    pub fn plan(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failed> {
+    pub fn plan(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failure> {
         let in_scope = self.available.upgrades().filter(|(_, candidate)| match order.scope {
             UpdateScope::All => true,
             UpdateScope::Security => candidate.is_security,
@@ -201,7 +201,7 @@ impl UpgradePlan {
     }
 
     /// Fails with a suggested fix if a disk is too full for the upgrade.
-    pub fn require_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failed> {
+    pub fn require_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
         let installs = &self.simulation.installs;
         let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
         let records = run_with_timeout(
@@ -230,7 +230,7 @@ impl UpgradePlan {
 struct PinFile(PathBuf);
 
 impl PinFile {
-    fn write<'a>(root: &Root, scope: UpdateScope, names: impl Iterator<Item = &'a String>) -> Result<Self, Failed> {
+    fn write<'a>(root: &Root, scope: UpdateScope, names: impl Iterator<Item = &'a String>) -> Result<Self, Failure> {
         let pins: String =
             names.map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n")).collect();
         let own = match std::fs::read(apt_setting("Dir::Etc::Preferences/f")?) {

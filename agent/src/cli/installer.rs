@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::{CONFIG, Exit};
+use lucia_daemon::failure::Failure;
 use lucia_daemon::process::harden;
 use lucia_daemon::random;
 use lucia_proto::base::code::Code;
@@ -23,7 +24,6 @@ use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::tls::{self, TlsTransport};
 use crate::client::{CallError, Client, hint};
 use crate::host::boot::{self, BootId};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
@@ -50,7 +50,7 @@ pub(super) struct InstallerSession {
 impl InstallerSession {
     pub(super) fn open(root: &Root, verb: &str, make_key: bool) -> Result<Self, Exit> {
         harden()?;
-        let trust = TrustConfig::load(root).map_err(Failed::into_config_exit)?;
+        let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
         let mut state = StateDir::lock(root, verb)?;
         if make_key && status::was_removed(&state) {
             // An older agent removed the identity without writing this marker, and the next status will erase the only
@@ -60,8 +60,8 @@ impl InstallerSession {
         let key = if make_key { key::load_or_generate(&mut state) } else { key::load(&state) };
         let key = Arc::new(key?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let tls = tls::client_config(&trust.root).map_err(Failed::into_config_exit)?;
-        let transport = TlsTransport::new(&trust.config, &tls).map_err(Failed::into_config_exit)?;
+        let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
+        let transport = TlsTransport::new(&trust.config, &tls).map_err(Failure::into_config_exit)?;
         let client = Client::new(transport, Arc::clone(&key), clock, Arc::new(ServerClock::new()));
         let seed = u64::from_be_bytes(*random::bytes()?);
         Ok(Self { root: root.clone(), state, trust, key, client, backoff: Backoff::new(seed) })
@@ -267,7 +267,7 @@ pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
     policy::edit::install_default(root)?;
     let InstallerSession { client, state, key, .. } = &mut session;
     let facts = rekey::facts_after_rekey(state, key, &grant, &machine_id)?;
-    let persist = || Ok(facts.write(state).map(|()| facts.clone()).map_err(Failed::from)?);
+    let persist = || Ok(facts.write(state).map(|()| facts.clone()).map_err(Failure::from)?);
     let facts = block_on(stage::with_progress_reports(client, persist))??;
     session.write_status(AgentPhase::AwaitingCertificate);
     print(&format!("{} is now node {}; run `systemctl start lucia-node-agent`", facts.hostname, facts.node_id));

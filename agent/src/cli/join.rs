@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::DirectoryState;
 use nix::sys::signal::{SigSet, Signal};
 
@@ -14,7 +15,6 @@ use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
 use crate::directory::ldap::Ldaps;
 use crate::directory::{files, sshd};
 use crate::host::error_chain;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus};
@@ -140,7 +140,7 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<I
     }
     // The daemon's first heartbeat does not wait for sshd, so a login right after `join` would be denied.
     if !policy::read(root).local_accounts.is_empty() {
-        let directory = Ldaps::new(&*tls::client_config(&trust.root).map_err(Failed::into_config_exit)?);
+        let directory = Ldaps::new(&*tls::client_config(&trust.root).map_err(Failure::into_config_exit)?);
         if let Err(error) =
             block_on(ChangeContext { root, state, runner: &Systemd, directory: &directory }.set_up_sshd())?
         {

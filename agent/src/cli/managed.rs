@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::Exit;
+use lucia_daemon::failure::Failure;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::harden;
 use lucia_daemon::random;
@@ -16,7 +17,6 @@ use crate::client::config::TrustConfig;
 use crate::client::tls::{self, TlsTransport};
 use crate::directory::ldap::Ldaps;
 use crate::host::boot::{self, BootId};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::run::{DaemonRun, RunExit};
 use crate::host::state::StateDir;
@@ -124,7 +124,7 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
     let installed = start::check(&facts, left).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
     let state = StateDir::lock(root, "managed-run")?;
     check_stopped(root, &state)?;
-    let trust = TrustConfig::load(root).map_err(Failed::into_config_exit)?;
+    let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
     let key = Arc::new(key::load(&state)?);
     let node = installed.facts();
     let fingerprint = key.public().fingerprint();
@@ -136,7 +136,7 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
             node.node_id
         )));
     }
-    let tls = tls::client_config(&trust.root).map_err(Failed::into_config_exit)?;
+    let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
     let identity = Identity::open(&state, &key, &node.hostname, &node.task_id, trust.root.clone())?;
     let status = AgentStatus {
         node_id: Some(node.node_id.clone()),
@@ -152,7 +152,7 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
         shared: Arc::clone(&shared),
         key,
         identity,
-        transport: TlsTransport::factory(&trust.config, &tls).map_err(Failed::into_config_exit)?,
+        transport: TlsTransport::factory(&trust.config, &tls).map_err(Failure::into_config_exit)?,
         runner: Systemd,
         directory: Ldaps::new(&tls),
         root: root.clone(),

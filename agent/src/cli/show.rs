@@ -41,7 +41,7 @@ struct StatusJson<'a> {
 fn print_health(root: &Root, json: bool, text: impl FnOnce(&HealthInput<'_>, &Health) -> String) -> Result<(), Exit> {
     // Check the lock first: a daemon that exits in between has already recorded why.
     let lock_owner = StateDir::lock_owner(root)?;
-    let (status, hot) = status::read_with_source(root).map_err(Exit::failed)?.unzip();
+    let (status, hot) = status::read_with_source(root)?.unzip();
     let boot = boot::boot_id(root).ok();
     let input = HealthInput {
         status: status.as_ref(),

@@ -4,13 +4,13 @@
 use std::fmt::{Display, Write as _};
 use std::path::{Path, PathBuf};
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
 use serde::Deserialize;
 
 use super::proxy::{Proxy, ProxyCa, authority, parse_certificates};
 use crate::host;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// Maximum size of the settings file and of the root certificate file.
@@ -93,8 +93,8 @@ impl Config {
     /// Reads this machine's settings.
     ///
     /// # Errors
-    /// [`Failed`], naming the file and the fix.
-    pub fn load(root: &Root) -> Result<Self, Failed> {
+    /// [`Failure`], naming the file and the fix.
+    pub fn load(root: &Root) -> Result<Self, Failure> {
         let path = root.config();
         let mut config = Self::parse(&read_file(&path)?, &path)?;
         if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
@@ -108,10 +108,10 @@ impl Config {
     /// Parses the settings; `path` is used in error messages.
     ///
     /// # Errors
-    /// [`Failed`], naming the file, the setting and its requirement.
-    pub fn parse(text: &str, path: &Path) -> Result<Self, Failed> {
+    /// [`Failure`], naming the file, the setting and its requirement.
+    pub fn parse(text: &str, path: &Path) -> Result<Self, Failure> {
         let raw: RawConfig = toml::from_str(text)
-            .map_err(|error| Failed::new(format!("{}: {}", path.display(), error.to_string().trim())))?;
+            .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.to_string().trim())))?;
         let (host, port) = split_url(&raw.controller_url, "https://")
             .ok_or_else(|| invalid_setting(path, "controller-url", "https://HOST:PORT without a path"))?;
         let name = raw.controller_name.parse::<DnsName>();
@@ -157,8 +157,8 @@ impl TrustConfig {
     /// Reads this machine's settings and root certificate.
     ///
     /// # Errors
-    /// [`Failed`], always naming the file and the fix.
-    pub fn load(root: &Root) -> Result<Self, Failed> {
+    /// [`Failure`], always naming the file and the fix.
+    pub fn load(root: &Root) -> Result<Self, Failure> {
         let config = Config::load(root)?;
         let path = root.join(&config.root_file.to_string_lossy());
         let pem = read_file(&path)?;
@@ -170,14 +170,14 @@ impl TrustConfig {
     }
 }
 
-fn read_file(path: &Path) -> Result<String, Failed> {
+fn read_file(path: &Path) -> Result<String, Failure> {
     let what = format!("cannot read {}; `lucia-node-agent join URL --root-sha256 HEX` creates it", path.display());
     host::read_text(path, FILE_SIZE_MAX).or_failed(what)
 }
 
 /// Builds the error for an invalid value: its location and its requirement.
-fn invalid_setting(path: &Path, setting: &str, rule: impl Display) -> Failed {
-    Failed::new(format!("{}: {setting}: {rule}", path.display()))
+fn invalid_setting(path: &Path, setting: &str, rule: impl Display) -> Failure {
+    Failure::new(format!("{}: {setting}: {rule}", path.display()))
 }
 
 /// Splits `https://host:port` (or another scheme) into host and port. A trailing slash is allowed, and IPv6 addresses

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use hyper::Request;
 use hyper::header::HOST;
+use lucia_daemon::failure::Failure;
 use lucia_daemon::http::{HeadLimits, Stream, TunnelError, open_tunnel};
 use lucia_daemon::tls::{TlsFailure, classify_error, client_config_with_roots};
 use rustls::RootCertStore;
@@ -19,8 +20,6 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::host::failed::Failed;
 
 /// Maximum size of the head of a CONNECT response.
 const HEAD_MAX: usize = 8 * 1024;
@@ -174,7 +173,7 @@ pub(super) fn parse_certificates(pem: &str) -> Result<RootCertStore, BadCa> {
 impl ProxyConnector {
     /// # Errors
     /// If TLS rejects the CA or the name, which cannot happen with validated settings.
-    pub(super) fn new(proxy: &Proxy) -> Result<Self, Failed> {
+    pub(super) fn new(proxy: &Proxy) -> Result<Self, Failure> {
         let tls = match &proxy.ca {
             None => None,
             Some(ca) => {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap, RETRY_AFTER};
 use lucia_daemon::dial::{ConnectError, Dialer};
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::http::{Connection, Stream};
 use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, http_client_config};
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
@@ -26,7 +27,6 @@ use super::config::Config;
 use super::proxy::{ProxyConnector, ProxyError, authority};
 use super::retry::parse_retry_after;
 use super::transport::{Request, Response, Transport, TransportError};
-use crate::host::failed::{Failed, OrFailed as _};
 
 /// Timeout for the TCP connection and TLS handshake, across all addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ struct ControllerRoute {
 ///
 /// # Errors
 /// If rustls rejects the root.
-pub fn client_config(root: &chain::Root) -> Result<Arc<ClientConfig>, Failed> {
+pub fn client_config(root: &chain::Root) -> Result<Arc<ClientConfig>, Failure> {
     http_client_config(root).map(Arc::new).or_failed(BAD_TLS)
 }
 
@@ -66,7 +66,7 @@ impl TlsTransport {
     ///
     /// # Errors
     /// If the name is not a valid TLS server name, which cannot happen with validated settings.
-    pub fn new(config: &Config, tls: &Arc<ClientConfig>) -> Result<Self, Failed> {
+    pub fn new(config: &Config, tls: &Arc<ClientConfig>) -> Result<Self, Failure> {
         Ok(Self::with_route(ControllerRoute::new(config)?, TlsConnector::from(Arc::clone(tls))))
     }
 
@@ -78,7 +78,7 @@ impl TlsTransport {
     ///
     /// # Errors
     /// As [`TlsTransport::new`].
-    pub fn factory(config: &Config, tls: &Arc<ClientConfig>) -> Result<impl Fn() -> Self + use<>, Failed> {
+    pub fn factory(config: &Config, tls: &Arc<ClientConfig>) -> Result<impl Fn() -> Self + use<>, Failure> {
         let Self { server, tls, .. } = Self::new(config, tls)?;
         Ok(move || Self::with_route(server.clone(), tls.clone()))
     }
@@ -94,8 +94,8 @@ impl TlsTransport {
 /// Fetches the fleet's root from the controller, provided that it has this SHA-256.
 ///
 /// # Errors
-/// [`Failed`], with a fix. The error never includes the fetched data.
-pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root, Failed> {
+/// [`Failure`], with a fix. The error never includes the fetched data.
+pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root, Failure> {
     let server = ControllerRoute::new(config)?;
     let fetch = async |address, tcp| match lucia_daemon::tls::fetch_root(
         server.tunnel(tcp).await?,
@@ -126,11 +126,11 @@ pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root,
             server.port
         ),
     };
-    Err(Failed::new(format!("{text}. Nothing was changed")))
+    Err(Failure::new(format!("{text}. Nothing was changed")))
 }
 
 impl ControllerRoute {
-    fn new(config: &Config) -> Result<Self, Failed> {
+    fn new(config: &Config) -> Result<Self, Failure> {
         let name = ServerName::try_from(config.name.to_string()).or_failed(BAD_TLS)?;
         let proxy = config.proxy.as_ref().map(ProxyConnector::new).transpose().or_failed(BAD_TLS)?.map(Arc::new);
         Ok(Self { host: config.host.clone(), port: config.port, name, proxy })

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::failure::Cause;
 use lucia_daemon::http::HttpError;
 use thiserror::Error;
 
@@ -64,7 +65,7 @@ pub enum TransportError {
     Proxy(String, #[source] ProxyError),
     /// The connection closed or the response was truncated.
     #[error("the connection to the controller closed before the response was complete")]
-    ConnectionLost(#[source] Box<dyn std::error::Error + Send + Sync>),
+    ConnectionLost(#[source] Cause),
     /// No complete response arrived in time.
     #[error("timed out after {} s", .0.as_secs())]
     Timeout(Duration),

@@ -18,6 +18,7 @@ pub mod ldap;
 pub mod sshd;
 pub mod sssd;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::directory::DirectoryAccess;
@@ -25,7 +26,6 @@ use lucia_proto::pki::key::PrivateKey;
 
 use self::files::ConfigContents;
 use self::ldap::ReaderAccount;
-use crate::host::failed::{Failed, OrFailed as _};
 
 /// The directory settings in the worker's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl LdapSettings {
     ///
     /// # Errors
     /// If the password cannot be decrypted.
-    pub fn decrypt_reader(&self, key: &PrivateKey, node_id: &NodeId) -> Result<ReaderAccount, Failed> {
+    pub fn decrypt_reader(&self, key: &PrivateKey, node_id: &NodeId) -> Result<ReaderAccount, Failure> {
         let password = self.access.bind_password.open(key, node_id, &self.csr_sha256);
         let password = password.or_failed("cannot decrypt the reader password in the enrollment answer")?;
         Ok(ReaderAccount { access: self.access.clone(), password })
@@ -65,7 +65,7 @@ impl ReaderAccount {
     ///
     /// # Errors
     /// [`sssd::RenderError`].
-    pub fn render_config(&self, root_file: &str) -> Result<ConfigContents, Failed> {
+    pub fn render_config(&self, root_file: &str) -> Result<ConfigContents, Failure> {
         let sssd = sssd::render(&self.access, &self.password, root_file);
         let sssd = sssd.or_failed("cannot build sssd's configuration from the enrollment answer")?;
         Ok(ConfigContents { sssd: Some(sssd), sshd: Some(sshd::DROP_IN.to_owned()) })

@@ -3,13 +3,13 @@
 
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::http::{Connection, read_body};
 use lucia_proto::base::names::ContainerName;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// Enough for a list of several thousand containers.
@@ -60,7 +60,7 @@ impl<'a> DockerClient<'a> {
     }
 
     /// Returns the sorted names of all containers.
-    pub async fn container_names(self) -> Result<Vec<ContainerName>, Failed> {
+    pub async fn container_names(self) -> Result<Vec<ContainerName>, Failure> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct ListedContainer {
@@ -75,13 +75,13 @@ impl<'a> DockerClient<'a> {
 
     /// Returns the container with exactly this name. The engine would also match `db` as a prefix of another
     /// container's id.
-    pub async fn inspect_container(self, name: &ContainerName) -> Result<Option<Container>, Failed> {
+    pub async fn inspect_container(self, name: &ContainerName) -> Result<Option<Container>, Failure> {
         let found: Option<Container> = self.get_json(&format!("/containers/{name}/json")).await?;
         Ok(found.filter(|container| container.name.strip_prefix('/') == Some(name.as_str())))
     }
 
     /// Streams a container's log with timestamps: the last `tail` entries, starting at `since` (nanoseconds).
-    pub async fn stream_log(self, container: &Container, tail: Option<usize>, since: u64) -> Result<Incoming, Failed> {
+    pub async fn stream_log(self, container: &Container, tail: Option<usize>, since: u64) -> Result<Incoming, Failure> {
         let (tail, seconds, nanos) = (
             tail.map_or_else(|| "all".to_owned(), |tail| tail.to_string()),
             since / 1_000_000_000,
@@ -91,15 +91,15 @@ impl<'a> DockerClient<'a> {
             "/containers/{}/logs?stdout=1&stderr=1&timestamps=1&tail={tail}&since={seconds}.{nanos:09}",
             container.id
         );
-        self.get(&path).await?.ok_or_else(|| Failed::new("the container has been removed"))
+        self.get(&path).await?.ok_or_else(|| Failure::new("the container has been removed"))
     }
 
-    async fn get_json<T: DeserializeOwned>(self, path: &str) -> Result<Option<T>, Failed> {
+    async fn get_json<T: DeserializeOwned>(self, path: &str) -> Result<Option<T>, Failure> {
         let Some(body) = self.get(path).await? else { return Ok(None) };
         serde_json::from_slice(&collect_body(body).await?).or_failed("cannot read Docker's answer")
     }
 
-    async fn get(self, path: &str) -> Result<Option<Incoming>, Failed> {
+    async fn get(self, path: &str) -> Result<Option<Incoming>, Failure> {
         let stream = UnixStream::connect(self.0.join("run/docker.sock")).await.or_failed("cannot reach Docker")?;
         let request = Request::get(path).header("host", "docker").body(Vec::new())?;
         let response = Connection::start(Box::new(stream)).await?.send_streaming(request).await?;
@@ -109,7 +109,7 @@ impl<'a> DockerClient<'a> {
             status => {
                 let error: serde_json::Value =
                     serde_json::from_slice(&collect_body(response.into_body()).await?).unwrap_or_default();
-                Err(Failed::new(format!(
+                Err(Failure::new(format!(
                     "Docker refused: {}",
                     error.get("message").and_then(|text| text.as_str()).unwrap_or_else(|| status.as_str())
                 )))
@@ -118,6 +118,6 @@ impl<'a> DockerClient<'a> {
     }
 }
 
-async fn collect_body(body: Incoming) -> Result<Bytes, Failed> {
+async fn collect_body(body: Incoming) -> Result<Bytes, Failure> {
     read_body(body, JSON_MAX).await.or_failed("cannot read Docker's answer")
 }

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 pub use lucia_proto::base::ids::BootId;
 use lucia_proto::checked_text;
 
-use super::failed::{Failed, OrFailed as _};
 use super::root::Root;
 
 /// Maximum size of these files, which hold one line each.
@@ -33,7 +33,7 @@ impl MachineId {
 ///
 /// # Errors
 /// If the kernel does not provide one.
-pub fn boot_id(root: &Root) -> Result<BootId, Failed> {
+pub fn boot_id(root: &Root) -> Result<BootId, Failure> {
     parse_file(&root.boot_id())
 }
 
@@ -41,7 +41,7 @@ pub fn boot_id(root: &Root) -> Result<BootId, Failed> {
 ///
 /// # Errors
 /// If it is missing, empty or `uninitialized`.
-pub fn machine_id(root: &Root) -> Result<MachineId, Failed> {
+pub fn machine_id(root: &Root) -> Result<MachineId, Failure> {
     parse_file(&root.machine_id())
 }
 
@@ -49,21 +49,21 @@ pub fn machine_id(root: &Root) -> Result<MachineId, Failed> {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn hostname(root: &Root) -> Result<String, Failed> {
+pub fn hostname(root: &Root) -> Result<String, Failure> {
     let text = read_file(&root.hostname())?;
     let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(line.unwrap_or_default().to_owned())
 }
 
-fn parse_file<T: std::str::FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, Failed> {
+fn parse_file<T: std::str::FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, Failure> {
     let text = read_file(path)?;
     text.trim().parse().map_err(|expected| {
         let found: String = text.trim().chars().take(64).collect();
-        Failed::new(format!("{} contains {found:?}; expected {expected}", path.display()))
+        Failure::new(format!("{} contains {found:?}; expected {expected}", path.display()))
     })
 }
 
-fn read_file(path: &Path) -> Result<String, Failed> {
+fn read_file(path: &Path) -> Result<String, Failure> {
     super::read_text(path, FILE_SIZE_MAX).or_failed(format!("cannot read {}", path.display()))
 }
 

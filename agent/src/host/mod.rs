@@ -3,13 +3,13 @@
 pub mod boot;
 pub mod command;
 pub mod etc;
-pub mod failed;
 pub mod root;
 pub mod run;
 #[cfg(test)]
 pub(crate) mod scratch;
 pub mod state;
 pub mod status;
+pub mod write_error;
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileRules, PrivateDir};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
@@ -408,8 +409,8 @@ impl StatusFile {
 /// Reads the current status, or the one from before the last reboot. Returns `None` if the agent has never run.
 ///
 /// # Errors
-/// A one-line message if the file exists but cannot be read.
-pub fn read(root: &Root) -> Result<Option<AgentStatus>, String> {
+/// If the file exists but cannot be read.
+pub fn read(root: &Root) -> Result<Option<AgentStatus>, Failure> {
     Ok(read_with_source(root)?.map(|(status, _)| status))
 }
 
@@ -417,18 +418,20 @@ pub fn read(root: &Root) -> Result<Option<AgentStatus>, String> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_with_source(root: &Root) -> Result<Option<(AgentStatus, bool)>, String> {
+pub fn read_with_source(root: &Root) -> Result<Option<(AgentStatus, bool)>, Failure> {
     let (file, runtime) = (StateFile::Status, PrivateDir::open(&root.runtime(), DirRules::private()).ok());
     let mut bytes =
         runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max_size(), FileRules::private()).ok()?.found());
     let is_hot = bytes.is_some();
     if !is_hot && root.state().exists() {
-        bytes = StateDir::open(root).and_then(|state| state.read(file)).map_err(|error| super::error_chain(&error))?;
+        bytes = StateDir::open(root).and_then(|state| state.read(file))?;
     }
     let Some(bytes) = bytes else { return Ok(None) };
     let status = json::from_slice(&bytes, bytes.len(), lucia_proto::base::limits::JSON_DEPTH_MAX);
     let status = status.map(|status| Some((status, is_hot)));
-    status.map_err(|error| format!("cannot read the agent's status file: {error}; the agent will recreate it"))
+    status.map_err(|error| {
+        Failure::new(format!("cannot read the agent's status file: {error}; the agent will recreate it"))
+    })
 }
 
 /// Returns this identity's last answered start from the persistent copy, which backs up `starts.json`.

@@ -17,6 +17,7 @@ pub mod system_marker;
 
 use std::sync::Arc;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::limits::LAPSED_CHAIN_OFFSET;
 use lucia_proto::base::names::Hostname;
@@ -32,7 +33,6 @@ use self::disk::{answer_payload, read_or_ignore};
 use self::rename::CertificateRequest;
 use crate::directory::DirectorySettings;
 use crate::host::error_chain;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::state::{StateDir, StateError, StateFile};
 
 /// The node's certificate, valid or expired.
@@ -85,7 +85,7 @@ impl Identity {
         hostname: &Hostname,
         task_id: &TaskId,
         root: Root,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, Failure> {
         let fingerprint = key.public().fingerprint();
         let node_id = fingerprint.node_id();
         let own = build_request(&rename::effective_name(state, hostname, task_id, key), key)?;
@@ -176,8 +176,8 @@ impl Identity {
     /// Sets the name for the next certificate request: a new name or the current one.
     ///
     /// # Errors
-    /// [`Failed`], which is a bug in the agent.
-    pub fn set_requested_name(&mut self, hostname: &Hostname, key: &PrivateKey) -> Result<(), Failed> {
+    /// [`Failure`], which is a bug in the agent.
+    pub fn set_requested_name(&mut self, hostname: &Hostname, key: &PrivateKey) -> Result<(), Failure> {
         if *hostname == self.current_request.hostname {
             self.rename_request = None;
         } else if self.rename_request.as_ref().is_none_or(|other| other.hostname != *hostname) {
@@ -245,7 +245,7 @@ impl Identity {
 }
 
 /// Builds the request for this name.
-fn build_request(hostname: &Hostname, key: &PrivateKey) -> Result<CertificateRequest, Failed> {
+fn build_request(hostname: &Hostname, key: &PrivateKey) -> Result<CertificateRequest, Failure> {
     let made = CertificateRequest::new(hostname, key);
     made.or_failed(format!("the certificate request for {hostname} is invalid; this is a bug, please report it"))
 }

@@ -4,6 +4,7 @@
 //! The steps are ordered so that a crash leaves either the old identity, intact or repairable, or only the new key:
 //! mark this as an installed system, back up the old key, remove what was issued to it, then write the new key.
 
+use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::base::digest::Digest;
@@ -15,7 +16,6 @@ use super::installed::InstalledFacts;
 use super::key::{self, KeyError};
 use super::system_marker;
 use crate::host::boot::MachineId;
-use crate::host::failed::Failed;
 use crate::host::state::{StateDir, StateError, StateFile};
 use lucia_proto::node::first_contact::Grant;
 
@@ -103,8 +103,8 @@ pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
 /// Generates a new key. The caller has obtained confirmation and locked the state directory, so no daemon is running.
 ///
 /// # Errors
-/// [`Failed`]; a retry resumes where this attempt stopped.
-pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failed> {
+/// [`Failure`]; a retry resumes where this attempt stopped.
+pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failure> {
     let PreviousKey { node_id, key: former } = previous_key(state)?;
     let key = random::key()?;
     // This command implies an installed, running system, whatever other state was lost.

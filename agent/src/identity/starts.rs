@@ -12,13 +12,13 @@
 
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::limits::FORMER_STARTS_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status;
 
@@ -49,8 +49,8 @@ impl StartHistory {
     /// Begins a start at `since_boot` and writes it to disk.
     ///
     /// # Errors
-    /// [`Failed`]; nothing may be reported in that case.
-    pub fn begin(state: &StateDir, since_boot: Duration) -> Result<Self, Failed> {
+    /// [`Failure`]; nothing may be reported in that case.
+    pub fn begin(state: &StateDir, since_boot: Duration) -> Result<Self, Failure> {
         // An unreadable file counts as absent, and the controller judges the start that follows.
         let stored = match state.find_json::<StoredStarts>(StateFile::Starts) {
             Some(stored) if !stored.answered => stored,
@@ -87,8 +87,8 @@ impl StartHistory {
     /// Records a reply and its chain value, if any.
     ///
     /// # Errors
-    /// [`Failed`]; the value is not used, and the next reply retries.
-    pub fn record_reply(&mut self, state: &StateDir, chain: Option<Digest>) -> Result<(), Failed> {
+    /// [`Failure`]; the value is not used, and the next reply retries.
+    pub fn record_reply(&mut self, state: &StateDir, chain: Option<Digest>) -> Result<(), Failure> {
         if !self.stored.answered {
             let stored = StoredStarts { answered: true, ..self.stored.clone() };
             stored.write(state)?;
@@ -101,8 +101,8 @@ impl StartHistory {
     /// Begins a new start if this one is a day old and has been answered.
     ///
     /// # Errors
-    /// [`Failed`]; this start continues, unless the state of the disk is uncertain.
-    pub fn rotate_if_due(&mut self, state: &StateDir, since_boot: Duration) -> Result<(), Failed> {
+    /// [`Failure`]; this start continues, unless the state of the disk is uncertain.
+    pub fn rotate_if_due(&mut self, state: &StateDir, since_boot: Duration) -> Result<(), Failure> {
         if self.stored.answered && since_boot.saturating_sub(self.since) >= START_AGE_MAX {
             *self = Self::begin(state, since_boot)?;
         }
@@ -115,7 +115,7 @@ impl StoredStarts {
         std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
     }
 
-    fn write(&self, state: &StateDir) -> Result<(), Failed> {
+    fn write(&self, state: &StateDir) -> Result<(), Failure> {
         let written = state.replace_json(StateFile::Starts, self);
         written.or_failed("cannot save the instance record, so it is not reported")
     }
@@ -126,6 +126,7 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
     use crate::host::status::{AgentStatus, StatusFile};
+    use crate::host::write_error::disk_state_unknown;
 
     const NOW: Duration = Duration::from_secs(3600);
 
@@ -192,7 +193,7 @@ mod tests {
                     let follows = after.former_starts().first() == Some(&reported);
                     assert!(follows || (*after.start_id() == reported && !used), "step {nth}");
                 }
-                Err(error) => assert!(error.disk_state_unknown(), "step {nth}: {error}"),
+                Err(error) => assert!(disk_state_unknown(&error), "step {nth}: {error}"),
             }
             assert!(after.former_starts().contains(before.start_id()), "step {nth}");
             if !crashed {

@@ -10,13 +10,13 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::release::release_id;
 use nix::fcntl::{RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 
 use super::target::InstallTarget;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 const PROGRAM: &str = "lucia-node-agent";
@@ -56,15 +56,15 @@ impl Release {
     ///
     /// # Errors
     /// If the version does not begin with three numbers below 1000.
-    pub fn from_program(program: &[u8], version: &str) -> Result<Self, Failed> {
+    pub fn from_program(program: &[u8], version: &str) -> Result<Self, Failure> {
         let mut parts = version.split(['.', '+', '~', '-']).map(|part| part.parse::<u64>().ok().filter(|n| *n < 1000));
         let number = (0..3).try_fold(0, |number, _| Some(number * 1000 + parts.next()??));
-        let number = number.ok_or_else(|| Failed::new(format!("invalid version {version:?}; use one like 1.2.3")))?;
+        let number = number.ok_or_else(|| Failure::new(format!("invalid version {version:?}; use one like 1.2.3")))?;
         Ok(Self { number, version: version.to_owned(), id: id_of(program)? })
     }
 
     /// Writes the program and `release.json` to a directory on the target.
-    pub(super) fn write(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failed> {
+    pub(super) fn write(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failure> {
         // A starting agent compares inodes, so an identical program is left in place.
         if target.read(dir, PROGRAM)?.as_deref() != Some(program) {
             target.write_file(dir, PROGRAM, program, 0o755)?;
@@ -77,17 +77,17 @@ impl Release {
         format!("releases/{}", self.id)
     }
 
-    fn read(dir: &Path) -> Result<Self, Failed> {
+    fn read(dir: &Path) -> Result<Self, Failure> {
         Ok(serde_json::from_slice(&fs::read(dir.join(MANIFEST))?)?)
     }
 }
 
-fn id_of(program: &[u8]) -> Result<Digest, Failed> {
+fn id_of(program: &[u8]) -> Result<Digest, Failure> {
     Ok(release_id(&BTreeMap::from([(PROGRAM.parse()?, Digest::of(program))]))?)
 }
 
 /// Returns whether the target's agent was installed from a package.
-pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failed> {
+pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failure> {
     let link = fs::read_link(target.dir("usr/lib/lucia")?.path().join(CURRENT));
     Ok(link.is_ok_and(|to| to.starts_with("releases")))
 }
@@ -96,7 +96,7 @@ pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failed> {
 ///
 /// # Errors
 /// If the package is damaged or a write fails. Any existing agent remains intact.
-pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failed> {
+pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failure> {
     let (offered, program) = read_package(package)
         .or_failed(format!("{} is not a valid release; reinstall lucia-node-agent", package.display()))?;
     let lib = InstallTarget::open(&root.join("usr/lib"))?;
@@ -144,17 +144,17 @@ fn lock_releases(home: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn read_package(package: &Path) -> Result<(Release, Vec<u8>), Failed> {
+fn read_package(package: &Path) -> Result<(Release, Vec<u8>), Failure> {
     let (release, program) = (Release::read(package)?, fs::read(package.join(PROGRAM))?);
     if id_of(&program)? != release.id {
-        return Err(Failed::new("the program does not match the id in release.json"));
+        return Err(Failure::new("the program does not match the id in release.json"));
     }
     Ok((release, program))
 }
 
 /// Reads what `stage-managed` left. Agents that predate packages have no `release.json` and count as older than any
 /// package.
-fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failed> {
+fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failure> {
     let program = match fs::read(dir.join(PROGRAM)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.or_failed(format!("cannot read the agent in {}", dir.display()))?,
@@ -164,7 +164,7 @@ fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failed> {
 }
 
 /// Removes the releases that neither link points to.
-fn prune(home: &Path) -> Result<(), Failed> {
+fn prune(home: &Path) -> Result<(), Failure> {
     let linked = [CURRENT, FORMER].map(|link| fs::read_link(home.join(link)).ok().map(|to| home.join(to)));
     for entry in fs::read_dir(home.join("releases"))? {
         let path = entry?.path();
@@ -176,7 +176,7 @@ fn prune(home: &Path) -> Result<(), Failed> {
 }
 
 /// Removes a directory, or a link without following it.
-fn remove_tree(path: &Path) -> Result<(), Failed> {
+fn remove_tree(path: &Path) -> Result<(), Failure> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.or_failed(format!("cannot remove {}", path.display())),

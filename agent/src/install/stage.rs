@@ -3,6 +3,7 @@
 //! Staging is idempotent: a second run produces the same files, even after a crash. `installed.json` is written last,
 //! so that on a half-staged system the agent refuses to start rather than starting without a key.
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::calls::Endpoint;
@@ -19,7 +20,6 @@ use crate::client::config::{DEFAULT_ROOT_FILE, STAGED_PROXY_CA, TrustConfig};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::boot::{BootId, MachineId};
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::AGENT_BINARY;
 use crate::host::state::StateDir;
 use crate::identity::installed::InstalledFacts;
@@ -60,7 +60,7 @@ pub enum StageError {
     OtherPolicy,
     /// Any other failure.
     #[error(transparent)]
-    Failed(#[from] Failed),
+    Failed(#[from] Failure),
     /// The controller reports an unexpected phase.
     #[error("the controller reports this machine as {0:?}; discover and approve it again")]
     Phase(MachinePhase),
@@ -213,7 +213,7 @@ pub fn stage(target: &InstallTarget, grant: &Grant, inputs: StageInputs<'_>) -> 
         Some(found) if found.public() == inputs.key.public() => state.confirm_key().or_failed(STATE_WRITE_FAILED)?,
         Some(_) => return Err(StageError::OtherKey),
     }
-    crash_point!("agent/key-staged", state.path()).map_err(Failed::from)?;
+    crash_point!("agent/key-staged", state.path()).map_err(Failure::from)?;
     target.link(
         "etc/systemd/system/multi-user.target.wants",
         "lucia-node-agent.service",
@@ -229,7 +229,7 @@ pub fn stage(target: &InstallTarget, grant: &Grant, inputs: StageInputs<'_>) -> 
         machine_id,
     };
     facts.write(&state).or_failed(STATE_WRITE_FAILED)?;
-    crash_point!("agent/staged", state.path()).map_err(Failed::from)?;
+    crash_point!("agent/staged", state.path()).map_err(Failure::from)?;
     Ok(facts)
 }
 

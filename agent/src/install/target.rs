@@ -3,14 +3,13 @@
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirError, DirRules, FileName, FileRules, Loaded, Owner, PrivateDir, crash_point};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use thiserror::Error;
-
-use crate::host::failed::{Failed, OrFailed as _};
 
 /// The target's directories must be ours and not writable by others.
 const DIR: DirRules = DirRules { mode: 0o755, owner: Owner::Us, group: None };
@@ -64,8 +63,8 @@ impl InstallTarget {
     /// Opens a directory on the target, creating any missing components.
     ///
     /// # Errors
-    /// [`Failed`]: a link anywhere on the way is one.
-    pub fn dir(&self, path: &str) -> Result<PrivateDir, Failed> {
+    /// [`Failure`]: a link anywhere on the way is one.
+    pub fn dir(&self, path: &str) -> Result<PrivateDir, Failure> {
         self.dir_with(path, DIR)
     }
 
@@ -73,11 +72,11 @@ impl InstallTarget {
     ///
     /// # Errors
     /// As [`InstallTarget::dir`].
-    pub fn private_dir(&self, path: &str) -> Result<PrivateDir, Failed> {
+    pub fn private_dir(&self, path: &str) -> Result<PrivateDir, Failure> {
         self.dir_with(path, DirRules::private())
     }
 
-    fn dir_with(&self, path: &str, last: DirRules) -> Result<PrivateDir, Failed> {
+    fn dir_with(&self, path: &str, last: DirRules) -> Result<PrivateDir, Failure> {
         let mut parts = path.split('/').peekable();
         let mut at: Option<PrivateDir> = None;
         let mut ours = false;
@@ -94,14 +93,14 @@ impl InstallTarget {
             };
             at = Some(next.or_failed("cannot use a directory in the target")?);
         }
-        at.ok_or_else(|| Failed::new("the target has no such directory"))
+        at.ok_or_else(|| Failure::new("the target has no such directory"))
     }
 
     /// Reads a file, if it exists.
     ///
     /// # Errors
-    /// [`Failed`]: a link is one.
-    pub fn read(&self, dir: &str, name: &str) -> Result<Option<Vec<u8>>, Failed> {
+    /// [`Failure`]: a link is one.
+    pub fn read(&self, dir: &str, name: &str) -> Result<Option<Vec<u8>>, Failure> {
         let name = FileName::new(name).or_failed(INVALID_PATH)?;
         self.dir(dir)?.read(&name, TARGET_FILE_MAX, FILE).map(Loaded::found).or_failed(EXISTING_FILE_UNUSABLE)
     }
@@ -109,8 +108,8 @@ impl InstallTarget {
     /// Writes a file, replacing only a regular file.
     ///
     /// # Errors
-    /// [`Failed`] if a symlink or anything else exists at that path.
-    pub fn write_file(&self, dir: &str, name: &str, bytes: &[u8], mode: u32) -> Result<(), Failed> {
+    /// [`Failure`] if a symlink or anything else exists at that path.
+    pub fn write_file(&self, dir: &str, name: &str, bytes: &[u8], mode: u32) -> Result<(), Failure> {
         let name = FileName::new(name).or_failed(INVALID_PATH)?;
         let dir = self.dir(dir)?;
         dir.read(&name, TARGET_FILE_MAX, FILE).or_failed(EXISTING_FILE_UNUSABLE)?;
@@ -120,8 +119,8 @@ impl InstallTarget {
     /// Creates a symlink, replacing only another symlink.
     ///
     /// # Errors
-    /// [`Failed`].
-    pub fn link(&self, dir: &str, name: &str, to: &str) -> Result<(), Failed> {
+    /// [`Failure`].
+    pub fn link(&self, dir: &str, name: &str, to: &str) -> Result<(), Failure> {
         let dir = self.dir(dir)?;
         let path = dir.path().join(name);
         let cannot = |doing| format!("cannot {doing} {}", path.display());

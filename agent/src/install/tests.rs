@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::json as strict;
 use lucia_proto::base::time::UnixTime;
@@ -23,7 +24,6 @@ use super::*;
 use crate::client::config::{Config, TrustConfig};
 use crate::client::fake::{FakeController, FakeReply, START, SeenCall, TestClock, with_challenges};
 use crate::client::retry::Backoff;
-use crate::host::failed::Failed;
 use crate::host::scratch::Scratch;
 use crate::host::state::StateFile;
 use crate::install::wait::WaitError;
@@ -303,7 +303,7 @@ fn trust() -> TrustConfig {
 /// Stages into `dir` with the node's key.
 fn stage_into(dir: &Path) -> Result<crate::identity::installed::InstalledFacts, StageError> {
     let (trust, node, boot) = (trust(), node(), boot());
-    let target = InstallTarget::open(dir).map_err(Failed::from)?;
+    let target = InstallTarget::open(dir).map_err(Failure::from)?;
     stage::stage(&target, &grant(), StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" })
 }
 

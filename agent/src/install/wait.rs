@@ -1,5 +1,6 @@
 //! `wait-install`: waits for approval, then obtains the grant.
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::base::code::Code;
@@ -16,7 +17,6 @@ use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client, hint};
 use crate::host::boot::BootId;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::state::StateDir;
 use crate::identity::system_marker::is_installed_system;
 
@@ -56,7 +56,7 @@ pub enum WaitError {
     Mismatch(&'static str),
     /// Any other failure.
     #[error(transparent)]
-    Failed(#[from] Failed),
+    Failed(#[from] Failure),
 }
 
 /// Waits for approval and obtains the grant. Each change is passed to `on_progress` as one line.
@@ -103,8 +103,8 @@ pub(crate) enum StepError {
     Final(WaitError),
 }
 
-impl From<Failed> for StepError {
-    fn from(failed: Failed) -> Self {
+impl From<Failure> for StepError {
+    fn from(failed: Failure) -> Self {
         Self::Final(failed.into())
     }
 }
@@ -178,7 +178,7 @@ pub(crate) async fn obtain_grant<T: Transport>(
         Some(stored) => stored,
         None if !approved.can_request_installation_grant => return Ok(None),
         None => {
-            let request_id = RequestId::from_random(*random::bytes().map_err(Failed::from)?);
+            let request_id = RequestId::from_random(*random::bytes().map_err(Failure::from)?);
             let stored = Installation { task_id: approved.task_id, request_id, boot_id: boot.clone(), grant: None };
             // Written before it is sent, so that after a crash the same request gets the same response.
             stored.write(state).or_failed(SAVE_FAILED)?;
@@ -205,7 +205,7 @@ pub(crate) async fn obtain_grant<T: Transport>(
             return Err(StepError::Final(WaitError::Mismatch(field)));
         }
     }
-    crash_point!("agent/granted", state.path()).map_err(Failed::from)?;
+    crash_point!("agent/granted", state.path()).map_err(Failure::from)?;
     stored.grant = Some(grant.clone());
     stored.write(state).or_failed(SAVE_FAILED)?;
     Ok(Some(grant))

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::first_contact::Grant;
@@ -13,7 +14,6 @@ use lucia_proto::pki::chain;
 use super::plan::JoinPlan;
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client, hint};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::host::{boot, error_chain};
@@ -59,14 +59,14 @@ impl<T: Transport> JoinRun<'_, T> {
     /// applies the plan. `on_progress` gets a line whenever the reason for waiting changes.
     ///
     /// # Errors
-    /// [`Failed`] if waiting cannot help.
-    pub async fn run(mut self, on_progress: impl FnMut(&str)) -> Result<InstalledFacts, Failed> {
+    /// [`Failure`] if waiting cannot help.
+    pub async fn run(mut self, on_progress: impl FnMut(&str)) -> Result<InstalledFacts, Failure> {
         system_marker::mark_installed(self.state)?;
         let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
         let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
             if facts.machine_id != self.plan.machine_id {
                 // Not `leave`: on a copy, that would announce the departure of the original.
-                return Err(Failed::new(
+                return Err(Failure::new(
                     "/etc/machine-id has changed since this machine joined, so it may be a copy. Run `lucia-node-agent rekey`, then join again",
                 ));
             }
@@ -96,7 +96,7 @@ impl<T: Transport> JoinRun<'_, T> {
 
     /// A certificate from an earlier run may no longer be accepted. If the controller is down, the daemon will wait for
     /// it.
-    async fn check_still_accepted(&mut self) -> Result<(), Failed> {
+    async fn check_still_accepted(&mut self) -> Result<(), Failure> {
         match tokio::time::timeout(RETRY, fetch_machine_state(self.client)).await {
             Ok(Ok(machine)) if machine.phase == MachinePhase::Failed => {
                 Err(start_over_error("this machine's approval has expired"))
@@ -108,7 +108,7 @@ impl<T: Transport> JoinRun<'_, T> {
         }
     }
 
-    async fn wait_for_certificate(&mut self, mut on_progress: impl FnMut(&str)) -> Result<Grant, Failed> {
+    async fn wait_for_certificate(&mut self, mut on_progress: impl FnMut(&str)) -> Result<Grant, Failure> {
         let inventory = self.gather_inventory()?;
         let (mut last_line, mut announced) = (String::new(), false);
         loop {
@@ -134,7 +134,7 @@ impl<T: Transport> JoinRun<'_, T> {
     }
 
     async fn advance(&mut self, inventory: &HardwareInventory, announced: &mut bool) -> Result<JoinStep, StepError> {
-        let grant = Installation::read(self.state).map_err(Failed::from)?.and_then(|stored| stored.grant);
+        let grant = Installation::read(self.state).map_err(Failure::from)?.and_then(|stored| stored.grant);
         let open = |grant: &Grant| {
             Identity::open(self.state, &self.client.key(), &grant.hostname, &grant.task_id, self.trusted.clone())
         };
@@ -175,7 +175,7 @@ impl<T: Transport> JoinRun<'_, T> {
                     }
                     Err(EnrollError::Call(error)) => Err(error.into()),
                     Err(EnrollError::Accept(error)) => {
-                        Err(Failed::with_context("cannot use the certificate; run join again", error).into())
+                        Err(Failure::with_context("cannot use the certificate; run join again", error).into())
                     }
                 }
             }
@@ -187,7 +187,7 @@ impl<T: Transport> JoinRun<'_, T> {
         }
     }
 
-    fn gather_inventory(&self) -> Result<HardwareInventory, Failed> {
+    fn gather_inventory(&self) -> Result<HardwareInventory, Failure> {
         let text =
             |found: Option<String>| found.and_then(|text| read::sanitize(&text)).map_or_else(|| "unknown".parse(), Ok);
         let system = RunningSystem {
@@ -203,7 +203,7 @@ impl<T: Transport> JoinRun<'_, T> {
 }
 
 /// Returns the message to show while a failed call is retried, or an error if retrying cannot help.
-fn retry_message(error: &CallError) -> Result<String, Failed> {
+fn retry_message(error: &CallError) -> Result<String, Failure> {
     let line = format!("{}; {}", error_chain(error), hint::for_error(error));
     match error.code() {
         Some(Code::AdmissionClosed) => {
@@ -213,11 +213,11 @@ fn retry_message(error: &CallError) -> Result<String, Failed> {
             Ok("Waiting for room in the controller's list. Approving or dismissing other machines frees some."
                 .to_owned())
         }
-        Some(code) if code.agent_action() == AgentAction::Report => Err(Failed::new(line)),
+        Some(code) if code.agent_action() == AgentAction::Report => Err(Failure::new(line)),
         _ => Ok(format!("Retrying: {line}")),
     }
 }
 
-fn start_over_error(why: &str) -> Failed {
-    Failed::new(format!("{}. {START_OVER}", why.trim_end_matches('.')))
+fn start_over_error(why: &str) -> Failure {
+    Failure::new(format!("{}. {START_OVER}", why.trim_end_matches('.')))
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::report::{BareReport, Purpose};
@@ -11,7 +12,6 @@ use crate::client::transport::Transport;
 use crate::client::{Client, hint};
 use crate::host::error_chain;
 use crate::host::etc::EtcDir;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{AgentPhase, AgentStatus, StatusFile};
@@ -23,14 +23,14 @@ use crate::systemd::{JobRunner, Runner};
 /// anyway.
 ///
 /// # Errors
-/// [`Failed`] if the controller is unreachable or refuses.
-pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) -> Result<bool, Failed> {
+/// [`Failure`] if the controller is unreachable or refuses.
+pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) -> Result<bool, Failure> {
     let Some(certificate) = state.read(StateFile::Certificate)? else { return Ok(false) };
     let report = BareReport { node_id: client.node_id().clone(), purpose: Purpose::Leave };
     match client.call(Endpoint::Leave, &report, Some(&String::from_utf8_lossy(&certificate))).await {
         Ok(_) => Ok(true),
         Err(error) if matches!(error.code(), Some(Code::NodeIdentityInvalid | Code::NotManaged)) => Ok(false),
-        Err(error) => Err(Failed::new(format!("{}; {}", error_chain(&error), hint::for_error(&error)))),
+        Err(error) => Err(Failure::new(format!("{}; {}", error_chain(&error), hint::for_error(&error)))),
     }
 }
 
@@ -38,8 +38,8 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) ->
 /// removal.
 ///
 /// # Errors
-/// [`Failed`] when a file cannot be removed.
-pub async fn wipe(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failed> {
+/// [`Failure`] when a file cannot be removed.
+pub async fn wipe(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failure> {
     state.replace(StateFile::Leaving, b"{}")?;
     // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
     if !policy::read(root).local_accounts.is_empty()

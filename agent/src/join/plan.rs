@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::names::{AccountName, Hostname};
 use thiserror::Error;
 
 use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::boot::{self, MachineId};
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 use crate::identity::installed::{InstalledFacts, JoinRecord, first_label};
 use crate::keys::passwd;
@@ -54,7 +54,7 @@ pub enum PlanError {
     Packages(&'static str, &'static str),
     /// The machine's state cannot be read.
     #[error(transparent)]
-    Failed(#[from] Failed),
+    Failed(#[from] Failure),
 }
 
 impl JoinPlan {

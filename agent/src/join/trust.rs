@@ -1,6 +1,7 @@
 //! The controller's address and the root certificate. The root comes from the controller, and is trusted only because
 //! its SHA-256 is the one that root typed.
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::DnsName;
@@ -9,7 +10,6 @@ use lucia_proto::pki::chain;
 use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, split_url};
 use crate::client::proxy::Proxy;
 use crate::client::tls;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// The options that identify the fleet.
@@ -41,13 +41,13 @@ impl FleetAddress {
     /// Points the settings at this fleet. Nothing is written until the controller has presented the expected root.
     ///
     /// # Errors
-    /// [`Failed`], with a fix.
-    pub async fn pin_root(&self, root: &Root) -> Result<(), Failed> {
+    /// [`Failure`], with a fix.
+    pub async fn pin_root(&self, root: &Root) -> Result<(), Failure> {
         let has_settings = root.config().exists();
         let (Some((host, port)), Some(sha256)) = (self.controller.clone(), &self.root_sha256) else {
             let hint = "no fleet specified: add https://HOST:PORT --root-sha256 HEX, as printed by `lucia-enrollment-worker \
                  setup`";
-            return if has_settings { Ok(()) } else { Err(Failed::new(hint)) };
+            return if has_settings { Ok(()) } else { Err(Failure::new(hint)) };
         };
         let former = has_settings.then(|| Config::load(root)).transpose()?;
         let root_file = former.as_ref().map_or_else(|| DEFAULT_ROOT_FILE.into(), |former| former.root_file.clone());
@@ -56,7 +56,7 @@ impl FleetAddress {
             .as_ref()
             .is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|existing| existing.sha256() == *sha256))
         {
-            return Err(Failed::new(format!(
+            return Err(Failure::new(format!(
                 "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
                  `lucia-node-agent leave` and `rm {0}` first",
                 root_file.display()
@@ -64,7 +64,7 @@ impl FleetAddress {
         }
         let is_address = host.parse::<std::net::IpAddr>().is_ok();
         let name = self.controller_name.clone().or_else(|| host.parse().ok().filter(|_| !is_address));
-        let name = name.ok_or_else(|| Failed::new(format!("{host} is not a DNS name. Add --controller-name NAME")))?;
+        let name = name.ok_or_else(|| Failure::new(format!("{host} is not a DNS name. Add --controller-name NAME")))?;
         let proxy = self.proxy.clone().or_else(|| former.as_ref()?.proxy.clone());
         let config = Config { host, port, name, root_file, proxy };
         if pinned.is_some() && former.as_ref() == Some(&config) {
@@ -78,8 +78,8 @@ impl FleetAddress {
 /// Writes the root certificate, then the settings.
 ///
 /// # Errors
-/// [`Failed`] when `/etc/lucia` cannot be written.
-pub fn save(root: &Root, trust: &TrustConfig) -> Result<(), Failed> {
+/// [`Failure`] when `/etc/lucia` cannot be written.
+pub fn save(root: &Root, trust: &TrustConfig) -> Result<(), Failure> {
     let dir = PrivateDir::create(&root.join("etc/lucia"), DirRules { mode: 0o755, owner: Owner::Us, group: None })?;
     let files =
         [(FileName::new("root.pem")?, trust.root.pem()), (FileName::new("agent.toml")?, trust.config.to_text())];

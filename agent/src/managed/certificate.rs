@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
@@ -13,9 +14,9 @@ use super::shared::DaemonState;
 use crate::client::Client;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
-use crate::host::failed::{Failed, OrFailed as _, tolerate_write_error};
 use crate::host::state::StateError;
 use crate::host::status::AgentPhase;
+use crate::host::write_error::tolerate_write_error;
 use crate::identity::accept::AcceptError;
 use crate::identity::enroll::{self, EnrollError, EnrollOutcome};
 use crate::identity::renew::{Renewal, renewal_action};
@@ -87,7 +88,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
     ///
     /// # Errors
     /// If the state of the disk is uncertain, which ends the daemon.
-    pub async fn tick(&mut self) -> Result<Duration, Failed> {
+    pub async fn tick(&mut self) -> Result<Duration, Failure> {
         let Some(certificate) = self.identity.certificate().cloned() else {
             return self.request_certificate("enroll").await;
         };
@@ -138,7 +139,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
     }
 
     /// Passes the answer's bundle and roster on to [`OrderInbox`].
-    fn forward_to_inbox(&mut self) -> Result<(), Failed> {
+    fn forward_to_inbox(&mut self) -> Result<(), Failure> {
         let roster = self.identity.take_roster();
         let mut inbox = self.inbox.borrow_mut();
         // The controller has it too, and offers it in its replies.
@@ -148,7 +149,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
             .or_failed(DISK_STATE_UNKNOWN)
     }
 
-    async fn request_certificate(&mut self, call: &'static str) -> Result<Duration, Failed> {
+    async fn request_certificate(&mut self, call: &'static str) -> Result<Duration, Failure> {
         let renames = self.identity.is_renaming();
         let pace = match call {
             "renew" if renames => RENAMING,

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::extensions::Extensions;
@@ -29,8 +30,8 @@ use super::usage::Readings;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
-use crate::host::failed::{Failed, tolerate_write_error};
 use crate::host::status::AgentPhase;
+use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::identity::Certificate;
 use crate::identity::starts::StartHistory;
 use crate::orders::execute::NodeContext;
@@ -133,7 +134,7 @@ enum HeartbeatError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
-    Disk(#[from] Failed),
+    Disk(#[from] Failure),
 }
 
 impl<'a, T: Transport> HeartbeatLoop<'a, T> {
@@ -152,7 +153,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     ///
     /// # Errors
     /// If the contents of the disk are uncertain. The daemon exits, and its next start reads what is really there.
-    pub async fn tick(&mut self) -> Result<Duration, Failed> {
+    pub async fn tick(&mut self) -> Result<Duration, Failure> {
         let mut certificates = self.shared.certificate.subscribe();
         let Some(certificate) = certificates.borrow_and_update().clone() else {
             // Wake when the certificate arrives, so that the first heartbeat follows immediately.
@@ -186,7 +187,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             }
             Err(HeartbeatError::Disk(error)) => {
                 self.shared.record_refusal("heartbeat", crate::host::error_chain(&*error), STARTS_HINT);
-                if error.disk_state_unknown() { Err(error) } else { Ok(self.backoff.with_jitter(HEARTBEAT_INTERVAL)) }
+                if disk_state_unknown(&error) { Err(error) } else { Ok(self.backoff.with_jitter(HEARTBEAT_INTERVAL)) }
             }
         }
     }
@@ -256,7 +257,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     }
 
     /// Builds the heartbeat, with a start that is already on disk.
-    fn prepare_report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failed> {
+    fn prepare_report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failure> {
         let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
@@ -302,7 +303,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         hostname: &Hostname,
         sent_report: Option<&OrdersReport>,
         offer: Offer,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), Failure> {
         let (state, clock) = (&self.shared.state, &self.shared.clock);
         let start_id = self.starts.as_ref().map(StartHistory::start_id);
         let former_starts = self.starts.as_ref().map_or(&[][..], StartHistory::former_starts);

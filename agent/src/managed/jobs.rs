@@ -4,14 +4,15 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{OrderId, OrderKind};
 use tokio::time::timeout;
 
 use super::shared::DaemonState;
-use crate::host::failed::{Failed, tolerate_write_error};
 use crate::host::root::Root;
+use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
 use crate::orders::job::{Clearance, JobPhase, JobStep, next_step};
@@ -65,14 +66,14 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             self.pause = (self.pause * 3 / 2).min(POLL.1);
             match self.tick().await {
                 Ok(()) => self.shared.record_recovery("jobs"),
-                Err(error) if error.disk_state_unknown() => return error_chain(&*error),
+                Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
                 Err(error) => self.shared.record_refusal("jobs", error_chain(&*error), JOBS_HINT),
             }
             let _ = timeout(self.pause, heartbeats.changed()).await;
         }
     }
 
-    async fn tick(&mut self) -> Result<(), Failed> {
+    async fn tick(&mut self) -> Result<(), Failure> {
         let open = self.open_jobs().await?;
         let running = open.iter().filter(|one| one.phase == JobPhase::Running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
@@ -108,7 +109,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     /// Returns the state of each open job, in queue order. Queries PID 1 only if there is an open job.
-    async fn open_jobs(&mut self) -> Result<Vec<OpenJob>, Failed> {
+    async fn open_jobs(&mut self) -> Result<Vec<OpenJob>, Failure> {
         let orders = self.unreported_jobs()?;
         if orders.is_empty() {
             self.pause = IDLE;
@@ -130,7 +131,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     /// Returns the queued jobs, then those that have only a file, excluding any in the outbox.
-    fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failed> {
+    fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failure> {
         let inbox = self.inbox.borrow();
         let queued = inbox.record().into_iter().flat_map(OrderRecord::jobs);
         let queued =
@@ -158,7 +159,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     /// Hands a job that has ended to the results loop.
-    fn queue_result(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
+    fn queue_result(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         let Some(summary) = &file.summary else { return Ok(()) };
         tracing::info!("the job for order {} ended: {}", order.code(), summary.end);
         self.start_attempts.remove(&order);

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{CHAIN_PEM_MAX, RESULTS_CALL_MAX, RESULTS_GAP, RESULTS_PER_CALL_MAX};
@@ -18,8 +19,8 @@ use crate::client::Client;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::host::error_chain;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
+use crate::host::write_error::disk_state_unknown;
 use crate::orders::job::files::JobFiles;
 use crate::owners::OrderInbox;
 
@@ -50,7 +51,7 @@ pub(super) async fn run(
                 announced = body.running.to_vec();
                 drop_acknowledged(&body, root, shared, &mut inbox.borrow_mut())?;
             }
-            Ok::<_, Failed>(accepted)
+            Ok::<_, Failure>(accepted)
         };
         match sent.await {
             Ok(Ok(_)) => {
@@ -62,7 +63,7 @@ pub(super) async fn run(
                 let pause = backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
             }
-            Err(error) if error.disk_state_unknown() => return error_chain(&*error),
+            Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
             Err(error) => {
                 shared.record_refusal("results", error_chain(&*error), JOBS_HINT);
                 sleep(backoff.next_delay(RetryPolicy::WAITING, None)).await;
@@ -73,7 +74,7 @@ pub(super) async fn run(
 }
 
 /// Returns as much of the outbox as fits into one call. Results go first, so that a flood of asks cannot delay them.
-fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<ResultsBody, Failed> {
+fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<ResultsBody, Failure> {
     let mut results = Vec::new();
     for &(at, order) in outbox.ended.iter().take(RESULTS_PER_CALL_MAX) {
         let file = JobFiles::open(root)?.read(order)?.unwrap_or_default();
@@ -100,7 +101,7 @@ fn drop_acknowledged(
     root: &Root,
     shared: &DaemonState,
     inbox: &mut OrderInbox,
-) -> Result<(), Failed> {
+) -> Result<(), Failure> {
     shared.outbox.send_modify(|outbox| outbox.answers.retain(|answer| !sent.answers.contains(answer)));
     for &JobResult { order, .. } in sent.results.iter() {
         // Dequeue first: a queued job without a file would start again.

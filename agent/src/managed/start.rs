@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use lucia_daemon::failure::Failure;
 use lucia_durable::DirError;
 use thiserror::Error;
 
 use crate::host::boot::{self, BootId, MachineId};
-use crate::host::failed::Failed;
 use crate::host::root::{AGENT_BINARY, Root};
 use crate::host::state::{StateDir, StateError, StateFile};
 use crate::identity::installed::InstalledFacts;
@@ -102,8 +102,8 @@ impl StartFacts {
     /// Reads the facts from the machine.
     ///
     /// # Errors
-    /// [`Failed`] if a required fact cannot be read.
-    pub fn read(root: &Root) -> Result<Self, Failed> {
+    /// [`Failure`] if a required fact cannot be read.
+    pub fn read(root: &Root) -> Result<Self, Failure> {
         Ok(Self {
             running: FileId::from_path(&root.running_binary()),
             at_path: FileId::from_path(&root.agent_binary()),
@@ -119,8 +119,8 @@ impl StartFacts {
 /// Reads the installer's record, if it exists. Creates nothing and takes no lock.
 ///
 /// # Errors
-/// [`Failed`] if the record exists but cannot be used.
-pub fn read_installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failed> {
+/// [`Failure`] if the record exists but cannot be used.
+pub fn read_installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failure> {
     match StateDir::open(root) {
         Ok(state) => Ok(InstalledFacts::read(&state)?),
         Err(StateError::Dir(DirError::Missing { .. })) => Ok(None),

@@ -4,13 +4,13 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::limits::SCRIPTS_AT_ONCE;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::host::command::clean_command;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::keys::passwd::{self, LocalAccount};
 use crate::systemd::job::{JobLimits, Sandbox};
 
@@ -20,13 +20,13 @@ impl RunAsJob for Exec {
         JobLimits { sandbox: Sandbox::Script, time, at_once: SCRIPTS_AT_ONCE }
     }
 
-    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         let user = self.user();
         let LocalAccount { uid, gid, home } = passwd::find_account(&process.root, user)
-            .ok_or_else(|| Failed::new(format!("this node has no local account named {user}")))?;
+            .ok_or_else(|| Failure::new(format!("this node has no local account named {user}")))?;
         // The owner signed for an account name other than root.
         if uid == 0 && self.account.is_some() {
-            return Err(Failed::new(format!("{user} has uid 0; to run as root, omit the account")));
+            return Err(Failure::new(format!("{user} has uid 0; to run as root, omit the account")));
         }
         let (interpreter, options): (_, &[&str]) = match self.interpreter {
             Interpreter::Sh => ("/bin/sh", &[]),
@@ -35,7 +35,7 @@ impl RunAsJob for Exec {
             Interpreter::Python3 => ("/usr/bin/python3", &["-u"]),
         };
         if !Path::new(interpreter).exists() {
-            return Err(Failed::new(format!(
+            return Err(Failure::new(format!(
                 "{interpreter} is missing; run `apt install {}` on the node",
                 self.interpreter
             )));

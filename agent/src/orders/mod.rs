@@ -20,13 +20,13 @@ mod restart_service;
 mod ssh_key;
 mod updates;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Actor, Body, OrderId, OrderRefusal};
 
 use self::execute::{DesiredState, Execute as _, NodeContext, OrderError, OrderPlan};
 use self::job::process::{JobProcess, RunAsJob as _};
 use self::record::OrderRecord;
-use crate::host::failed::Failed;
 use crate::systemd::job::Job;
 
 /// The table of which kinds this node carries out and which it does not.
@@ -66,10 +66,10 @@ macro_rules! executors {
         ///
         /// # Errors
         /// If nothing was done.
-        pub async fn run_job(body: &Body, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+        pub async fn run_job(body: &Body, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
             match body {
                 $(Body::$job(body) => body.run_job(process).await,)*
-                $(| Body::$kind(_))* $(| Body::$other(_))* => Err(Failed::new("this kind of order has no job")),
+                $(| Body::$kind(_))* $(| Body::$other(_))* => Err(Failure::new("this kind of order has no job")),
             }
         }
     };

@@ -13,6 +13,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::DirError;
 use lucia_proto::orders::RemoveIdentity;
 
@@ -21,9 +22,9 @@ use super::record::{LoadedRecord, OrderRecord, PendingShutdown};
 use crate::directory::files::{self, ConfigFile, ConfigFileError};
 use crate::host::error_chain;
 use crate::host::etc::EtcDir;
-use crate::host::failed::{Failed, OrFailed as _, tolerate_write_error};
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
+use crate::host::write_error::tolerate_write_error;
 use crate::identity::system_marker;
 use crate::keys::OrderedKeys;
 use crate::keys::files::{KeyFiles, KeysError};
@@ -56,11 +57,11 @@ pub fn is_in_progress(root: &Root) -> bool {
 /// Removes everything that came from the fleet. The daemon's loops must have ended.
 ///
 /// # Errors
-/// [`Failed`]; a retry resumes where this call stopped.
-pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner: &R) -> Result<(), Failed> {
+/// [`Failure`]; a retry resumes where this call stopped.
+pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner: &R) -> Result<(), Failure> {
     if !is_leaving(state) {
-        let LoadedRecord::Found(record) = OrderRecord::load(state) else { return Err(Failed::new(NOT_ORDERED)) };
-        let wiping = record.with_wipe_started().ok_or_else(|| Failed::new(NOT_ORDERED))?;
+        let LoadedRecord::Found(record) = OrderRecord::load(state) else { return Err(Failure::new(NOT_ORDERED)) };
+        let wiping = record.with_wipe_started().ok_or_else(|| Failure::new(NOT_ORDERED))?;
         if !is_wiping(&record) {
             wiping.write(state)?;
         }
@@ -91,8 +92,8 @@ pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner
 /// Removes the fleet's directory from sssd, and its accounts from sssd's cache.
 ///
 /// # Errors
-/// [`Failed`] if sssd.conf cannot be changed.
-pub async fn withdraw_directory(root: &Root, state: &StateDir, runner: &impl Runner) -> Result<(), Failed> {
+/// [`Failure`] if sssd.conf cannot be changed.
+pub async fn withdraw_directory(root: &Root, state: &StateDir, runner: &impl Runner) -> Result<(), Failure> {
     if remove_managed_config(root, ConfigFile::Sssd)?
         || files::load_last_working(state).is_some_and(|had| had.sssd.is_some())
     {
@@ -107,8 +108,8 @@ pub async fn withdraw_directory(root: &Root, state: &StateDir, runner: &impl Run
 /// Removes the fleet's SSH keys and sshd's drop-in. Returns whether sshd's settings changed.
 ///
 /// # Errors
-/// [`Failed`] if a file cannot be removed.
-pub fn withdraw_ssh(root: &Root) -> Result<bool, Failed> {
+/// [`Failure`] if a file cannot be removed.
+pub fn withdraw_ssh(root: &Root) -> Result<bool, Failure> {
     remove_keys(root)?;
     remove_managed_config(root, ConfigFile::Sshd)
 }
@@ -120,7 +121,7 @@ pub async fn reload_service(runner: &impl Runner, action: ServiceAction) {
     }
 }
 
-fn remove_managed_config(root: &Root, file: ConfigFile) -> Result<bool, Failed> {
+fn remove_managed_config(root: &Root, file: ConfigFile) -> Result<bool, Failure> {
     match files::remove_managed_part(root, file) {
         Err(ConfigFileError::Dir(_, DirError::Missing { .. })) => Ok(false),
         // The agent writes only regular files in directories owned by root, so this one is not the fleet's.
@@ -146,7 +147,7 @@ fn is_empty(dir: &Path) -> bool {
         .map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut entries| entries.next().is_none())
 }
 
-fn remove_keys(root: &Root) -> Result<(), Failed> {
+fn remove_keys(root: &Root) -> Result<(), Failure> {
     let files = match KeyFiles::open(root) {
         Ok(files) => files,
         // An unusual /etc/ssh must not block a removal when there is nothing to remove.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::time::Duration;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::Restart;
 use nix::errno::Errno;
@@ -11,7 +12,6 @@ use nix::libc;
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::apt::machine::APT_LOCKS;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::systemd::JobRunner as _;
 use crate::systemd::dbus::Systemd;
 use crate::systemd::job::{JobLimits, Sandbox};
@@ -27,7 +27,7 @@ impl RunAsJob for Restart {
         JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(300), at_once: 1 }
     }
 
-    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         // Held to the end, so that apt cannot start between the check and the shutdown.
         let _locks = if self.anyway { Vec::new() } else { lock_apt()? };
         if process.is_stopped_within(NOTICE).await {
@@ -36,7 +36,7 @@ impl RunAsJob for Restart {
         if !self.anyway
             && let Some(other) = Systemd.job_units().await?.live.keys().find(|unit| **unit != process.job.unit_name())
         {
-            return Err(Failed::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
+            return Err(Failure::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
         }
         process.record_reboot()?;
         let requested = Systemd::reboot().await;
@@ -45,14 +45,14 @@ impl RunAsJob for Restart {
     }
 }
 
-fn lock_apt() -> Result<Vec<File>, Failed> {
+fn lock_apt() -> Result<Vec<File>, Failure> {
     let mut locks = Vec::new();
     for file in APT_LOCKS.iter().filter_map(|path| File::open(path).ok()) {
         let mut lock = libc::flock { l_type: libc::F_RDLCK.try_into()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
         match fcntl(&file, FcntlArg::F_SETLK(&lock)) {
             Err(Errno::EAGAIN | Errno::EACCES) => {
                 fcntl(&file, FcntlArg::F_GETLK(&mut lock))?;
-                return Err(Failed::new(format!("apt or dpkg is running (process {}); {WAIT_OR_FORCE}", lock.l_pid)));
+                return Err(Failure::new(format!("apt or dpkg is running (process {}); {WAIT_OR_FORCE}", lock.l_pid)));
             }
             locked => locked.or_failed("cannot check whether apt is running")?,
         };

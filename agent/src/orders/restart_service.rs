@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{RestartService, ServiceName};
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::host::command::clean_command;
-use crate::host::failed::Failed;
 use crate::systemd::dbus::{ServiceState, Systemd};
 use crate::systemd::job::{JobLimits, Sandbox};
 
@@ -16,9 +16,9 @@ impl RunAsJob for RestartService {
         JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(600), at_once: 1 }
     }
 
-    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         if let Some(why) = refusal_reason(&Systemd::service_state(&self.service).await?) {
-            return Err(Failed::new(format!("{} {why}", self.service)));
+            return Err(Failure::new(format!("{} {why}", self.service)));
         }
         let mut command = clean_command("/bin/systemctl");
         command.args(["restart", "--", self.service.as_str()]);

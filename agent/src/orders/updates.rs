@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::node::updates::UpdatesResult;
@@ -14,7 +15,6 @@ use super::job::process::{JobProcess, RunAsJob};
 use crate::apt::machine;
 use crate::apt::output::{diff_packages, to_plain_ascii, values_with_prefix};
 use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
-use crate::host::failed::Failed;
 use crate::systemd::job::{JobLimits, Sandbox};
 
 const LOCK_WAIT: Duration = Duration::from_secs(600);
@@ -30,7 +30,7 @@ impl RunAsJob for InstallUpdates {
         JobLimits { sandbox: Sandbox::PackageManager, time: DOWNLOAD_LIMIT, at_once: 1 }
     }
 
-    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failed> {
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         let (root, deadline) = (process.root.clone(), Instant::now() + LOCK_WAIT);
         machine::require_apt(&root)?;
         if let Some(lock_owner) = machine::lock_owner(&root) {
@@ -75,7 +75,7 @@ impl RunAsJob for InstallUpdates {
     }
 }
 
-async fn install(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobProcess) -> Result<JobSummary, Failed> {
+async fn install(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobProcess) -> Result<JobSummary, Failure> {
     // Another apt may slip in before either step.
     let wait = format!("-oDPkg::Lock::Timeout={}", lock_wait.as_secs() / 2);
     process.print_line("Downloading packages.");

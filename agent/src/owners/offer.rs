@@ -1,5 +1,6 @@
 //! The orders part of a heartbeat reply, parsed so that one bad part does not affect the others.
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX, SIGNED_ORDER_MAX};
 use lucia_proto::orders::SignedOrder;
@@ -11,7 +12,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
 
-use crate::host::failed::Failed;
 use crate::host::state::StateError;
 use crate::orders::record;
 
@@ -23,7 +23,7 @@ pub enum OfferError {
     Malformed(&'static str, #[source] JsonError),
     /// The part is not signed by the root or a worker, or is a rollback.
     #[error("rejected the {0} in the controller's reply")]
-    Refused(&'static str, #[source] Failed),
+    Refused(&'static str, #[source] Failure),
     /// There is no bundle to identify the fleet's worker.
     #[error("rejected a roster or worker time: there is no bundle to verify it with")]
     NoBundle,

@@ -6,6 +6,7 @@ pub mod edit;
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::failure::Failure;
 use lucia_durable::{DirError, FileName};
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
@@ -17,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::host::etc;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 
 /// The file name.
@@ -32,7 +32,7 @@ const MODE: u32 = 0o644;
 pub enum PolicyError {
     /// The file or its directory cannot be trusted.
     #[error("/etc/lucia/{NAME} cannot be trusted")]
-    Untrusted(#[source] Failed),
+    Untrusted(#[source] Failure),
     /// The file's contents are invalid.
     #[error("/etc/lucia/{NAME} is invalid ({0})")]
     Invalid(String),

@@ -1,14 +1,14 @@
 //! `containers`: lists the Docker engine's containers.
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::names::ContainerName;
 use lucia_proto::node::services::{ContainerList, ContainerState, LISTED_MAX};
 
 use crate::docker::{Container, DockerClient};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 
-pub(super) async fn list_containers(root: &Root) -> Result<ContainerList, Failed> {
+pub(super) async fn list_containers(root: &Root) -> Result<ContainerList, Failure> {
     let Some(engine) = DockerClient::if_running(root) else { return Ok(ContainerList { containers: None }) };
     let (Counted::<_, LISTED_MAX> { count, first }, mut states) =
         (engine.container_names().await?.into_iter().collect(), Vec::new());

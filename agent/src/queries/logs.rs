@@ -6,13 +6,13 @@ mod page;
 #[cfg(test)]
 mod tests;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::logs::{LogPage, LogSource, Logs};
 
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::systemd::Runner;
 
-pub(super) async fn read_page(query: &Logs, root: &Root, runner: &impl Runner) -> Result<LogPage, Failed> {
+pub(super) async fn read_page(query: &Logs, root: &Root, runner: &impl Runner) -> Result<LogPage, Failure> {
     match &query.source {
         LogSource::Unit(unit) => {
             journal::build_page(query, &runner.read_output_head(&journal::journalctl_program(unit, query)).await?)

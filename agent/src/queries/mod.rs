@@ -9,13 +9,13 @@ pub mod updates;
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::json;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::queries::{Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal};
 use tokio::time::timeout;
 
 use crate::host::error_chain;
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::owners::OrderInbox;
 use crate::systemd::Runner;
@@ -39,7 +39,7 @@ pub struct QuerySources<'a, R> {
 
 impl<R: Runner> QuerySources<'_, R> {
     /// The table of reads.
-    async fn run_query(&self, body: QueryBody) -> Result<String, Failed> {
+    async fn run_query(&self, body: QueryBody) -> Result<String, Failure> {
         let answer = match body {
             QueryBody::ExecStatus(query) => {
                 json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow()))
@@ -50,7 +50,7 @@ impl<R: Runner> QuerySources<'_, R> {
             QueryBody::Logs(query) => json::to_string(&logs::read_page(&query, self.root, self.runner).await?),
         }?;
         let fits = json::to_string(&json::to_string(&answer)?)?.len() <= ANSWER_BYTES_MAX;
-        if fits { Ok(answer) } else { Err(Failed::new("the answer is too large to send")) }
+        if fits { Ok(answer) } else { Err(Failure::new("the answer is too large to send")) }
     }
 
     /// Answers an ask, or explains why it cannot be answered.

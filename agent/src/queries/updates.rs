@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::updates::UpdateCheck;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::apt::machine::{DpkgStamp, require_apt};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
@@ -32,7 +32,7 @@ pub struct SharedUpdates {
     recounts: watch::Sender<u8>,
 }
 
-pub(crate) fn request_check(root: &Root, updates: &SharedUpdates) -> Result<UpdateCheck, Failed> {
+pub(crate) fn request_check(root: &Root, updates: &SharedUpdates) -> Result<UpdateCheck, Failure> {
     require_apt(root)?;
     let refreshes = updates.last_refresh.borrow().is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
     let has_failed = updates.summary.borrow().as_ref().is_some_and(|summary| summary.state == UpdateState::Failed);

@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::names::UnitName;
@@ -29,7 +30,6 @@ use zbus::{Connection, Proxy, connection};
 use super::job::{Job, Properties, base_properties, micros};
 use super::program::{ENVIRONMENT, Invocation};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
-use crate::host::failed::Failed;
 
 /// The system bus, regardless of the environment.
 const BUS: &str = "unix:path=/run/dbus/system_bus_socket";
@@ -91,7 +91,7 @@ impl SystemBus {
 }
 
 /// Runs a short exchange with PID 1.
-async fn with_bus<T>(doing: &'static str, talk: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>) -> Result<T, Failed> {
+async fn with_bus<T>(doing: &'static str, talk: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>) -> Result<T, Failure> {
     let talked = timeout(CALL_LIMIT, async { talk(SystemBus::connect().await?).await }).await;
     talked.map_err(|_| timeout_error(doing, CALL_LIMIT))?.map_err(bus_error(doing))
 }
@@ -114,7 +114,7 @@ impl Systemd {
     ///
     /// # Errors
     /// If PID 1 is unreachable.
-    pub async fn service_state(name: &ServiceName) -> Result<ServiceState, Failed> {
+    pub async fn service_state(name: &ServiceName) -> Result<ServiceState, Failure> {
         with_bus("look up a service", async |bus| {
             let unit = bus.load_unit(name.as_str()).await?;
             let get = |name| bus.get_property(&unit, UNIT, name);
@@ -129,7 +129,7 @@ impl Systemd {
     ///
     /// # Errors
     /// If PID 1 is unreachable.
-    pub async fn list_units(name: Option<&UnitName>) -> Result<UnitList, Failed> {
+    pub async fn list_units(name: Option<&UnitName>) -> Result<UnitList, Failure> {
         with_bus("list units", async |bus| {
             let mut listed: Vec<ListedUnit> = match name {
                 Some(name) => bus.call("ListUnitsByNames", &(vec![name.as_str()],)).await?,
@@ -163,14 +163,14 @@ impl Systemd {
     ///
     /// # Errors
     /// If PID 1 is unreachable or refuses.
-    pub async fn reboot() -> Result<(), Failed> {
+    pub async fn reboot() -> Result<(), Failure> {
         let target = ("reboot.target", "replace-irreversibly");
         with_bus("reboot", async |bus| bus.call::<OwnedObjectPath>("StartUnit", &target).await.map(drop)).await
     }
 }
 
 impl JobRunner for Systemd {
-    async fn job_units(&self) -> Result<JobUnits, Failed> {
+    async fn job_units(&self) -> Result<JobUnits, Failure> {
         let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
         let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
         with_bus("list job units", async |bus| {
@@ -189,7 +189,7 @@ impl JobRunner for Systemd {
         .await
     }
 
-    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+    async fn start_job(&self, job: &Job) -> Result<(), Failure> {
         let unit = job.unit_name();
         with_bus("start a job", async |bus| {
             // A failed unit with this name would block the start. Usually there is no such unit, and that error is
@@ -200,7 +200,7 @@ impl JobRunner for Systemd {
         .await
     }
 
-    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+    async fn stop_job(&self, unit: &str) -> Result<(), Failure> {
         with_bus("stop a job", async |bus| bus.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop))
             .await
     }
@@ -212,12 +212,12 @@ type ListedUnit = (String, String, String, String, String, String, OwnedObjectPa
 /// A systemd job's result: `done`, `failed`, `timeout`, ...
 type JobResult = String;
 
-fn bus_error(doing: &'static str) -> impl Fn(zbus::Error) -> Failed {
-    move |error| Failed::with_context(format!("cannot ask systemd over D-Bus to {doing}"), error)
+fn bus_error(doing: &'static str) -> impl Fn(zbus::Error) -> Failure {
+    move |error| Failure::with_context(format!("cannot ask systemd over D-Bus to {doing}"), error)
 }
 
 impl Manager {
-    async fn connect(doing: &'static str) -> Result<Self, Failed> {
+    async fn connect(doing: &'static str) -> Result<Self, Failure> {
         let failed = bus_error(doing);
         let bus = SystemBus::connect().await.map_err(&failed)?;
         let proxy = Proxy::new(&bus.0, SYSTEMD, MANAGER_PATH, MANAGER).await.map_err(&failed)?;
@@ -227,7 +227,7 @@ impl Manager {
     }
 
     /// Waits until `job` finishes. The signal was subscribed to before the job was created.
-    async fn wait_for_job(&mut self, job: &OwnedObjectPath, doing: &'static str) -> Result<JobResult, Failed> {
+    async fn wait_for_job(&mut self, job: &OwnedObjectPath, doing: &'static str) -> Result<JobResult, Failure> {
         loop {
             let signal = poll_fn(|cx| Pin::new(&mut self.removed).poll_next(cx)).await;
             let signal = signal.ok_or_else(|| bus_error(doing)(zbus::Error::InterfaceNotFound))?;
@@ -253,7 +253,7 @@ impl Runner for Systemd {
         Ok(timeout(limit, run_unit(&run)).await.map_err(|_| timeout_error(run.label, limit))??)
     }
 
-    async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failed> {
+    async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failure> {
         let run = program.invocation();
         let (sender, receiver) = pipe::pipe()?;
         let mut properties = invocation_properties(&run, sender.into_blocking_fd()?);
@@ -287,11 +287,11 @@ impl Runner for Systemd {
     }
 }
 
-fn timeout_error(what: &'static str, limit: Duration) -> Failed {
-    Failed::new(format!("{what} timed out after {} s", limit.as_secs()))
+fn timeout_error(what: &'static str, limit: Duration) -> Failure {
+    Failure::new(format!("{what} timed out after {} s", limit.as_secs()))
 }
 
-async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failed> {
+async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failure> {
     let doing = run.label;
     let failed = bus_error(doing);
     let mut manager = Manager::connect(doing).await?;

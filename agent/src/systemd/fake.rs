@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use lucia_daemon::failure::Failure;
+
 use super::job::Job;
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
-use crate::host::failed::Failed;
 
 /// A request to the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ impl FakeRunner {
 }
 
 fn unreachable_error(doing: &'static str) -> UnitError {
-    Failed::with_context(doing, zbus::Error::InterfaceNotFound).into()
+    Failure::with_context(doing, zbus::Error::InterfaceNotFound).into()
 }
 
 impl Runner for FakeRunner {
@@ -84,15 +85,15 @@ impl Runner for FakeRunner {
 }
 
 impl JobRunner for FakeRunner {
-    async fn job_units(&self) -> Result<JobUnits, Failed> {
+    async fn job_units(&self) -> Result<JobUnits, Failure> {
         Ok(JobUnits::default())
     }
 
-    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+    async fn start_job(&self, job: &Job) -> Result<(), Failure> {
         panic!("{job:?} was not scripted")
     }
 
-    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+    async fn stop_job(&self, unit: &str) -> Result<(), Failure> {
         panic!("stopping {unit} was not scripted")
     }
 }

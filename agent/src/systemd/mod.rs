@@ -18,10 +18,10 @@ pub mod program;
 
 use std::collections::BTreeMap;
 
+use lucia_daemon::failure::Failure;
 use thiserror::Error;
 
 use self::job::Job;
-use crate::host::failed::Failed;
 
 pub use self::program::{Program, ServiceAction};
 
@@ -53,7 +53,7 @@ impl ProgramOutput {
 pub enum UnitError {
     /// PID 1 is unreachable or did not report the result.
     #[error(transparent)]
-    Failed(#[from] Failed),
+    Failed(#[from] Failure),
     /// A systemd job for a service failed.
     #[error("systemd could not {doing}: job result {result:?}")]
     Job {
@@ -76,7 +76,7 @@ pub trait Runner {
     ///
     /// # Errors
     /// If it could not be run.
-    fn read_output_head(&self, program: &Program) -> impl Future<Output = Result<Vec<u8>, Failed>> {
+    fn read_output_head(&self, program: &Program) -> impl Future<Output = Result<Vec<u8>, Failure>> {
         async { Ok(self.run(program).await?.output.into_bytes()) }
     }
 
@@ -104,11 +104,11 @@ pub struct JobUnits {
 /// Starts and stops jobs without waiting for them: PID 1, or a fake in tests. Each call fails if PID 1 is unreachable.
 pub trait JobRunner {
     /// Lists the units of jobs.
-    fn job_units(&self) -> impl Future<Output = Result<JobUnits, Failed>>;
+    fn job_units(&self) -> impl Future<Output = Result<JobUnits, Failure>>;
 
     /// Starts the unit of a job.
-    fn start_job(&self, job: &Job) -> impl Future<Output = Result<(), Failed>>;
+    fn start_job(&self, job: &Job) -> impl Future<Output = Result<(), Failure>>;
 
     /// Stops a unit that [`JobRunner::job_units`] listed.
-    fn stop_job(&self, unit: &str) -> impl Future<Output = Result<(), Failed>>;
+    fn stop_job(&self, unit: &str) -> impl Future<Output = Result<(), Failure>>;
 }

@@ -55,7 +55,7 @@ impl AnswerDir {
     /// Why it cannot be read, for the log.
     pub(crate) fn read(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, String> {
         let (file, max) =
-            (file_name(file).map_err(|error| error_chain(&error))?, u64::try_from(max).unwrap_or(u64::MAX));
+            (file_name(file).map_err(|error| error_chain(&*error))?, u64::try_from(max).unwrap_or(u64::MAX));
         let rules = FileRules { mode: SHARED_FILE, owner: self.owner };
         self.dir.read(&file, max, rules).map(Loaded::found).map_err(|error| error_chain(&error))
     }

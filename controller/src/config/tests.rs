@@ -67,7 +67,7 @@ fn invalid_setting_is_named_in_the_error() {
         ("names = [\"a\"]\n[log]\nlevel = \"trace\"", "trace"),
     ] {
         let error = Config::parse(text).unwrap_err();
-        let source = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+        let source = error.source().map(ToString::to_string).unwrap_or_default();
         assert!(format!("{error} {source}").contains(word), "{text:?}: {error} {source}");
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use lucia_daemon::failure::Failure;
 use nix::unistd::Uid;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -12,7 +13,6 @@ use tokio::task::JoinSet;
 use super::state::{AppState, Peer};
 use super::wire::accept::{accept_loop, serve_connection};
 use super::wire::memory::OPERATORS_MAX;
-use crate::failure::{Failure, failed};
 
 /// Creates the socket, replacing a stale one.
 ///
@@ -20,7 +20,7 @@ use crate::failure::{Failure, failed};
 /// Another file is in the way, another program is listening there, or a system call fails.
 pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     let at = path.display();
-    let fail = |error| failed(format!("cannot create the socket {at}"))(error);
+    let fail = |error| Failure::with_context(format!("cannot create the socket {at}"), error);
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(fail(error)),

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_people::history::HistoryView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock, UnixTime};
 
 use super::fleet::Fleet;
 use super::journal::JournalStore;
-use crate::failure::Failure;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::history::HistoryFiles;
@@ -132,7 +132,7 @@ impl UsageHistory {
         let Err(error) = done else { return };
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures.is_power_of_two() {
-            tracing::warn!(failures, "{}", error_chain(&error));
+            tracing::warn!(failures, "{}", error_chain(&*error));
         }
     }
 

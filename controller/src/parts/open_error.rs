@@ -1,8 +1,8 @@
 //! Why a part cannot be opened.
 
+use lucia_daemon::failure::Failure;
 use thiserror::Error;
 
-use crate::failure::Failure;
 use crate::refusal::Refusal;
 use crate::store::{AuditLogError, JournalFileError, JsonFileError};
 

@@ -5,13 +5,12 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ROOT_PEM_MAX;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::NodePublicKey;
-
-use crate::failure::{Failure, failed};
 
 /// The fleet's root, and a dummy key.
 pub struct Verifier {
@@ -60,6 +59,6 @@ pub fn read_root(path: &Path) -> Result<Root, Failure> {
         format!("cannot read root-file {at}; copy the root certificate from `lucia-enrollment-worker init` there");
     let mut text = String::new();
     let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(failed(hint))?;
-    Root::from_pem(&text).map_err(failed(format!("root-file {at} is not a root CA certificate")))
+    File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).or_failed(hint)?;
+    Root::from_pem(&text).or_failed(format!("root-file {at} is not a root CA certificate"))
 }

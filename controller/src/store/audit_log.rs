@@ -10,6 +10,7 @@
 
 use std::path::PathBuf;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{AppendError, AppendFile, FileName, PrivateDir};
 use lucia_people::audit::{AuditActor, AuditEntry, AuditError};
 use lucia_proto::base::actions::AuditAction;
@@ -21,7 +22,6 @@ use thiserror::Error;
 
 use super::layout::{Layout, file_name};
 use crate::config::Config;
-use crate::failure::{Failure, failed};
 
 const FIRST: &str = "audit.jsonl";
 const MODE: u32 = 0o600;
@@ -182,7 +182,7 @@ impl AuditLog {
                 places.push(part.file.len().saturating_add(u64::try_from(text.len()).unwrap_or(u64::MAX)));
             }
             let line = lucia_people::audit::append_entry(&mut chain, note.clone());
-            text.push_str(&line.map_err(failed("cannot write an audit entry"))?);
+            text.push_str(&line.or_failed("cannot write an audit entry")?);
         }
         if let Err(error) = part.file.append(text.as_bytes()) {
             self.broken = !matches!(error, AppendError::Full { .. });
@@ -226,7 +226,7 @@ impl Segment {
                     // The chain was verified at the start. A line changed since then is detected here.
                     let entry = json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX);
                     let entry = entry.map_err(|source| AuditError::Line { number, source });
-                    entries.push(entry.map_err(failed("cannot read an audit entry"))?);
+                    entries.push(entry.or_failed("cannot read an audit entry")?);
                 }
             }
             offset = offset.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
@@ -253,7 +253,7 @@ fn lines_before(file: &FileName) -> Option<u64> {
 
 /// Lists the files in order.
 fn list_files(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
-    let listing = dir.list(AUDIT_FILES_MAX).map_err(failed("cannot list the audit directory"))?;
+    let listing = dir.list(AUDIT_FILES_MAX).or_failed("cannot list the audit directory")?;
     if !listing.complete {
         let path = dir.path().display();
         return Err(Failure::new(format!(
@@ -316,7 +316,7 @@ impl Segment {
 /// # Errors
 /// See [`AuditLogError`].
 pub fn verify_audit(config: &Config) -> Result<AuditReport, AuditLogError> {
-    let dir = Layout::audit(config).map_err(failed("cannot use the audit directory"))?;
+    let dir = Layout::audit(config).or_failed("cannot use the audit directory")?;
     let mut parts = Vec::new();
     let chain = read_and_verify(&dir, &list_files(&dir)?, &mut parts)?;
     let (files, bytes) = (parts.len(), parts.iter().map(|part| part.file.len()).sum());

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirRules, FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::files::journal::Journal;
 
@@ -12,7 +13,6 @@ use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
 use super::table::{FileTable, LabelsRow, ScriptRow};
 use crate::config::Config;
-use crate::failure::{Failure, failed};
 use crate::refusal::error_chain;
 
 /// What `doctor` found.
@@ -99,7 +99,7 @@ const UNWRITABLE: &str = "cannot write the journal";
 /// # Errors
 /// The directory cannot be opened at all.
 pub fn doctor(config: &Config) -> Result<Report, Failure> {
-    let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
+    let dir = Layout::onboarding(config).or_failed(NO_DIRECTORY)?;
     let names = JournalFileNames::new()?;
     let look = |file: &FileName| Finding { path: dir.path_of(file), health: health(&dir, file) };
     let state = look(&names.state);
@@ -154,7 +154,7 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
     let faults = order_faults(config);
     hints.extend(faults.iter().map(|fault| error_chain(fault)));
     if let Ok(dir) = PrivateDir::open(&config.state_dir.join("history"), DirRules::private()) {
-        hints.extend(HistoryFiles::new(dir).faults().iter().map(|fault| error_chain(fault)));
+        hints.extend(HistoryFiles::new(dir).faults().iter().map(|fault| error_chain(&**fault)));
     }
     Ok(Report { healthy: healthy && faults.is_empty(), findings, hints })
 }
@@ -197,25 +197,24 @@ const fn may_be_intact(error: &ReadError) -> bool {
 /// # Errors
 /// A controller is running, the generation is damaged, or the disk fails. Nothing is changed then.
 pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
-    let dir = Layout::onboarding(config).map_err(failed(NO_DIRECTORY))?;
+    let dir = Layout::onboarding(config).or_failed(NO_DIRECTORY)?;
     let names = JournalFileNames::new()?;
-    let mut lease =
-        Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").map_err(failed(NO_LEASE))?;
-    dir.remove_leftovers(ENTRIES_MAX).map_err(failed(UNWRITABLE))?;
+    let mut lease = Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").or_failed(NO_LEASE)?;
+    dir.remove_leftovers(ENTRIES_MAX).or_failed(UNWRITABLE)?;
     let file = generation.file(&names);
     let journal = read(&dir, file)
-        .map_err(failed("cannot restore the chosen generation"))?
+        .or_failed("cannot restore the chosen generation")?
         .ok_or_else(|| Failure::new(format!("{} is missing", dir.path_of(file).display())))?;
     if generation != Generation::Current {
-        let bytes = journal.to_bytes().map_err(failed(UNWRITABLE))?;
+        let bytes = journal.to_bytes().or_failed(UNWRITABLE)?;
         let max = u64::try_from(lucia_proto::base::limits::JOURNAL_MAX).unwrap_or(u64::MAX);
         // If it cannot even be read (wrong owner, too large), let the write report the error.
         if let Ok(lucia_durable::Loaded::Found(former)) = dir.read(&names.state, max, super::journal_file::file_rules())
         {
             let backup = super::layout::file_name("state.json.before-restore")?;
-            dir.replace(&backup, &former, SHARED_FILE).map_err(failed(UNWRITABLE))?;
+            dir.replace(&backup, &former, SHARED_FILE).or_failed(UNWRITABLE)?;
         }
-        dir.replace(&names.state, &bytes, SHARED_FILE).map_err(failed(UNWRITABLE))?;
+        dir.replace(&names.state, &bytes, SHARED_FILE).or_failed(UNWRITABLE)?;
     }
-    lease.confirm(&dir).map_err(failed(NO_LEASE))
+    lease.confirm(&dir).or_failed(NO_LEASE)
 }

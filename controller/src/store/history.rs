@@ -3,6 +3,7 @@
 //!
 //! Nothing depends on a chart, so a damaged line is skipped and no file here can stop the start.
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{AppendFile, FileName, FileRules, PrivateDir};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::MACHINES_MAX;
@@ -10,7 +11,6 @@ use lucia_proto::base::limits::MACHINES_MAX;
 use super::json_file::MODE;
 use super::layout::file_name;
 use super::means::{Mean, Outage};
-use crate::failure::{Failure, failed};
 
 const FILE_MAX: u64 = 2_000_000;
 /// What a file that reaches the limit is cut down to.
@@ -42,7 +42,7 @@ impl HistoryFiles {
     }
 
     fn read_bytes(&self, node: &NodeId) -> Result<Vec<u8>, Failure> {
-        let loaded = self.dir.read(&history_file(node)?, FILE_MAX, FileRules::private()).map_err(failed(UNREADABLE))?;
+        let loaded = self.dir.read(&history_file(node)?, FILE_MAX, FileRules::private()).or_failed(UNREADABLE)?;
         Ok(loaded.found().unwrap_or_default())
     }
 
@@ -58,13 +58,13 @@ impl HistoryFiles {
     pub(crate) fn append(&self, node: &NodeId, means: &[Mean], outages: &[Outage], oldest: u64) -> Result<(), Failure> {
         let new: String = means.iter().map(Mean::to_string).chain(outages.iter().map(Outage::to_string)).collect();
         let name = history_file(node)?;
-        let mut log = AppendFile::open(&self.dir, &name, MODE).map_err(failed(UNWRITABLE))?;
-        log.truncate_torn_tail().map_err(failed(UNWRITABLE))?;
+        let mut log = AppendFile::open(&self.dir, &name, MODE).or_failed(UNWRITABLE)?;
+        log.truncate_torn_tail().or_failed(UNWRITABLE)?;
         let first = log.read_from(0, LINE_MAX).ok().and_then(|head| Mean::parse(lines(&head).next()?));
         let is_fresh = log.is_empty() || first.is_some_and(|mean| mean.at >= oldest.saturating_sub(SLACK_SECONDS));
         if is_fresh && log.len() + new.len() as u64 <= FILE_MAX {
             // Not synced: a power cut loses more from memory than from the page cache.
-            return log.append(new.as_bytes()).map_err(failed(UNWRITABLE));
+            return log.append(new.as_bytes()).or_failed(UNWRITABLE);
         }
         let mut bytes = self.read_bytes(node)?;
         bytes.extend(new.as_bytes());
@@ -75,22 +75,22 @@ impl HistoryFiles {
             }
             start += line.len();
         }
-        self.dir.replace(&name, bytes.get(start..).unwrap_or_default(), MODE).map_err(failed(UNWRITABLE))
+        self.dir.replace(&name, bytes.get(start..).unwrap_or_default(), MODE).or_failed(UNWRITABLE)
     }
 
     /// The nodes that have a file.
     pub(crate) fn nodes(&self) -> Result<Vec<NodeId>, Failure> {
-        let names = self.dir.list(ENTRIES_MAX).map_err(failed("cannot list the nodes' history"))?.names;
+        let names = self.dir.list(ENTRIES_MAX).or_failed("cannot list the nodes' history")?.names;
         Ok(names.iter().filter_map(|name| name.as_str().strip_suffix(SUFFIX)?.parse().ok()).collect())
     }
 
     /// Removes leftovers of a rewrite that crashed.
     pub(crate) fn remove_leftovers(&self) -> Result<(), Failure> {
-        self.dir.remove_leftovers(ENTRIES_MAX).map(drop).map_err(failed(UNWRITABLE))
+        self.dir.remove_leftovers(ENTRIES_MAX).map(drop).or_failed(UNWRITABLE)
     }
 
     pub(crate) fn remove(&self, node: &NodeId) -> Result<(), Failure> {
-        self.dir.remove(&history_file(node)?).map(drop).map_err(failed("cannot delete a node's history"))
+        self.dir.remove(&history_file(node)?).map(drop).or_failed("cannot delete a node's history")
     }
 
     /// Every file that cannot be read. Changes nothing.

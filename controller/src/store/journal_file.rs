@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{
     DirError, FileName, FileRules, Format, Lease, LeaseError, Loaded, Marker, Owner, PrivateDir, ReadError, WriteError,
 };
@@ -16,7 +17,6 @@ use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
 
 use super::layout::{SHARED_FILE, file_name};
-use crate::failure::{Failure, failed};
 
 /// First line of the lease once there is state.
 pub(crate) const MARKER: &[u8] = b"Lucia.Onboarding.v1";
@@ -116,7 +116,7 @@ impl JournalFileNames {
         Ok(Self {
             state: file_name(STATE)?,
             former: [former(1)?, former(2)?, former(3)?],
-            lease: FileName::hidden(LEASE).map_err(failed("invalid file name for the lease"))?,
+            lease: FileName::hidden(LEASE).or_failed("invalid file name for the lease")?,
         })
     }
 }

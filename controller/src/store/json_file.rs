@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use lucia_daemon::failure::{Cause, Failure};
 use lucia_durable::{FileRules, Format, Loaded, PrivateDir};
 use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
@@ -12,7 +13,6 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 use super::layout::{file_name, id_of};
-use crate::failure::{Cause, Failure, failed};
 
 pub(super) const MODE: u32 = 0o600;
 pub(super) const ENCODED: &str = "encoded as JSON; this is a bug, please report it";
@@ -45,7 +45,7 @@ pub(crate) struct JsonFile {
 impl JsonFile {
     /// For `map_err`: such a file cannot be read, written, and so on.
     pub(super) fn cannot_be<E: Into<Cause>>(self, done: &str) -> impl FnOnce(E) -> JsonFileError {
-        move |source| failed(format!("{} cannot be {done}", self.what))(source).into()
+        move |source| Failure::with_context(format!("{} cannot be {done}", self.what), source).into()
     }
 
     /// For `map_err`: the file's content is invalid.

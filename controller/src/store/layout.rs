@@ -26,11 +26,11 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirError, DirRules, FileName, Owner, PrivateDir, RuleBreach};
 use nix::unistd::{Group, Uid, User};
 
 use crate::config::Config;
-use crate::failure::{Failure, failed};
 
 /// Mode of what the worker may read: setgid, so that files get the shared group.
 const SHARED: u32 = 0o2750;
@@ -82,7 +82,7 @@ impl Layout {
         let owner_responses = ResponseDir { path: nodes.path().join("owner-responses"), rules };
         if worker == Owner::Us {
             for dir in [&responses, &owner_responses] {
-                PrivateDir::create(&dir.path, dir.rules).map_err(failed(UNUSABLE))?;
+                PrivateDir::create(&dir.path, dir.rules).or_failed(UNUSABLE)?;
             }
         }
         let orders = create_subdir(&state, "orders", DirRules::private())?;
@@ -107,13 +107,13 @@ impl Layout {
 
     /// Opens only the audit directory, without changing it.
     pub(crate) fn audit(config: &Config) -> Result<PrivateDir, Failure> {
-        PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).map_err(failed(UNUSABLE))
+        PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).or_failed(UNUSABLE)
     }
 
     /// Opens only the journal's directory, without changing it, for `doctor`.
     pub(crate) fn onboarding(config: &Config) -> Result<PrivateDir, Failure> {
         let rules = DirRules { mode: SHARED, owner: Owner::Us, group: group_id(config)? };
-        PrivateDir::open(&config.state_dir.join("onboarding"), rules).map_err(failed(UNUSABLE))
+        PrivateDir::open(&config.state_dir.join("onboarding"), rules).or_failed(UNUSABLE)
     }
 }
 
@@ -128,16 +128,16 @@ fn open_parent(
         _ if Uid::effective().is_root() => ours(),
         other => other,
     }
-    .map_err(failed(UNUSABLE))
+    .or_failed(UNUSABLE)
 }
 
 fn create_subdir(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
-    dir.create_subdir(&file_name(text)?, rules).map_err(failed(UNUSABLE))
+    dir.create_subdir(&file_name(text)?, rules).or_failed(UNUSABLE)
 }
 
 /// Validates one of our file names.
 pub(crate) fn file_name(text: &str) -> Result<FileName, Failure> {
-    FileName::new(text).map_err(failed("a built-in file name is invalid; this is a bug, please report it"))
+    FileName::new(text).or_failed("a built-in file name is invalid; this is a bug, please report it")
 }
 
 /// The file of one node or order.
@@ -170,7 +170,7 @@ fn resolve_id(
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
-    let found = find().map_err(failed(format!("cannot look up {setting} = {name:?}")))?;
+    let found = find().or_failed(format!("cannot look up {setting} = {name:?}"))?;
     let hint = "create it (systemd-sysusers), or correct the setting";
     found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {what}; {hint}")))
 }

@@ -7,6 +7,7 @@
 pub mod clock;
 pub mod dial;
 pub mod exit;
+pub mod failure;
 pub mod http;
 pub mod log;
 pub mod notify;

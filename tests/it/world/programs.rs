@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use lucia_agent::directory::ldap::{Directory, LdapError, ReaderAccount};
 use lucia_agent::host::boot::boot_id;
-use lucia_agent::host::failed::Failed;
 use lucia_agent::host::root::Root;
 use lucia_agent::orders::job::files::{JobFile, JobFiles, JobStart};
 use lucia_agent::systemd::job::Job;
 use lucia_agent::systemd::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::OrderId;
@@ -51,13 +51,13 @@ impl StoryInit {
 }
 
 impl JobRunner for StoryInit {
-    async fn job_units(&self) -> Result<JobUnits, Failed> {
+    async fn job_units(&self) -> Result<JobUnits, Failure> {
         self.end(JobEnd::Done, |_, until| until <= Instant::now());
         let live = self.units.borrow().iter().map(|(job, ..)| (job.unit_name(), job.order.to_string())).collect();
         Ok(JobUnits { live, shutting_down: false })
     }
 
-    async fn start_job(&self, job: &Job) -> Result<(), Failed> {
+    async fn start_job(&self, job: &Job) -> Result<(), Failure> {
         let (invocation_id, boot_id) = (job.order.to_string(), boot_id(&self.root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: START, reboots: false };
         if let Ok(file) = JobFiles::open(&self.root)?.claim(job.order, start) {
@@ -67,7 +67,7 @@ impl JobRunner for StoryInit {
         Ok(())
     }
 
-    async fn stop_job(&self, unit: &str) -> Result<(), Failed> {
+    async fn stop_job(&self, unit: &str) -> Result<(), Failure> {
         self.end(JobEnd::Stopped, |job, _| job.unit_name() == unit);
         Ok(())
     }

@@ -127,7 +127,7 @@ impl World {
         let controller = Parts::open(config, clock, [starts; 32]).map_err(|error| lucia_worker::error_chain(&error))?;
         let controller = Arc::new(controller);
         let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone());
-        let certificate = Arc::new(certificate.map_err(|error| lucia_worker::error_chain(&error))?);
+        let certificate = Arc::new(certificate.map_err(|error| lucia_worker::error_chain(&*error))?);
         let (stop, stopped) = watch::channel(false);
         let (parts, shown) = (Arc::clone(&controller), Arc::clone(&certificate));
         let state = AppState::new(parts, shown, config, now, Timeouts::default(), stopped);

@@ -412,7 +412,7 @@ fn reject(config: &Config, code: VerificationCode) -> VerbResult {
     let mut message = String::new();
     // Applications with the same code are indistinguishable here; the real applicant can apply again.
     for applicant in found.open.iter().filter(|applicant| applicant.code == code) {
-        crate::owners::applications::reject(config, applicant).map_err(Exit::failed)?;
+        crate::owners::applications::reject(config, applicant)?;
         let _ = writeln!(message, "Rejected {code} ({}). The controller drops it within a minute.", applicant.name);
     }
     if message.is_empty() { Err(Exit::failed(unknown_code_message(&found, &code))) } else { Ok(message) }

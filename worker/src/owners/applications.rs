@@ -1,6 +1,7 @@
 //! Applications to become an owner, as forwarded by the controller and checked as far as possible. A person on this
 //! host decides whether the key is really the applicant's.
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::JsonError;
@@ -121,17 +122,15 @@ pub fn verify_application(
 /// Reads this fleet's applications from the queue.
 #[must_use]
 pub fn read_applications(config: &Config, fleet: &Digest, now: UnixTime) -> Applications {
-    scan_queue(config, fleet, now).unwrap_or_else(|problem| Applications { open: Vec::new(), problems: vec![problem] })
+    scan_queue(config, fleet, now)
+        .unwrap_or_else(|problem| Applications { open: Vec::new(), problems: vec![error_chain(&*problem)] })
 }
 
-fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applications, String> {
+fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applications, Failure> {
     let older = "the controller has no owner-requests directory, so it is too old to support owners. Upgrade it to this \
          worker's version, then run: systemd-tmpfiles --create";
-    let queue = OwnerQueue::open(config)
-        .map_err(|error| error_chain(&error))?
-        .filter(OwnerQueue::supports_owners)
-        .ok_or(older)?;
-    let mut names = queue.scan().map_err(|error| error_chain(&error))?.applications;
+    let queue = OwnerQueue::open(config)?.filter(OwnerQueue::supports_owners).ok_or_else(|| Failure::new(older))?;
+    let mut names = queue.scan()?.applications;
     let mut found = Applications::default();
     if let Some(more) = names.len().checked_sub(APPLICATIONS_MAX).filter(|more| *more > 0) {
         found.problems.push(format!("{more} more applications were skipped; find out what is filling the queue"));
@@ -164,13 +163,13 @@ fn is_rejected(queue: &OwnerQueue, file: &OwnerFile, applicant: &Applicant) -> b
 ///
 /// # Errors
 /// The answer cannot be written.
-pub fn reject(config: &Config, applicant: &Applicant) -> Result<(), String> {
-    let queue = OwnerQueue::open(config).map_err(|error| error_chain(&error))?;
-    let Some(queue) = queue else { return Err("the controller has no owner-requests directory".to_owned()) };
+pub fn reject(config: &Config, applicant: &Applicant) -> Result<(), Failure> {
+    let queue = OwnerQueue::open(config)?;
+    let Some(queue) = queue else { return Err(Failure::new("the controller has no owner-requests directory")) };
     let answer = RejectionFile { schema_version: Version, application: applicant.file };
-    let bytes = answer.to_bytes().map_err(|error| error_chain(&error))?;
+    let bytes = answer.to_bytes()?;
     let name = file_name(&OwnerFile::Application(applicant.owner.clone()));
-    queue.responses.replace(&name, &bytes, ANSWER_MODE).map_err(|error| error_chain(&error))
+    Ok(queue.responses.replace(&name, &bytes, ANSWER_MODE)?)
 }
 
 impl Applicant {

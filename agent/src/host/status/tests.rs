@@ -7,7 +7,7 @@ fn refusal_is_persisted_but_heartbeat_is_not() {
     let scratch = Scratch::new();
     let root = scratch.root();
     let state = StateDir::lock(&root, "test").unwrap();
-    assert_eq!(read(&root), Ok(None));
+    assert_eq!(read(&root).unwrap(), None);
     let mut file = StatusFile::new(&root);
     let mut status = AgentStatus { doing: AgentPhase::Heartbeating, heartbeats: 1, ..AgentStatus::default() };
     file.write(&state, &status);
@@ -17,7 +17,7 @@ fn refusal_is_persisted_but_heartbeat_is_not() {
     status.last_heartbeat = Some(UnixTime::from_secs(5));
     file.write(&state, &status);
     assert_eq!(lasting(), first);
-    assert_eq!(read(&root), Ok(Some(status.clone())));
+    assert_eq!(read(&root).unwrap(), Some(status.clone()));
     let refusal = |at, detail: &str| CallRefusal {
         since: None,
         at: UnixTime::from_secs(at),
@@ -38,7 +38,7 @@ fn refusal_is_persisted_but_heartbeat_is_not() {
     // The first clock offset was written, but none of the later details.
     let third = lasting();
     assert!(String::from_utf8(third).unwrap().contains("inner: 10\""));
-    assert_eq!(read(&root), Ok(Some(status)));
+    assert_eq!(read(&root).unwrap(), Some(status));
     // After a reboot the persistent copy is used.
     std::fs::remove_dir_all(root.runtime()).unwrap();
     let after = read(&root).unwrap().unwrap();
@@ -63,7 +63,7 @@ fn executed_order_is_persisted_but_refused_is_not() {
     status.owners.as_mut().unwrap().orders.push(seen(Some(OrderCode::Malformed)));
     file.write(&state, &status);
     assert!(lasting() == first);
-    assert_eq!(read(&root), Ok(Some(status.clone())), "it is shown all the same");
+    assert_eq!(read(&root).unwrap(), Some(status.clone()), "it is shown all the same");
     status.owners.as_mut().unwrap().orders.push(seen(None));
     file.write(&state, &status);
     assert!(lasting() != first);

@@ -3,7 +3,7 @@ use lucia_durable::crash_point::crash_at;
 use super::*;
 use crate::host::scratch::Scratch;
 
-fn adopt_package(scratch: &Scratch, program: &str, version: &str) -> Result<Adoption, Failed> {
+fn adopt_package(scratch: &Scratch, program: &str, version: &str) -> Result<Adoption, Failure> {
     let release = Release::from_program(program.as_bytes(), version).unwrap();
     scratch.put("usr/lib/lucia/package/lucia-node-agent", program);
     scratch.put("usr/lib/lucia/package/release.json", &serde_json::to_string(&release).unwrap());

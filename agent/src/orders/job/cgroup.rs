@@ -1,9 +1,9 @@
 //! The cgroup of a job's unit: its processes and what they used, under cgroup v2 or the hybrid layout.
 
+use lucia_daemon::failure::Failure;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::host::failed::Failed;
 use crate::host::read_text;
 use crate::host::root::Root;
 
@@ -19,11 +19,11 @@ pub(super) struct JobCgroup {
 }
 
 impl JobCgroup {
-    pub(super) fn for_unit(root: &Root, unit: &str) -> Result<Self, Failed> {
+    pub(super) fn for_unit(root: &Root, unit: &str) -> Result<Self, Failure> {
         let text = read_text(&root.join("proc/self/cgroup"), FILE_MAX)?;
         let mut paths = text.lines().filter_map(|line| line.splitn(3, ':').nth(2));
         let path = paths.find(|path| path.rsplit('/').next() == Some(unit));
-        let path = path.ok_or_else(|| Failed::new(format!("this job runs only in {unit}, which the agent starts")))?;
+        let path = path.ok_or_else(|| Failure::new(format!("this job runs only in {unit}, which the agent starts")))?;
         Ok(Self { root: root.clone(), path: path.to_owned() })
     }
 

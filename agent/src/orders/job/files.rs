@@ -3,6 +3,7 @@
 //! A file has one writer at a time: the job while its unit exists and no end is recorded, otherwise the daemon. A job
 //! that has a file never starts again, so the file is removed only after the job has left `orders.json`.
 
+use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileName, FileRules, Format, PrivateDir};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::BootId;
@@ -15,7 +16,6 @@ use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderId;
 use serde::{Deserialize, Serialize};
 
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 use crate::host::state::StateError;
 
@@ -62,34 +62,34 @@ pub struct JobStart {
 #[derive(Debug)]
 pub struct JobFiles(PrivateDir);
 
-fn job_file_name(order: OrderId, ending: &str) -> Result<FileName, Failed> {
+fn job_file_name(order: OrderId, ending: &str) -> Result<FileName, Failure> {
     Ok(FileName::new(&format!("{order}.{ending}"))?)
 }
 
 impl JobFiles {
     /// Opens the directory, and creates it for the first job.
-    pub fn open(root: &Root) -> Result<Self, Failed> {
+    pub fn open(root: &Root) -> Result<Self, Failure> {
         let (path, rules) = (root.jobs(), DirRules::private());
         Ok(Self(if path.exists() { PrivateDir::open(&path, rules)? } else { PrivateDir::create(&path, rules)? }))
     }
 
     /// Lists the jobs that have a file.
-    pub fn list(&self) -> Result<Vec<OrderId>, Failed> {
+    pub fn list(&self) -> Result<Vec<OrderId>, Failure> {
         let names = self.0.list(usize::MAX)?.into_iter();
         Ok(names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok()).collect())
     }
 
     /// Reads a job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.
-    pub fn read(&self, order: OrderId) -> Result<Option<JobFile>, Failed> {
+    pub fn read(&self, order: OrderId) -> Result<Option<JobFile>, Failure> {
         let bytes =
             self.0.read_as(&job_file_name(order, "json")?, FILE_MAX as u64, FileRules::private(), Format::schema(1))?;
         Ok(bytes.found().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
     }
 
     /// Records a start. Fails if the job has a file already.
-    pub fn claim(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failed> {
+    pub fn claim(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failure> {
         if self.read(order)?.is_some() {
-            return Err(Failed::new(format!("the job for order {} cannot start twice", order.code())));
+            return Err(Failure::new(format!("the job for order {} cannot start twice", order.code())));
         }
         // A script may fill the disk, so reserve space for recording its end. The content does not matter.
         std::fs::write(self.0.path_of(&job_file_name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
@@ -101,7 +101,7 @@ impl JobFiles {
     }
 
     /// Replaces a job's file.
-    pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failed> {
+    pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         if file.summary.is_some() {
             let _ = std::fs::remove_file(self.0.path_of(&job_file_name(order, "reserve")?));
         }
@@ -112,13 +112,13 @@ impl JobFiles {
     }
 
     /// Drops the output of a job that has ended, and keeps its end.
-    pub fn drop_output(&self, order: OrderId) -> Result<(), Failed> {
+    pub fn drop_output(&self, order: OrderId) -> Result<(), Failure> {
         let file = self.read(order)?.filter(|file| file.output != file.output.without_content());
         file.map_or(Ok(()), |file| self.write(order, &JobFile { output: file.output.without_content(), ..file }))
     }
 
     /// Removes the file of a job that has left `orders.json`.
-    pub fn remove(&self, order: OrderId) -> Result<(), Failed> {
+    pub fn remove(&self, order: OrderId) -> Result<(), Failure> {
         Ok(self.0.remove(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
     }
 }

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::output::{JobOutput, OutputBuffer};
@@ -21,8 +22,8 @@ use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
 use crate::host::boot;
 use crate::host::command::clean_command;
-use crate::host::failed::{Failed, OrFailed as _, tolerate_write_error};
 use crate::host::root::Root;
+use crate::host::write_error::tolerate_write_error;
 use crate::systemd::job::{Job, JobLimits};
 
 /// How often new output is saved, for `exec-status` and in case this process is killed.
@@ -44,7 +45,7 @@ pub trait RunAsJob {
     ///
     /// # Errors
     /// Only if nothing was done; the job then ends as `refused`.
-    fn run_job(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failed>>;
+    fn run_job(&self, process: &mut JobProcess) -> impl Future<Output = Result<Option<JobSummary>, Failure>>;
 }
 
 /// A job whose start is recorded.
@@ -66,11 +67,11 @@ impl JobProcess {
     ///
     /// # Errors
     /// If called outside the job's unit, if the job has started before, or on a disk error.
-    pub fn begin(root: &Root, job: Job) -> Result<Self, Failed> {
+    pub fn begin(root: &Root, job: Job) -> Result<Self, Failure> {
         let stop = signal(SignalKind::terminate())?;
         let cgroup = JobCgroup::for_unit(root, &job.unit_name())?;
         let invocation_id = std::env::var_os("INVOCATION_ID").and_then(|id| id.into_string().ok());
-        let invocation_id = invocation_id.ok_or_else(|| Failed::new("systemd did not set INVOCATION_ID"))?;
+        let invocation_id = invocation_id.ok_or_else(|| Failure::new("systemd did not set INVOCATION_ID"))?;
         let (files, boot_id) = (JobFiles::open(root)?, boot::boot_id(root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
         let file = files.claim(job.order, start)?;
@@ -92,7 +93,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// On a disk error. The daemon then reports the job as lost.
-    pub fn finish(self, summary: JobSummary) -> Result<(), Failed> {
+    pub fn finish(self, summary: JobSummary) -> Result<(), Failure> {
         self.files.write(self.job.order, &JobFile { summary: Some(summary), ..self.file })
     }
 
@@ -100,7 +101,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// On a disk error.
-    pub fn record_reboot(&mut self) -> Result<(), Failed> {
+    pub fn record_reboot(&mut self) -> Result<(), Failure> {
         self.file.start.iter_mut().for_each(|start| start.reboots = true);
         self.files.write(self.job.order, &self.file)
     }
@@ -132,7 +133,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// If the program could not be started.
-    pub async fn run(&mut self, program: Command) -> Result<JobSummary, Failed> {
+    pub async fn run(&mut self, program: Command) -> Result<JobSummary, Failure> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
         let mut capture = self.start_capture(reader)?;
@@ -149,7 +150,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// If the program could not be started.
-    pub async fn run_uninterrupted(&mut self, program: Command) -> Result<JobSummary, Failed> {
+    pub async fn run_uninterrupted(&mut self, program: Command) -> Result<JobSummary, Failure> {
         let mut exited = signal(SignalKind::child())?;
         let ((to_relay, writer), (reader, from_relay)) = (std::io::pipe()?, std::io::pipe()?);
         let mut capture = self.start_capture(reader)?;
@@ -165,7 +166,7 @@ impl JobProcess {
         Ok(self.collect_summary(child, capture, None, false).await)
     }
 
-    fn start_capture(&mut self, reader: PipeReader) -> Result<Capture, Failed> {
+    fn start_capture(&mut self, reader: PipeReader) -> Result<Capture, Failure> {
         Ok(Capture {
             pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
             buffer: std::mem::take(&mut self.output),
@@ -229,7 +230,7 @@ impl JobProcess {
 }
 
 /// Consumes the command, whose copy of the write end would keep the pipe open.
-fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failed> {
+fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failure> {
     // A script that runs as another account must be able to open /dev/stderr.
     nix::sys::stat::fchmod(&output, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
     program.stdout(output.try_clone()?).stderr(output).spawn().or_failed("cannot start it")

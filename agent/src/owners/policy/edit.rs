@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::FileName;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
@@ -13,7 +14,6 @@ use thiserror::Error;
 
 use super::{MODE, NAME, PolicyError, PolicyError::UnknownKinds, PolicyFile};
 use crate::host::etc;
-use crate::host::failed::{Failed, OrFailed as _};
 use crate::host::root::Root;
 
 /// The text that precedes the rules.
@@ -46,7 +46,7 @@ pub enum EditError {
     Policy(#[from] PolicyError),
     /// The file cannot be changed.
     #[error(transparent)]
-    Failed(#[from] Failed),
+    Failed(#[from] Failure),
 }
 
 /// Returns the policy that staging installs by default. It allows every kind in this version that a node carries out.
@@ -122,7 +122,7 @@ fn set_line(
         }
         let edited = replace_rule_line(&text, key, rule, insert);
         if super::parse(&edited).ok() != Some(wanted(before)) {
-            return Err(Failed::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
+            return Err(Failure::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
         Ok(Some(edited))
     })
@@ -159,7 +159,7 @@ pub fn update_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountNam
         };
         if super::parse(&edited).ok() != Some(wanted) {
             return Err(
-                Failed::new(format!("cannot edit /etc/lucia/{NAME}; write `{new}` under [ssh-keys] by hand")).into()
+                Failure::new(format!("cannot edit /etc/lucia/{NAME}; write `{new}` under [ssh-keys] by hand")).into()
             );
         }
         Ok(Some(edited))

@@ -5,13 +5,13 @@
 //! If a split line was unfinished there, its time follows, so that the next read begins with its first part.
 
 use http_body_util::BodyExt as _;
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::names::ContainerName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LogPage, Logs};
 
 use super::page::{LogEntry, PageBuilder};
 use crate::docker::{Container, DockerClient};
-use crate::host::failed::Failed;
 use crate::host::root::Root;
 
 const SECOND: u64 = 1_000_000_000;
@@ -28,12 +28,12 @@ const TAIL: usize = 2048;
 /// For a follower that has fallen behind. Beyond the last one it skips ahead, and the answer says so.
 const LONGER_TAILS: [usize; 2] = [8 * TAIL, 64 * TAIL];
 
-pub(super) async fn read_page(query: &Logs, root: &Root, name: &ContainerName) -> Result<LogPage, Failed> {
-    let engine = DockerClient::if_running(root).ok_or_else(|| Failed::new("Docker is not running on this node"))?;
+pub(super) async fn read_page(query: &Logs, root: &Root, name: &ContainerName) -> Result<LogPage, Failure> {
+    let engine = DockerClient::if_running(root).ok_or_else(|| Failure::new("Docker is not running on this node"))?;
     let Some(container) = engine.inspect_container(name).await? else {
         // A followed container disappears briefly while it is recreated.
         let position =
-            query.position.as_ref().ok_or_else(|| Failed::new(format!("this node has no container named {name}")))?;
+            query.position.as_ref().ok_or_else(|| Failure::new(format!("this node has no container named {name}")))?;
         return PageBuilder::new(query).finish(position.as_str());
     };
     let tail = if query.position.is_some() { TAIL } else { TAIL + query.lines.get() };
@@ -52,7 +52,7 @@ async fn read_stream<'a>(
     engine: DockerClient<'_>,
     container: &'a Container,
     tail: Option<usize>,
-) -> Result<LogReader<'a>, Failed> {
+) -> Result<LogReader<'a>, Failure> {
     let mut reader = LogReader::new(query, container.id.as_str(), container.config.tty);
     let mut body = engine.stream_log(container, tail, reader.since(query)).await?;
     let position = Some(reader.latest);
@@ -121,7 +121,7 @@ impl<'a> LogReader<'a> {
         (if self.latest > 0 { self.begun } else { requested }).saturating_sub(REORDER_WINDOW)
     }
 
-    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(), Failed> {
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
@@ -130,12 +130,12 @@ impl<'a> LogReader<'a> {
             rest = after;
         }
         self.buffer = rest.to_vec();
-        if rest.len() > BUFFER_MAX { Err(Failed::new("Docker sent a truncated log entry")) } else { Ok(()) }
+        if rest.len() > BUFFER_MAX { Err(Failure::new("Docker sent a truncated log entry")) } else { Ok(()) }
     }
 
-    fn push_entry(&mut self, is_stderr: bool, entry: &[u8]) -> Result<(), Failed> {
+    fn push_entry(&mut self, is_stderr: bool, entry: &[u8]) -> Result<(), Failure> {
         let (at, text) = split_timestamp(entry)
-            .ok_or_else(|| Failed::new(format!("Docker cannot read this log: {}", String::from_utf8_lossy(entry))))?;
+            .ok_or_else(|| Failure::new(format!("Docker cannot read this log: {}", String::from_utf8_lossy(entry))))?;
         self.entries += 1;
         self.first.get_or_insert(at);
         let [stdout, stderr] = &mut self.open;
@@ -166,7 +166,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Finishes the answer. A running container's unfinished line is held back until it is complete.
-    pub(super) fn finish(mut self, is_running: bool) -> Result<LogPage, Failed> {
+    pub(super) fn finish(mut self, is_running: bool) -> Result<LogPage, Failure> {
         if !is_running && !self.is_full {
             let rest = std::mem::take(&mut self.buffer);
             if !rest.is_empty() {

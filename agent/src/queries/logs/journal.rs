@@ -1,11 +1,11 @@
 //! A unit's journal, from journalctl's export format. The position is the cursor of the last entry.
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LogPage, LogPosition, Logs};
 
 use super::page::{LogEntry, PageBuilder};
-use crate::host::failed::Failed;
 use crate::systemd::Program;
 use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalRange};
 
@@ -57,10 +57,10 @@ fn split_at_byte(bytes: &[u8], at: u8) -> (&[u8], &[u8]) {
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failed> {
+pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure> {
     let (mut entries, mut page) = (parse_entries(export), PageBuilder::new(query));
     if entries.is_empty() && !export.is_empty() {
-        return Err(Failed::new(format!(
+        return Err(Failure::new(format!(
             "journalctl failed: {}",
             String::from_utf8_lossy(split_at_byte(export, b'\n').0)
         )));

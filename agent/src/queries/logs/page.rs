@@ -2,11 +2,10 @@
 
 use std::collections::VecDeque;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::node::logs::{LOG_BYTES_MAX, LogPage, Logs};
-
-use crate::host::failed::Failed;
 
 /// Maximum bytes kept per entry.
 const ENTRY_MAX: usize = 64 * 1024;
@@ -94,7 +93,7 @@ impl<'a> PageBuilder<'a> {
         }
     }
 
-    pub(super) fn finish(self, position: &str) -> Result<LogPage, Failed> {
+    pub(super) fn finish(self, position: &str) -> Result<LogPage, Failure> {
         let (mut bytes, mut before) = (Vec::new(), None);
         for (at, text, _) in self.entries {
             if before.replace(at) != Some(at) {

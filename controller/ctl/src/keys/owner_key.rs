@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use lucia_daemon::failure::Failure;
 use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::pem;
 use lucia_proto::base::text::{error_chain, escape};
@@ -85,11 +86,7 @@ pub(crate) fn is_sealed(text: &str) -> bool {
     text.starts_with(&format!("-----BEGIN {SEALED}-----"))
 }
 
-fn seal(
-    key: &PrivateKey,
-    passphrase: &str,
-    salt_and_iv: [u8; 32],
-) -> Result<Zeroizing<String>, Box<dyn std::error::Error>> {
+fn seal(key: &PrivateKey, passphrase: &str, salt_and_iv: [u8; 32]) -> Result<Zeroizing<String>, Failure> {
     let plain = key.to_pem()?;
     let der = Zeroizing::new(pem::decode_one(&plain, PLAIN, plain.len())?);
     let (log_n, r, p) = SCRYPT;

@@ -18,6 +18,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use lucia_daemon::failure::Cause;
 use lucia_proto::base::code::Code;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
@@ -518,10 +519,10 @@ pub(crate) trait OneRequest<S> {
 impl<I, B, S> OneRequest<I> for hyper::server::conn::http1::Connection<TokioIo<Paced<I>>, S>
 where
     S: hyper::service::HttpService<hyper::body::Incoming, ResBody = B> + Unpin,
-    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    S::Error: Into<Cause>,
     I: AsyncRead + AsyncWrite + Unpin,
     B: hyper::body::Body + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    B::Error: Into<Cause>,
 {
     fn into_stream(self) -> Paced<I> {
         self.into_parts().io.into_inner()

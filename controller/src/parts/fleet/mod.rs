@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
+use lucia_daemon::failure::OrFailed as _;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::files::journal::Journal;
@@ -32,7 +33,6 @@ use super::challenges::Challenges;
 use super::journal::{JournalStore, has_name};
 use super::open_error::OpenError;
 use super::verifier::Verifier;
-use crate::failure::failed;
 use crate::lock::{lock, read, write};
 use crate::store::means::UnwrittenMeans;
 use crate::store::records::RecordFiles;
@@ -83,10 +83,10 @@ impl Fleet {
         let mut to_freeze = BTreeSet::new();
         for machine in &snapshot.machines {
             let id = &machine.node_id;
-            let key = NodePublicKey::from_pem(machine.public_key_pem.as_str()).map_err(failed(format!(
+            let key = NodePublicKey::from_pem(machine.public_key_pem.as_str()).or_failed(format!(
                 "machine {id} has no usable key in the journal; run `lucia-controller doctor` to see how to restore \
                  it"
-            )))?;
+            ))?;
             let mut record = known.remove(id);
             if let Some(record) = &mut record
                 && clones::reconcile(&mut record.lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref())

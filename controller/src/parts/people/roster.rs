@@ -117,7 +117,7 @@ impl People {
         let root = self.verifier.root();
         let (next, refused) =
             trust::updated_trust(current.as_ref(), seen.mark.as_ref(), root, bundle.as_deref(), roster.as_deref());
-        trouble.extend(refused.iter().map(|error| error_chain(error)));
+        trouble.extend(refused.iter().map(|error| error_chain(&**error)));
         match next.map(|next| self.persist_roster_mark(&mut seen, next)).transpose() {
             Ok(next) => {
                 *write(&self.trust) = next;

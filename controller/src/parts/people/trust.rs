@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX};
@@ -12,8 +13,6 @@ use lucia_proto::orders::lists::SignedRevokedKeys;
 use lucia_proto::owners::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root;
-
-use crate::failure::{Failure, failed};
 
 /// A bundle, and the roster that one of its workers signed.
 #[derive(Clone, Debug)]
@@ -76,9 +75,9 @@ pub(super) fn updated_trust(
 
 fn accept_bundle(current: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, Failure> {
     let signed: SignedBundle = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
-        .map_err(failed("bundle.json in owner-responses is malformed"))?;
+        .or_failed("bundle.json in owner-responses is malformed")?;
     let accepted = signed.verify(root).and_then(|verified| bundle::accept(current, verified));
-    accepted.map_err(failed("rejected bundle.json in owner-responses"))
+    accepted.or_failed("rejected bundle.json in owner-responses")
 }
 
 fn accept_roster(
@@ -88,9 +87,9 @@ fn accept_roster(
     bytes: &[u8],
 ) -> Result<VerifiedRoster, Failure> {
     let signed: SignedRoster = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
-        .map_err(failed("roster.json in owner-responses is malformed"))?;
+        .or_failed("roster.json in owner-responses is malformed")?;
     let accepted = signed.verify(bundle, fleet).and_then(|verified| roster::accept(mark, verified, bundle));
-    accepted.map_err(failed("rejected roster.json in owner-responses"))
+    accepted.or_failed("rejected roster.json in owner-responses")
 }
 
 #[cfg(test)]
