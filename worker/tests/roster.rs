@@ -20,7 +20,7 @@ use fixture::{admit_body, draft, secs, signed};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::files::owner_queue::{ApplicationFile, OwnerFile};
 use lucia_proto::orders::OrderCode;
-use lucia_proto::owners::application::Application;
+use lucia_proto::owners::application::{Application, PasskeyApplicant};
 use lucia_proto::owners::owner::{self, CredentialId, PageOrigin};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner, key};
@@ -269,8 +269,13 @@ fn confirmed_passkey_signs_only_page_kinds() {
     let passkey = alice().passkey;
     let ask = |by: &PrivateKey, name: &str| {
         let id = CredentialId::from_bytes(vec![7; 20]).unwrap();
-        let of = (alice().id, name.parse().unwrap());
-        let application = Application::confirm(of, (site.root().sha256(), now()), (passkey.public(), id), by);
+        let of = PasskeyApplicant {
+            owner: alice().id,
+            name: name.parse().unwrap(),
+            passkey: passkey.public(),
+            credential_id: id,
+        };
+        let application = Application::confirm(of, site.root().sha256(), now(), by);
         let file = ApplicationFile { schema_version: Version, application, expires_at: now().plus(secs(3000)) };
         let owner = owner::OwnerId::from_first_key(&passkey.public().fingerprint());
         site.controller.put_owner_file(&OwnerFile::Application(owner), &file.to_bytes().unwrap());

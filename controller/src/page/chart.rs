@@ -175,7 +175,7 @@ fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> 
 
 /// A chart of each thing that was measured in the last `days`.
 pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
-    let chart = |&(name, unit, of): &HistorySeries| {
+    let chart = |&HistorySeries { name, unit, value: of }: &HistorySeries| {
         let values: Vec<_> =
             view.points.iter().filter_map(|point: &HistoryPoint| Some((point.at, of(point)?))).collect();
         let peak = values.iter().map(|(_, value)| *value).reduce(f64::max)?;

@@ -39,20 +39,28 @@ impl UsageUnit {
     }
 }
 
-/// A chart's name, unit and values.
-pub type HistorySeries = (&'static str, UsageUnit, fn(&HistoryPoint) -> Option<f64>);
+/// One chart of a node's history.
+#[derive(Clone, Copy, Debug)]
+pub struct HistorySeries {
+    /// Its title.
+    pub name: &'static str,
+    /// The unit of its values.
+    pub unit: UsageUnit,
+    /// Returns its value at a point, if the node reported one.
+    pub value: fn(&HistoryPoint) -> Option<f64>,
+}
 
 /// The charts of a node's history.
 pub const SERIES: [HistorySeries; 9] = [
-    ("CPU", UsageUnit::Percent, |point| point.cpu_percent),
-    ("Load", UsageUnit::Load, |point| point.load_average),
-    ("Memory", UsageUnit::Percent, |point| point.memory_percent),
-    ("Root disk", UsageUnit::Percent, |point| point.storage_percent),
-    ("Fullest disk", UsageUnit::Percent, |point| point.fullest_disk_percent),
-    ("Inodes", UsageUnit::Percent, |point| point.inodes_percent),
-    ("Received", UsageUnit::Rate, |point| point.received_per_second),
-    ("Sent", UsageUnit::Rate, |point| point.sent_per_second),
-    ("Temperature", UsageUnit::Celsius, |point| point.cpu_temperature_celsius),
+    HistorySeries { name: "CPU", unit: UsageUnit::Percent, value: |point| point.cpu_percent },
+    HistorySeries { name: "Load", unit: UsageUnit::Load, value: |point| point.load_average },
+    HistorySeries { name: "Memory", unit: UsageUnit::Percent, value: |point| point.memory_percent },
+    HistorySeries { name: "Root disk", unit: UsageUnit::Percent, value: |point| point.storage_percent },
+    HistorySeries { name: "Fullest disk", unit: UsageUnit::Percent, value: |point| point.fullest_disk_percent },
+    HistorySeries { name: "Inodes", unit: UsageUnit::Percent, value: |point| point.inodes_percent },
+    HistorySeries { name: "Received", unit: UsageUnit::Rate, value: |point| point.received_per_second },
+    HistorySeries { name: "Sent", unit: UsageUnit::Rate, value: |point| point.sent_per_second },
+    HistorySeries { name: "Temperature", unit: UsageUnit::Celsius, value: |point| point.cpu_temperature_celsius },
 ];
 
 /// Lists each mount and how full it is. Safe to display.

@@ -50,6 +50,19 @@ pub struct OrdersPasskey {
     pub credential_id: CredentialId,
 }
 
+/// An owner in the roster, and the passkey that they want to sign orders with.
+#[derive(Clone, Debug)]
+pub struct PasskeyApplicant<'a> {
+    /// The owner.
+    pub owner: OwnerId,
+    /// The owner's name in the roster.
+    pub name: OwnerName,
+    /// The passkey's public key.
+    pub passkey: &'a NodePublicKey,
+    /// The id by which a browser finds the passkey.
+    pub credential_id: CredentialId,
+}
+
 /// Why an application is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplicationError {
@@ -94,15 +107,10 @@ impl Application {
         Ok(Self { signature, ..unsigned })
     }
 
-    /// Creates an application for `owner`'s passkey for orders, signed with one of their owner keys.
+    /// Creates an application for an owner's passkey for orders, signed with one of their owner keys.
     #[must_use]
-    pub fn confirm(
-        owner: (OwnerId, OwnerName),
-        fleet_and_time: (Digest, UnixTime),
-        passkey: (&NodePublicKey, CredentialId),
-        key: &PrivateKey,
-    ) -> Self {
-        let Ok(application) = Self::try_confirm(owner, fleet_and_time, passkey, key);
+    pub fn confirm(applicant: PasskeyApplicant<'_>, fleet: Digest, signed_at: UnixTime, key: &PrivateKey) -> Self {
+        let Ok(application) = Self::try_confirm(applicant, fleet, signed_at, key);
         application
     }
 
@@ -111,11 +119,12 @@ impl Application {
     /// # Errors
     /// Any error from the signer.
     pub fn try_confirm<S: Signer>(
-        (owner, name): (OwnerId, OwnerName),
-        (fleet, signed_at): (Digest, UnixTime),
-        (passkey, credential_id): (&NodePublicKey, CredentialId),
+        applicant: PasskeyApplicant<'_>,
+        fleet: Digest,
+        signed_at: UnixTime,
         key: &S,
     ) -> Result<Self, S::Error> {
+        let PasskeyApplicant { owner, name, passkey, credential_id } = applicant;
         let public_key_pem = passkey.to_pem();
         let part = OrdersPasskey { owner, confirmed_by: key.public().fingerprint(), credential_id };
         let unsigned = Self { name, public_key_pem, fleet, signed_at, signature: String::new(), passkey: None };
@@ -261,7 +270,13 @@ mod tests {
         let name = |of: &TestOwner| of.name.parse::<OwnerName>().unwrap();
         let now = UnixTime::from_secs(1_795_982_400);
         let confirm = |of: &TestOwner, fleet: &Digest, by: &PrivateKey| {
-            Application::confirm((of.id.clone(), name(of)), (*fleet, now), (passkey.public(), id()), by)
+            let applicant = PasskeyApplicant {
+                owner: of.id.clone(),
+                name: name(of),
+                passkey: passkey.public(),
+                credential_id: id(),
+            };
+            Application::confirm(applicant, *fleet, now, by)
         };
         let good = confirm(alice, &world.fleet, &alice.key);
         assert_eq!(good.verify_in(Some(&world.roster)).unwrap(), *passkey.public());

@@ -49,12 +49,12 @@ pub(super) async fn history(session: &Session, args: HistoryArgs) -> Result<(), 
 }
 
 /// A step without heartbeats stays blank.
-fn chart(view: &HistoryView, (name, unit, of): &HistorySeries) -> Option<String> {
-    let values = || view.points.iter().filter_map(of);
+fn chart(view: &HistoryView, HistorySeries { name, unit, value }: &HistorySeries) -> Option<String> {
+    let values = || view.points.iter().filter_map(value);
     let (last, peak, step) = (values().next_back()?, values().fold(0.0, f64::max), view.step_seconds.max(1));
     let column = |number| {
         let point = view.points.iter().find(|point| point.at.since(view.from).as_secs() / step == number);
-        point.and_then(of).map_or(' ', |value| block_char(value, 0.0, unit.chart_max(peak)))
+        point.and_then(value).map_or(' ', |value| block_char(value, 0.0, unit.chart_max(peak)))
     };
     let drawn: String =
         (0..=view.server_time.since(view.from).as_secs() / step).take(COLUMNS_MAX + 1).map(column).collect();

@@ -14,7 +14,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{HOST_BODY_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::owners::application::Application;
+use lucia_proto::owners::application::{Application, PasskeyApplicant};
 use lucia_proto::owners::owner::{self, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
@@ -134,12 +134,13 @@ async fn add_order_passkey(session: &Session, me: &OwnerIdentity, file: &Path, y
          page comes from the controller, so a compromised controller could show one order and have you sign another."
     );
     confirm(&sentence, yes)?;
-    let application = Application::try_confirm(
-        (me.id().clone(), name.clone()),
-        (me.fleet(), now()),
-        (&key, form.credential_id),
-        &me.key,
-    )?;
+    let applicant = PasskeyApplicant {
+        owner: me.id().clone(),
+        name: name.clone(),
+        passkey: &key,
+        credential_id: form.credential_id,
+    };
+    let application = Application::try_confirm(applicant, me.fleet(), now(), &me.key)?;
     let applied = apply(me, &application, &code).await?;
     let (expires_at, approve) = (applied.expires_at, format!("owner approve {code} --fingerprint {fingerprint}"));
     let words = format!(

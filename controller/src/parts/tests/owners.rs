@@ -12,7 +12,7 @@ use lucia_proto::base::limits::{
     APPLICATION_CLOCK, APPLICATION_LIFETIME, APPLICATIONS_MAX, APPLICATIONS_OPEN_PER_SOURCE,
 };
 use lucia_proto::files::owner_queue::{ApplicationFile, RejectionFile};
-use lucia_proto::owners::application::Application;
+use lucia_proto::owners::application::{Application, PasskeyApplicant};
 use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerKey};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
@@ -200,8 +200,9 @@ fn owner_confirmed_order_passkey_is_relayed() {
     let mut fleet = order_world(&world);
     let (passkey, id) = (key(77), CredentialId::from_bytes(vec![7; 20]).unwrap());
     let asks = |fleet: &OrderWorld, by: &PrivateKey| {
-        let alice = (fleet.alice.id.clone(), "alice".parse().unwrap());
-        Application::confirm(alice, (fleet.fleet, world.now()), (passkey.public(), id.clone()), by)
+        let (owner, name) = (fleet.alice.id.clone(), "alice".parse().unwrap());
+        let alice = PasskeyApplicant { owner, name, passkey: passkey.public(), credential_id: id.clone() };
+        Application::confirm(alice, fleet.fleet, world.now(), by)
     };
     let (good, forged) = (asks(&fleet, &fleet.alice.key), asks(&fleet, &fleet.bob.key));
     assert_eq!(

@@ -14,7 +14,7 @@ use lucia_proto::base::limits::{
     PASSKEYS_PER_OWNER_MAX, SIGN_INS_PER_SOURCE,
 };
 use lucia_proto::orders::passkey_challenge;
-use lucia_proto::owners::application::Application;
+use lucia_proto::owners::application::{Application, PasskeyApplicant};
 use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerKey, PageOrigin, Role};
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
@@ -86,9 +86,10 @@ fn passkey_cannot_both_sign_orders_and_sign_in() {
     publish_roster(&world, &fleet);
     let by_alice = |fleet: &OrderWorld, number: u8| {
         let (alice, passkey) = (&fleet.alice, key(number));
-        let place = (alice.id.clone(), alice.name.parse().unwrap());
-        let request = (passkey.public(), form(number).credential_id);
-        Application::confirm(place, (fleet.fleet, world.now()), request, &alice.key)
+        let (owner, name) = (alice.id.clone(), alice.name.parse().unwrap());
+        let applicant =
+            PasskeyApplicant { owner, name, passkey: passkey.public(), credential_id: form(number).credential_id };
+        Application::confirm(applicant, fleet.fleet, world.now(), &alice.key)
     };
     add_passkey(&world, 71, &fleet.alice).unwrap();
     let apply = |request| refusal_code(world.parts.people.apply(request, ip(9)));
