@@ -158,8 +158,8 @@ impl App {
                 }
                 _ = watchdog.tick() => notify.ping_watchdog(),
                 _ = tick.tick() => {
-                    let (status, writes) = run_tick(&controller, &certificate, &state).await;
-                    if !writes {
+                    let TickOutcome { status, is_journal_writable } = run_tick(&controller, &certificate, &state).await;
+                    if !is_journal_writable {
                         let _ = stop.send(true);
                         break;
                     }
@@ -196,19 +196,28 @@ async fn run_named(name: &'static str, part: impl Future<Output = ()>) -> &'stat
     name
 }
 
-/// Runs one tick. Returns the endpoint's status and whether the journal is still writable.
-async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, state: &AppState) -> (String, bool) {
+struct TickOutcome {
+    /// The endpoint's status, for the log and systemd.
+    status: String,
+    is_journal_writable: bool,
+}
+
+async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, state: &AppState) -> TickOutcome {
     state.log_suppressed_refusals();
     let (controller, certificate) = (Arc::clone(controller), Arc::clone(certificate));
     let status = tokio::task::spawn_blocking(move || {
         controller.tick();
         if !controller.journal.is_writable() {
             // Another controller may own the state directory by now.
-            return ("writing has stopped".to_owned(), false);
+            return TickOutcome { status: "writing has stopped".to_owned(), is_journal_writable: false };
         }
-        (renew_tls_certificate(&controller, &certificate), controller.journal.is_writable())
+        let status = renew_tls_certificate(&controller, &certificate);
+        TickOutcome { status, is_journal_writable: controller.journal.is_writable() }
     });
-    status.await.unwrap_or_else(|_| ("the last maintenance pass was interrupted".to_owned(), true))
+    status.await.unwrap_or_else(|_| TickOutcome {
+        status: "the last maintenance pass was interrupted".to_owned(),
+        is_journal_writable: true,
+    })
 }
 
 /// Requests the endpoint's certificate, and loads the worker's answer or a manually installed one.

@@ -9,7 +9,7 @@ use std::fmt::{Display, Write as _};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::UnixTime;
 
-use crate::parts::Readings;
+use crate::parts::{AuditLogSize, Readings};
 
 pub(crate) struct MetricsInput<'a> {
     pub(crate) readings: &'a Readings,
@@ -126,7 +126,7 @@ pub(crate) fn render(input: &MetricsInput<'_>) -> String {
         "Whether the journal is writable; 0 after a failed write.",
         u8::from(health.journal),
     );
-    let (lines, bytes) = readings.audit;
+    let AuditLogSize { lines, bytes } = readings.audit;
     page.write_value("audit_lines", "Lines in the audit log.", lines);
     page.write_value("audit_bytes", "Total size of the audit log in bytes. It is never deleted automatically.", bytes);
     page.write_value(

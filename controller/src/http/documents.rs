@@ -24,7 +24,7 @@ use crate::page::{
     OrdersPage, OwnersPage, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
     ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
 };
-use crate::parts::{Parts, Requester, SessionUser};
+use crate::parts::{Parts, Requester, SelectedOrder, SessionUser};
 use crate::refusal::{Refusal, error_chain};
 
 /// How many events a server's document shows.
@@ -184,7 +184,7 @@ impl DocumentCall {
                 let history = ServerHistory::new(days, usage.as_ref());
                 let orders = parts.orders.select(|_, head| head.nodes.contains(id));
                 let record = ServerRecord {
-                    orders: orders.into_iter().map(|(line, ..)| line).collect(),
+                    orders: orders.into_iter().map(|order| order.line).collect(),
                     outages: parts.history.outages(id),
                     machine: parts.fleet.machine_of(id),
                 };
@@ -226,7 +226,7 @@ impl DocumentCall {
                     frame: frame("Updates"),
                     nodes: &parts.fleet.updates().nodes,
                     labels: &parts.labels.all().nodes.into_iter().map(|node| (node.node_id, node.labels)).collect(),
-                    orders: &orders.into_iter().map(|(line, ..)| line).collect::<Vec<_>>(),
+                    orders: &orders.into_iter().map(|order| order.line).collect::<Vec<_>>(),
                 })
             }
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.nodes().nodes }),
@@ -248,7 +248,7 @@ impl DocumentCall {
                 ))
             }
             Page::Audit => self.with_audit_search(parts, |part, older| {
-                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.size().0))
+                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.size().lines))
             }),
             Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding())),
             Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
@@ -261,7 +261,7 @@ impl DocumentCall {
                 let passkey_request: Option<VerificationCode> = self.query("asked")?;
                 let passkey_request = passkey_request.map(|code| parts.people.passkey_status(&code));
                 let document =
-                    AccountPage::new(frame(title), self.origin.rp_id(), (&passkeys, &sessions), passkey_request);
+                    AccountPage::new(frame(title), self.origin.rp_id(), &passkeys, &sessions, passkey_request);
                 render(&document.with_waiting(parts.people.waiting_passkeys()).with_access(&read_only, &tokens))
             }
             // Handled earlier.
@@ -304,7 +304,7 @@ fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
 /// Returns the newest order that admits this machine, unless it can no longer take effect.
 fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     let orders = parts.orders.select(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
-    orders.into_iter().map(|(line, ..)| line).find(|line| match line.state {
+    orders.into_iter().map(|order| order.line).find(|line| match line.state {
         DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
         DraftState::Failed
         | DraftState::Refused
@@ -319,7 +319,7 @@ fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
 fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
     let existing: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
     let mut accounts: BTreeMap<AccountName, OrderedKeys> = BTreeMap::new();
-    for (line, head, body) in parts.orders.select(|_, head| head.kind == OrderKind::SshKey) {
+    for SelectedOrder { line, head, body } in parts.orders.select(|_, head| head.kind == OrderKind::SshKey) {
         let (Body::SshKey(keys), Terms::State { revision, .. }) = (body, head.terms) else { continue };
         let account = keys.account.clone();
         let row =

@@ -14,7 +14,7 @@ use tokio::time::{Duration, Instant, timeout};
 
 use super::answer::base_response;
 use super::checks::is_valid_host;
-use super::state::{AppState, blocking};
+use super::state::{AppState, CachedReadings, blocking};
 use super::wire::body::ResponseBody;
 use super::wire::head::Framing;
 use super::wire::pace::{Pace, RequestArrival};
@@ -104,8 +104,8 @@ impl AppState {
     async fn cached_readings(&self) -> Option<(Bytes, Readiness)> {
         // Concurrent requests wait for the reading in progress.
         let mut last = timeout(READING_TIMEOUT, Arc::clone(&self.shared.observed).lock_owned()).await.ok()?;
-        if let Some((at, metrics, health)) = last.as_ref()
-            && at.elapsed() < CACHE_LIFETIME
+        if let Some(CachedReadings { read_at, metrics, health }) = last.as_ref()
+            && read_at.elapsed() < CACHE_LIFETIME
         {
             return Some((metrics.clone(), *health));
         }
@@ -123,7 +123,7 @@ impl AppState {
                 now,
             };
             let (page, health) = (Bytes::from(metrics::render(&seen)), seen.health());
-            *last = Some((Instant::now(), page.clone(), health));
+            *last = Some(CachedReadings { read_at: Instant::now(), metrics: page.clone(), health });
             Some((page, health))
         });
         timeout(READING_TIMEOUT, reading_task).await.ok()?.ok()?

@@ -30,6 +30,12 @@ pub struct AppState {
     pub(super) reservation: Option<Arc<Reservation>>,
 }
 
+pub(super) struct CachedReadings {
+    pub(super) read_at: Instant,
+    pub(super) metrics: Bytes,
+    pub(super) health: Readiness,
+}
+
 pub(super) struct Shared {
     pub(super) parts: Arc<Parts>,
     pub(super) certificate: Arc<EndpointCertificate>,
@@ -37,8 +43,7 @@ pub(super) struct Shared {
     pub(super) gate: Arc<ConnectionGate>,
     pub(super) budget: Arc<Budget>,
     pub(super) refusals: RefusalLog,
-    /// The cached metrics and health, and when they were read.
-    pub(super) observed: Arc<Mutex<Option<(Instant, Bytes, Readiness)>>>,
+    pub(super) observed: Arc<Mutex<Option<CachedReadings>>>,
     /// The subscribers of the live stream.
     pub(super) hub: Arc<Hub>,
     pub(super) proxies: Vec<Network>,

@@ -41,6 +41,12 @@ pub(crate) struct ListFilter {
     until: Option<UnixTime>,
 }
 
+pub(super) struct SelectOption {
+    pub(super) value: &'static str,
+    pub(super) label: &'static str,
+    pub(super) is_selected: bool,
+}
+
 impl ListFilter {
     /// Returns `None` for a parameter that is unknown, repeated, too long or invalid.
     pub(crate) fn parse(kind: &'static ListKind, query: Option<&str>) -> Option<Self> {
@@ -79,9 +85,9 @@ impl ListFilter {
         self.kind.path
     }
 
-    /// Value and label of each state, and whether it is selected.
-    pub(super) fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
-        (self.kind.states)().into_iter().map(|(value, label)| (value, label, value == self.value("state"))).collect()
+    pub(super) fn states(&self) -> Vec<SelectOption> {
+        let option = |(value, label)| SelectOption { value, label, is_selected: value == self.value("state") };
+        (self.kind.states)().into_iter().map(option).collect()
     }
 
     /// The link to the page with the same filter that starts at `cursor`.

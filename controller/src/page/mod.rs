@@ -91,6 +91,12 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("/account", "Account"),
 ];
 
+struct NavEntry {
+    path: &'static str,
+    name: &'static str,
+    is_current: bool,
+}
+
 impl Frame {
     pub(crate) fn new(title: &str, at: &'static str, who: Option<CurrentUser>, now: UnixTime) -> Self {
         Self { title: title.to_owned(), at, who, now, drafting: None, sequence: 0 }
@@ -104,7 +110,7 @@ impl Frame {
         Self { sequence, ..self }
     }
 
-    fn list(&self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
+    fn list(&self) -> impl Iterator<Item = NavEntry> {
         // A document without an entry highlights its parent.
         let at = match self.at {
             "/servers/{id}" | "/devices/{id}" | "/run" | "/restart" => "/",
@@ -113,7 +119,7 @@ impl Frame {
             at => at,
         };
         let allowed = NAVIGATION.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.orders());
-        allowed.map(move |(path, name)| (*path, *name, *path == at))
+        allowed.map(move |(path, name)| NavEntry { path, name, is_current: *path == at })
     }
 
     fn orders(&self) -> bool {

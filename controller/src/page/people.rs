@@ -91,7 +91,8 @@ impl<'a> AccountPage<'a> {
     pub(crate) fn new(
         frame: Frame,
         rp_id: &'a str,
-        (passkeys, sessions): (&'a [PasskeyView], &'a [SessionView]),
+        passkeys: &'a [PasskeyView],
+        sessions: &'a [SessionView],
         passkey_request: Option<PasskeyStatus>,
     ) -> Self {
         let passkey_request = passkey_request.map(|passkey_request| match passkey_request {

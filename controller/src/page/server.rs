@@ -145,6 +145,12 @@ struct RenamePrompt {
     label: String,
 }
 
+struct DiskUsageRow {
+    mount: String,
+    description: String,
+    percent: u64,
+}
+
 impl<'a> ServerPage<'a> {
     pub(crate) fn new(frame: Frame, facts: &ServerFacts<'a>) -> Self {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
@@ -223,10 +229,13 @@ impl<'a> ServerPage<'a> {
     }
 
     /// Each mount, its numbers in words, and the percentage used.
-    fn disks(&self) -> Vec<(String, String, u64)> {
+    fn disks(&self) -> Vec<DiskUsageRow> {
         let Some(usage) = &self.view.usage else { return Vec::new() };
         let used = usage.disks.iter().map(|disk| percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0));
-        describe_disks(usage).zip(used).map(|((name, words), used)| (name, words, used)).collect()
+        describe_disks(usage)
+            .zip(used)
+            .map(|((mount, description), percent)| DiskUsageRow { mount, description, percent })
+            .collect()
     }
 
     /// What is known of its system. Everything else is left out.

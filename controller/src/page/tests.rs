@@ -299,7 +299,7 @@ fn documents() -> Vec<(&'static str, String)> {
         (
             "account",
             text(render(
-                &AccountPage::new(frame("/account"), "c.test", (&[passkey()], &[session()]), None)
+                &AccountPage::new(frame("/account"), "c.test", &[passkey()], &[session()], None)
                     .with_access(&[read_only()], &[wording::token()]),
             )),
         ),
@@ -420,7 +420,7 @@ fn empty_lists_show_guidance() {
         render(&OwnersPage::new(frame("/owners"), None, &[], None)),
         Ok(lists::audit(&[])),
         render(&WindowPage::new(frame("/window"), &closed)),
-        render(&AccountPage::new(frame("/passkeys"), "c.test", (&[], &[]), None)),
+        render(&AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None)),
         render(&ServerPage::new(frame("/servers/{id}"), &bare)),
     ];
     for text in empty {

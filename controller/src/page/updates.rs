@@ -31,16 +31,21 @@ pub(crate) struct UpdatesPage<'a> {
     pub(crate) orders: &'a [DraftLine],
 }
 
+struct UpdatesRow<'a> {
+    node: &'a UpdatesLine,
+    labels: Option<String>,
+    message: Option<String>,
+}
+
 impl UpdatesPage<'_> {
-    /// Each node with its labels and its message.
-    fn rows(&self) -> impl Iterator<Item = (&UpdatesLine, Option<String>, Option<String>)> {
+    fn rows(&self) -> impl Iterator<Item = UpdatesRow<'_>> {
         let mut messages = 0;
         self.nodes.iter().map(move |node| {
             let message = node.message.as_ref().map(|message| {
                 messages += 1;
                 if messages <= MESSAGES_MAX { escape(message.as_str()) } else { "see its page".to_owned() }
             });
-            (node, self.labels.get(&node.node_id).map(spaced), message)
+            UpdatesRow { node, labels: self.labels.get(&node.node_id).map(spaced), message }
         })
     }
 

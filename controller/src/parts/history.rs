@@ -13,6 +13,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock, UnixTime};
 
 use super::fleet::Fleet;
+use super::foundation::Foundation;
 use super::journal::JournalStore;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
@@ -42,11 +43,8 @@ pub struct UsageHistory {
 }
 
 impl UsageHistory {
-    pub(super) fn open(
-        (clock, journal, fleet): (Arc<dyn Clock>, Arc<JournalStore>, Arc<Fleet>),
-        files: HistoryFiles,
-        keep_days: u64,
-    ) -> Self {
+    pub(super) fn open(foundation: &Foundation, fleet: Arc<Fleet>, files: HistoryFiles, keep_days: u64) -> Self {
+        let Foundation { clock, journal, .. } = foundation.clone();
         let (cleaned, (last, swept, failures)) = (files.remove_leftovers(), Default::default());
         let history = Self { clock, journal, fleet, keep_days, files: Mutex::new(files), last, swept, failures };
         history.log_failure(cleaned);
@@ -67,7 +65,7 @@ impl UsageHistory {
         let after = after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_start()).min(now);
         let from = (after / STEP + 1) * STEP;
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
-        let points = downsample(&means, (from, now), step_seconds);
+        let points = downsample(&means, from..=now, step_seconds);
         Ok(HistoryView { server_time, from: UnixTime::from_secs(from), step_seconds, keep_days, points })
     }
 

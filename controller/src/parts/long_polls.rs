@@ -47,6 +47,11 @@ pub(crate) struct QueryTicket {
     pub(crate) answer: oneshot::Receiver<QueryAnswer>,
 }
 
+pub(super) struct LongPollCounts {
+    pub(super) open_polls: usize,
+    pub(super) open_queries: usize,
+}
+
 impl LongPolls {
     /// Holds a call in place of the node's previous one.
     pub(super) fn register(self: &Arc<Self>, node: NodeId, start: StartId) -> OpenPoll {
@@ -93,10 +98,9 @@ impl LongPolls {
         }
     }
 
-    /// How many calls are held, and how many asks are open.
-    pub(super) fn counts(&self) -> (usize, usize) {
-        let calls = lock(&self.calls).len();
-        (calls, lock(&self.queries).values().map(Vec::len).sum())
+    pub(super) fn counts(&self) -> LongPollCounts {
+        let open_polls = lock(&self.calls).len();
+        LongPollCounts { open_polls, open_queries: lock(&self.queries).values().map(Vec::len).sum() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `lobby`, `orders`, `jobs`, `labels`, `scripts`, `history`. Each owns its locks and files and calls only parts before
-//! it, so a thread that holds one part's lock may only lock earlier parts.
+//! `long_polls`, `orders`, `jobs`, `labels`, `scripts`, `history`. Each owns its locks and files and calls only parts
+//! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
 //! is allowed. Anything that spans parts is composed from their return values, with no lock held (`view`,
@@ -10,6 +10,7 @@ mod audit;
 mod challenges;
 mod enrollment;
 mod fleet;
+mod foundation;
 mod history;
 mod jobs;
 mod journal;
@@ -46,10 +47,13 @@ use crate::store::records::RecordFiles;
 use crate::store::results::ResultFiles;
 use crate::store::table::FileTable;
 use fleet::AcceptedHeartbeat;
+use foundation::Foundation;
 use journal::CONTROLLER;
+use orders::PartsBelowOrders;
+use people::PeopleDirs;
 
 pub use crate::refusal::Refusal;
-pub use audit::{Audit, AuditedChange, Requester};
+pub use audit::{Audit, AuditLogSize, AuditedChange, Requester};
 pub use challenges::Challenges;
 pub use enrollment::{CertificateStatus, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, MachineFacts, NodeCounts, ServerRow, Software};
@@ -60,6 +64,7 @@ pub use journal::JournalStore;
 pub use labels::FleetLabels;
 pub use open_error::OpenError;
 pub use orders::Orders;
+pub(crate) use orders::SelectedOrder;
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use readings::Readings;
 pub use scripts::SavedScripts;
@@ -110,40 +115,35 @@ impl Parts {
         journal
             .change(|journal| journal::close_window(journal, AuditAction::WindowClosedAtStart, CONTROLLER, now))
             .map_err(OpenError::Write)?;
-        let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
+        let foundation = Foundation { clock, challenges, verifier, journal };
+        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
         let records = RecordFiles::new(identities);
-        let fleet = Arc::new(Fleet::open(below.clone(), records.clone())?);
+        let fleet = Arc::new(Fleet::open(&foundation, records.clone())?);
         let queue = EnrollmentQueue::new(requests, removals, responses);
-        let names = (config.names.clone(), config.limits);
-        let enrollment = Enrollment::open(below, Arc::clone(&fleet), names, queue).map_err(OpenError::Write)?;
-        let enrollment = Arc::new(enrollment);
+        let enrollment = Enrollment::open(&foundation, Arc::clone(&fleet), config.names.clone(), config.limits, queue);
+        let enrollment = Arc::new(enrollment.map_err(OpenError::Write)?);
         let owner_queue = Arc::new(OwnerQueue::new(owner_requests, layout.owner_responses));
         owner_queue.remove_leftovers().map_err(OpenError::Write)?;
         let log = AuditLog::open(layout.audit, now).map_err(OpenError::Audit)?;
         let audit =
             Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
         let dir = Arc::new(orders);
-        let people = People::open(
-            (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier)),
-            (Arc::clone(&audit), Arc::clone(&fleet)),
-            (Arc::clone(&owner_queue), Arc::clone(&dir)),
-            (passkeys, tokens),
-        )?;
-        let people = Arc::new(people);
+        let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys, tokens };
+        let people = People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue), dirs);
+        let people = Arc::new(people?);
         let long_polls = Arc::default();
         let results = Arc::new(ResultFiles::open(results, config.results).map_err(OpenError::Jobs)?);
-        let orders = Orders::open(
-            (Arc::clone(&clock), Arc::clone(&verifier), Arc::clone(&journal)),
-            (Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&people), Arc::clone(&enrollment)),
-            (owner_queue, Arc::clone(&long_polls)),
-            (OrderFiles::new(dir), Arc::clone(&results)),
-        )?;
-        let orders = Arc::new(orders);
-        let jobs = Jobs::new(
-            (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&audit)),
-            (Arc::clone(&fleet), Arc::clone(&orders), long_polls),
-            results,
-        );
+        let below = PartsBelowOrders {
+            audit: Arc::clone(&audit),
+            fleet: Arc::clone(&fleet),
+            people: Arc::clone(&people),
+            enrollment: Arc::clone(&enrollment),
+            long_polls: Arc::clone(&long_polls),
+        };
+        let orders =
+            Arc::new(Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), Arc::clone(&results))?);
+        let jobs =
+            Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
         let labels = FleetLabels::new(
             Arc::clone(&journal),
             Arc::clone(&fleet),
@@ -154,8 +154,8 @@ impl Parts {
             Arc::clone(&audit),
             FileTable::open(scripts).map_err(OpenError::Jobs)?,
         );
-        let below = (Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&fleet));
-        let history = UsageHistory::open(below, HistoryFiles::new(history), config.history_days);
+        let history =
+            UsageHistory::open(&foundation, Arc::clone(&fleet), HistoryFiles::new(history), config.history_days);
         // Load this before the first call, or owners would be refused for a second after each start.
         people.sync_with_worker();
         orders.sync_trust();
@@ -181,10 +181,8 @@ impl Parts {
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
     pub fn heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
-        let AcceptedHeartbeat { reply, orders, querying_start, caller, supported_kinds, at } =
-            self.fleet.handle_heartbeat(id, call, from)?;
-        let orders =
-            self.orders.heartbeat_reply(id, orders.as_ref(), (querying_start.as_ref(), caller, supported_kinds), at);
+        let AcceptedHeartbeat { reply, orders, caller, at } = self.fleet.handle_heartbeat(id, call, from)?;
+        let orders = self.orders.heartbeat_reply(id, orders.as_ref(), &caller, at);
         Ok(HeartbeatReply { orders, ..reply })
     }
 

@@ -7,8 +7,10 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
 
 use super::Parts;
+use super::audit::AuditLogSize;
 use super::fleet::NodeCounts;
 use super::jobs::JobCounts;
+use super::journal::JournalCounts;
 use crate::config::Limits;
 
 /// A snapshot of all counts.
@@ -32,8 +34,7 @@ pub struct Readings {
     pub generation: u64,
     /// Whether the journal is still writable.
     pub journal_writable: bool,
-    /// Lines of the audit, and bytes of all its files.
-    pub audit: (u64, u64),
+    pub audit: AuditLogSize,
     /// Whether the worker reported within 45 s that it can issue.
     pub worker_ready: bool,
     /// When the worker last wrote its status.
@@ -51,7 +52,7 @@ impl Parts {
     pub fn readings(&self) -> Readings {
         let (journal, worker) = (self.journal.read(), self.enrollment.worker_status());
         let count = |phase| journal.machines.iter().filter(|machine| machine.phase == phase).count();
-        let (events, writes) = self.journal.counts_since_start(&journal);
+        let JournalCounts { events, writes } = self.journal.counts_since_start(&journal);
         Readings {
             phases: MachinePhase::ALL.into_iter().map(|phase| (phase, to_u64(count(phase)))).collect(),
             nodes: self.fleet.counts(),

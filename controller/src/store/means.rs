@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use lucia_people::history::HistoryPoint;
 use lucia_proto::base::time::UnixTime;
@@ -176,11 +177,11 @@ impl UnwrittenMeans {
     }
 }
 
-/// Averages the means of `from..=now` into steps. They may come in any order and twice, as after a restart or a clock change.
-pub(crate) fn downsample(means: &[Mean], (from, now): (u64, u64), step: u64) -> Vec<HistoryPoint> {
+/// Averages the means of `span` into steps. They may come in any order and twice, as after a restart or a clock change.
+pub(crate) fn downsample(means: &[Mean], span: RangeInclusive<u64>, step: u64) -> Vec<HistoryPoint> {
     let mut steps: BTreeMap<u64, SeriesSums> = BTreeMap::new();
-    for mean in means.iter().filter(|mean| (from..=now).contains(&mean.at)) {
-        steps.entry(mean.at - (mean.at - from) % step).or_default().add(mean);
+    for mean in means.iter().filter(|mean| span.contains(&mean.at)) {
+        steps.entry(mean.at - (mean.at - span.start()) % step).or_default().add(mean);
     }
     steps.into_iter().map(|(at, sums)| sums.mean(at).point()).collect()
 }

@@ -80,6 +80,11 @@ pub(crate) struct ResultFiles {
     index: Mutex<FileIndex>,
 }
 
+pub(crate) struct StorageUsage {
+    pub(crate) used_bytes: u64,
+    pub(crate) max_bytes: u64,
+}
+
 impl ResultFiles {
     pub(crate) fn open(dir: PrivateDir, retention: Retention) -> Result<Self, JsonFileError> {
         let stems: Vec<String> = RESULT.list_ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
@@ -181,9 +186,8 @@ impl ResultFiles {
         Ok(is_all)
     }
 
-    /// Bytes in use, and their limit.
-    pub(crate) fn usage(&self) -> (u64, u64) {
-        (lock(&self.index).bytes, self.retention.bytes())
+    pub(crate) fn usage(&self) -> StorageUsage {
+        StorageUsage { used_bytes: lock(&self.index).bytes, max_bytes: self.retention.bytes() }
     }
 }
 

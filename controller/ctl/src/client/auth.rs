@@ -127,7 +127,7 @@ impl OwnerIdentity {
         let mut state = self.read_only.lock().await;
         state.file.path()?;
         let (session, view) = self.register_session(scope).await.map_err(CallError::or_too_old)?;
-        if let Some((former, _)) = state.file.read() {
+        if let Some(former) = state.file.read().map(|loaded| loaded.session) {
             self.end_session(&former).await?;
         }
         state.file.write(&session)?;

@@ -108,7 +108,7 @@ pub(super) async fn logout(at: &Invocation, _: Logout) -> Result<(), Failure> {
     };
     let root = read_root(&owner.root)?;
     let file = SessionFile::new(&owner.controller, root.sha256(), &owner.key);
-    let Some((session, _)) = file.read() else {
+    let Some(session) = file.read().map(|loaded| loaded.session) else {
         note(
             "This context has no read-only session in $XDG_RUNTIME_DIR. To see your other sessions: luciactl account session list",
         );

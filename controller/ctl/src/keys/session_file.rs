@@ -68,6 +68,13 @@ struct StoredSession {
     owner_key_file_sha256: Digest,
 }
 
+/// A session as read from its file.
+pub(crate) struct LoadedSession {
+    pub(crate) session: SessionKey,
+    /// Whether the file of the owner key is still the one that started it.
+    is_current: bool,
+}
+
 /// Where the session of one owner key at one controller is kept.
 pub(crate) struct SessionFile {
     name: String,
@@ -95,16 +102,15 @@ impl SessionFile {
         Ok(directory.join(&self.name))
     }
 
-    /// Reads the session, and whether the owner key's file is still the one that started it. An unusable file counts as
-    /// missing.
-    pub(crate) fn read(&self) -> Option<(SessionKey, bool)> {
+    /// Reads the session. An unusable file counts as missing.
+    pub(crate) fn read(&self) -> Option<LoadedSession> {
         let stored: StoredSession = files::read_note(&self.path().ok()?, FILE_MAX).ok()??;
         let session = SessionKey {
             key: PrivateKey::from_pem(&stored.key_pem).ok()?,
             scope: stored.scope,
             owner_key: NodePublicKey::from_pem(&stored.owner_public_key_pem).ok()?,
         };
-        Some((session, self.owner_key_file_sha256() == Some(stored.owner_key_file_sha256)))
+        Some(LoadedSession { session, is_current: self.owner_key_file_sha256() == Some(stored.owner_key_file_sha256) })
     }
 
     pub(crate) fn write(&self, session: &SessionKey) -> Result<(), SessionFileError> {
@@ -127,7 +133,7 @@ impl SessionFile {
     pub(crate) fn remove(&self, session: &SessionKey) -> Result<(), SessionFileError> {
         let path = self.path()?;
         let _lock = DirectoryLock::acquire_for(&path).map_err(SessionFileError::File)?;
-        if self.read().is_some_and(|(stored, _)| stored.key.public() != session.key.public()) {
+        if self.read().is_some_and(|stored| stored.session.key.public() != session.key.public()) {
             return Ok(());
         }
         match std::fs::remove_file(&path) {
@@ -162,7 +168,7 @@ impl ReadOnlyState {
     /// Loads the session in `file`, unless sessions are turned off or it belongs to another key.
     pub(crate) fn load(file: SessionFile, may_start: bool) -> Self {
         let stored = if is_opted_out() { None } else { file.read() };
-        let key = stored.and_then(|(session, is_current)| is_current.then(|| session.into()));
+        let key = stored.and_then(|LoadedSession { session, is_current }| is_current.then(|| session.into()));
         Self { file, key, may_start }
     }
 }

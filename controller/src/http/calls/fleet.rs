@@ -60,9 +60,10 @@ pub(super) async fn keep_clone(state: &AppState, request: &CheckedCall<'_>) -> R
 }
 
 pub(super) async fn status(state: &AppState) -> Result<StatusView, Refusal> {
-    let (worker_available, counters, (_, audit_bytes)) =
-        blocking(state, |parts| Ok((parts.enrollment.worker_status().ready, parts.counters(), parts.audit.size())))
-            .await?;
+    let (worker_available, counters, audit_bytes) = blocking(state, |parts| {
+        Ok((parts.enrollment.worker_status().ready, parts.counters(), parts.audit.size().bytes))
+    })
+    .await?;
     Ok(StatusView {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: state.shared.started_at,

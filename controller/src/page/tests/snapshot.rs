@@ -197,9 +197,9 @@ fn account() {
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
     let of =
-        |name, frame, passkey_request| rendered(name, AccountPage::new(frame, "c.test", (&[], &[]), passkey_request));
+        |name, frame, passkey_request| rendered(name, AccountPage::new(frame, "c.test", &[], &[], passkey_request));
     let waiting =
-        AccountPage::new(frame("/passkeys"), "c.test", (&[], &[]), None).with_waiting(vec![passkey::waiting_passkey()]);
+        AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None).with_waiting(vec![passkey::waiting_passkey()]);
     expect_file!["snapshots/account.txt"].assert_eq(&join_states(&[
         full_document("account"),
         rendered("others wait", waiting),

@@ -120,7 +120,7 @@ fn the_list_counts_what_a_servers_document_lists() {
 #[test]
 fn tokens_are_listed_with_add_and_remove_actions() {
     let with = |tokens: &[lucia_people::token::TokenView]| {
-        render(&AccountPage::new(frame("/account"), "c.test", (&[], &[]), None).with_access(&[], tokens)).unwrap()
+        render(&AccountPage::new(frame("/account"), "c.test", &[], &[], None).with_access(&[], tokens)).unwrap()
     };
     let (none, one) = (with(&[]), with(&[token()]));
     assert!(none.contains("luciactl account token add NAME") && !none.contains("remove-token"));

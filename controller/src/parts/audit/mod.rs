@@ -94,6 +94,13 @@ impl AuditedChange {
     }
 }
 
+/// The size of the audit log, over all its files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AuditLogSize {
+    pub lines: u64,
+    pub bytes: u64,
+}
+
 impl Audit {
     pub(super) fn new(
         clock: Arc<dyn Clock>,
@@ -213,10 +220,9 @@ impl Audit {
         lock(&self.log).set_file_max(bytes);
     }
 
-    /// Returns the audit log's size in lines and bytes.
-    pub fn size(&self) -> (u64, u64) {
+    pub fn size(&self) -> AuditLogSize {
         let log = lock(&self.log);
-        (log.chain().entries, log.bytes())
+        AuditLogSize { lines: log.chain().entries, bytes: log.bytes() }
     }
 
     /// Returns at most `limit` entries numbered above `after`.
@@ -241,7 +247,7 @@ impl Audit {
         most: u64,
         mut take: impl FnMut(AuditEntry) -> bool,
     ) -> Result<Option<u64>, Refusal> {
-        let start = before.saturating_sub(1).min(self.size().0);
+        let start = before.saturating_sub(1).min(self.size().lines);
         let (mut newest, mut permit) = (start, None);
         while newest > 0 {
             let read = start - newest;
@@ -310,7 +316,7 @@ mod tests {
             let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
             audit.record(vec![entry; 550]).unwrap();
         }
-        let last = audit.size().0;
+        let last = audit.size().lines;
         let (mut seen, mut before) = (Vec::new(), Some(u64::MAX));
         while let Some(number) = before {
             let known = seen.len();

@@ -20,6 +20,7 @@ use lucia_proto::pki::endpoint_names::EndpointNames;
 
 use super::challenges::Challenges;
 use super::fleet::Fleet;
+use super::foundation::Foundation;
 use super::journal::JournalStore;
 use super::verifier::Verifier;
 use crate::bridge::queue::EnrollmentQueue;
@@ -59,11 +60,13 @@ pub struct Enrollment {
 impl Enrollment {
     /// Opens the queue as the previous controller left it.
     pub(super) fn open(
-        (clock, challenges, verifier, journal): (Arc<dyn Clock>, Arc<Challenges>, Arc<Verifier>, Arc<JournalStore>),
+        foundation: &Foundation,
         fleet: Arc<Fleet>,
-        (names, limits): (EndpointNames, Limits),
+        names: EndpointNames,
+        limits: Limits,
         queue: EnrollmentQueue,
     ) -> Result<Self, Refusal> {
+        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
         reconcile_queue(&queue, &journal.read())?;
         let changes = || Buckets::new(Rate::new(1, INVENTORY_CHANGE_INTERVAL), usize::MAX);
         Ok(Self {

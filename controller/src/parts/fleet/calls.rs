@@ -26,6 +26,13 @@ fn clock_is_behind(now: UnixTime) -> Refusal {
     Refusal::logged(Code::Busy, "The controller's clock is not set yet.", log)
 }
 
+/// A node that has proved who it is, and what it signed.
+pub(super) struct AuthenticatedNode<T> {
+    pub(super) entry: Arc<NodeEntry>,
+    pub(super) report: Verified<T>,
+    pub(super) name_in_use: NameInUse,
+}
+
 impl Fleet {
     /// Authenticates a node by its key, this purpose, its certificate and a single-use challenge.
     pub(super) fn authenticate_node<T: Report>(
@@ -36,7 +43,7 @@ impl Fleet {
         expired: ExpiredCertificate,
         from: IpAddr,
         now: UnixTime,
-    ) -> Result<(Arc<NodeEntry>, Verified<T>, NameInUse), Refusal> {
+    ) -> Result<AuthenticatedNode<T>, Refusal> {
         if call.certificate_pem.len() > CHAIN_PEM_MAX {
             return Err(Refusal::new(
                 Code::InvalidBody,
@@ -46,14 +53,14 @@ impl Fleet {
         check_form::<T>(&call.proof)?;
         let scope = Scope::Node(id.clone());
         let nonce = self.challenges.verify(&call.proof.challenge_id, &scope, from)?;
-        let (node, verified) = self.nodes.verify_proof((id, self.is_refused(id)), purpose, &call.proof, &nonce)?;
+        let (node, verified) = self.nodes.verify_proof(id, self.is_refused(id), purpose, &call.proof, &nonce)?;
         let name_in_use = match self.nodes.verify_certificate(&node, &call.certificate_pem, expired, now) {
             Ok(name_in_use) => name_in_use,
             Err(_) if self.is_clock_behind(now) => return Err(clock_is_behind(now)),
             Err(refusal) => return Err(refusal),
         };
         self.challenges.consume(&call.proof.challenge_id, ChallengeUser::Machine(id))?;
-        Ok((node, verified, name_in_use))
+        Ok(AuthenticatedNode { entry: node, report: verified, name_in_use })
     }
 
     /// Authenticates a renewal, the only call allowed with an expired certificate.
@@ -63,9 +70,9 @@ impl Fleet {
         call: &NodeCall,
         from: IpAddr,
     ) -> Result<Verified<EnrollRequest>, Refusal> {
-        let (_, request, _) =
+        let node =
             self.authenticate_node(id, Purpose::Renew, call, ExpiredCertificate::Accepted, from, self.clock.now())?;
-        Ok(request)
+        Ok(node.report)
     }
 
     /// Authenticates a machine by its key, this purpose and a single-use challenge.
@@ -81,7 +88,7 @@ impl Fleet {
         let nonce = self.challenges.verify(&proof.challenge_id, &scope, from)?;
         // A machine that awaits a decision may read its state, but nothing else.
         let refused = purpose != Purpose::MachineState && self.is_refused(id);
-        let (_, verified) = self.nodes.verify_proof((id, refused), purpose, proof, &nonce)?;
+        let (_, verified) = self.nodes.verify_proof(id, refused, purpose, proof, &nonce)?;
         self.challenges.consume(&proof.challenge_id, ChallengeUser::Machine(id))?;
         Ok(verified)
     }

@@ -63,6 +63,13 @@ impl<'a> InstanceClaim<'a> {
     }
 }
 
+/// The chain values of one heartbeat and its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ChainExchange {
+    presented: Option<Digest>,
+    given: Option<Digest>,
+}
+
 /// The chain values of the current start, in memory only. A restarted controller accepts the first value it sees, since
 /// the last ones it issued may not have reached the disk.
 #[derive(Debug, Default)]
@@ -71,8 +78,8 @@ pub(super) struct ChainState {
     first: u128,
     /// Order of its last challenge.
     last: u128,
-    /// The value it last presented and the one it got in return, or `None` before its first heartbeat.
-    last_exchange: Option<(Option<Digest>, Option<Digest>)>,
+    /// `None` before its first heartbeat.
+    last_exchange: Option<ChainExchange>,
     /// Values it was sent but did not present next. Those answers were lost, so no other instance has them either.
     dropped: VecDeque<Digest>,
 }
@@ -175,7 +182,7 @@ pub(super) fn is_new_start(lineage: Option<&Lineage>, claim: &InstanceClaim<'_>)
 
 impl ChainState {
     fn classify(&self, claim: &InstanceClaim<'_>) -> HeartbeatVerdict {
-        let Some((presented, given)) = self.last_exchange else { return HeartbeatVerdict::Present };
+        let Some(ChainExchange { presented, given }) = self.last_exchange else { return HeartbeatVerdict::Present };
         if claim.chain.is_some_and(|chain| self.dropped.contains(&chain)) {
             return HeartbeatVerdict::Frozen(CloneEvidence::StaleChain);
         }
@@ -190,19 +197,19 @@ impl ChainState {
     }
 
     fn begin(&mut self, claim: &InstanceClaim<'_>, fresh: Option<Digest>) {
-        let turn = Some((claim.chain, fresh));
+        let turn = Some(ChainExchange { presented: claim.chain, given: fresh });
         *self = Self { first: claim.order, last: claim.order, last_exchange: turn, dropped: VecDeque::new() };
     }
 
     fn advance(&mut self, claim: &InstanceClaim<'_>, fresh: Option<Digest>) {
-        if let Some((presented, Some(given))) = self.last_exchange
+        if let Some(ChainExchange { presented, given: Some(given) }) = self.last_exchange
             && claim.chain == presented
         {
             self.dropped.truncate(DROPPED_MAX - 1);
             self.dropped.push_front(given);
         }
         self.last = claim.order;
-        self.last_exchange = Some((claim.chain, fresh));
+        self.last_exchange = Some(ChainExchange { presented: claim.chain, given: fresh });
     }
 }
 

@@ -18,6 +18,7 @@ use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
 
 use super::Fleet;
+use super::calls::AuthenticatedNode;
 use super::clones::HeartbeatVerdict;
 use super::nodes::{ExpiredCertificate, NameInUse, NodeEntry};
 use crate::lock::lock;
@@ -37,16 +38,21 @@ pub(crate) enum CallerKind {
     Refused,
 }
 
+/// What the orders need to know about the sender of a heartbeat.
+pub(crate) struct HeartbeatCaller {
+    /// The start that asks for a worker time, if one does.
+    pub(crate) querying_start: Option<StartId>,
+    pub(crate) kind: CallerKind,
+    /// The kinds of order that its agent carries out.
+    pub(crate) supported_kinds: SupportedKinds,
+}
+
 /// The reply to a heartbeat except for orders, and the heartbeat's report on orders.
 pub(crate) struct AcceptedHeartbeat {
     pub(crate) reply: HeartbeatReply,
     /// `None` for an agent that does not support orders.
     pub(crate) orders: Option<OrdersReport>,
-    /// The start that asks for a worker time, if one does.
-    pub(crate) querying_start: Option<StartId>,
-    pub(crate) caller: CallerKind,
-    /// The kinds of order that its agent carries out.
-    pub(crate) supported_kinds: SupportedKinds,
+    pub(crate) caller: HeartbeatCaller,
     pub(crate) at: UnixTime,
 }
 
@@ -62,7 +68,7 @@ impl Fleet {
         from: IpAddr,
     ) -> Result<AcceptedHeartbeat, Refusal> {
         let now = self.clock.now();
-        let (node, heartbeat, name_in_use) =
+        let AuthenticatedNode { entry: node, report: heartbeat, name_in_use } =
             self.authenticate_node::<Heartbeat>(id, Purpose::Heartbeat, call, ExpiredCertificate::Refused, from, now)?;
         if lock(&node.state).certificate_name(name_in_use).is_some_and(|name| *name != heartbeat.hostname) {
             let log = format!("the hostname in a heartbeat of node {id} does not match its certificate");
@@ -106,7 +112,8 @@ impl Fleet {
         let querying_start =
             orders.as_ref().and_then(|report| report.freshness.as_ref()).and_then(|_| heartbeat.start_id.clone());
         let supported_kinds = SupportedKinds::from_features(&heartbeat.features);
-        let accepted = AcceptedHeartbeat { reply, orders, querying_start, caller, supported_kinds, at: now };
+        let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds };
+        let accepted = AcceptedHeartbeat { reply, orders, caller, at: now };
         self.heartbeats.fetch_add(1, Ordering::Relaxed);
         if heard.verdict == HeartbeatVerdict::Refused {
             // Its start is recorded, but the node's state comes only from the instance that was kept.

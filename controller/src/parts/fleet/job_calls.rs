@@ -18,6 +18,7 @@ use lucia_proto::node::requests::RequestsReport;
 use lucia_proto::node::results::ResultsBody;
 
 use super::Fleet;
+use super::calls::AuthenticatedNode;
 use super::nodes::ExpiredCertificate;
 use crate::lock::lock;
 use crate::refusal::Refusal;
@@ -30,7 +31,7 @@ impl Fleet {
         call: &NodeCall,
         from: IpAddr,
     ) -> Result<RequestsReport, Refusal> {
-        let (_, report, _) = self.authenticate_node::<RequestsReport>(
+        let AuthenticatedNode { report, .. } = self.authenticate_node::<RequestsReport>(
             id,
             Purpose::Requests,
             call,
@@ -51,7 +52,7 @@ impl Fleet {
     ) -> Result<ResultsBody, Refusal> {
         let BodyCall { certificate_pem, proof, body } = call;
         let (call, now) = (NodeCall { certificate_pem, proof }, self.clock.now());
-        let (_, proof, _) = self.authenticate_node::<BodyProof>(
+        let AuthenticatedNode { report: proof, .. } = self.authenticate_node::<BodyProof>(
             id,
             Purpose::RequestResult,
             &call,

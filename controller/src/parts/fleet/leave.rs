@@ -8,6 +8,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::report::{BareReport, NodeCall, Purpose};
 
 use super::Fleet;
+use super::calls::AuthenticatedNode;
 use super::nodes::ExpiredCertificate;
 use crate::lock::lock;
 use crate::parts::journal;
@@ -17,7 +18,7 @@ impl Fleet {
     /// Records that a node leaves. A repeated call writes nothing.
     pub(crate) fn leave(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<(), Refusal> {
         let now = self.clock.now();
-        let (known, ..) =
+        let AuthenticatedNode { entry: known, .. } =
             self.authenticate_node::<BareReport>(id, Purpose::Leave, call, ExpiredCertificate::Refused, from, now)?;
         if self.journal.read().machine(id).is_some_and(|machine| lock(&known.state).has_left(machine)) {
             return Ok(());

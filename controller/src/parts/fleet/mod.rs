@@ -30,9 +30,9 @@ use lucia_proto::orders::lists::RevokedKeys;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey};
 
 use super::challenges::Challenges;
+use super::foundation::Foundation;
 use super::journal::{JournalStore, has_name};
 use super::open_error::OpenError;
-use super::verifier::Verifier;
 use crate::lock::{lock, read, write};
 use crate::store::means::UnwrittenMeans;
 use crate::store::records::RecordFiles;
@@ -40,7 +40,7 @@ use nodes::NodeRegistry;
 
 pub(super) use calls::check_form;
 pub use counts::NodeCounts;
-pub(super) use heartbeat::{AcceptedHeartbeat, CallerKind};
+pub(super) use heartbeat::{AcceptedHeartbeat, CallerKind, HeartbeatCaller};
 pub(super) use nodes::proof_refusal;
 pub(super) use revoked::RevokedKeySet;
 pub use view::{CertificateFacts, MachineFacts, ServerRow, Software};
@@ -73,10 +73,8 @@ pub struct Fleet {
 
 impl Fleet {
     /// Reads the record of each machine in the journal.
-    pub(super) fn open(
-        (clock, challenges, verifier, journal): (Arc<dyn Clock>, Arc<Challenges>, Arc<Verifier>, Arc<JournalStore>),
-        files: RecordFiles,
-    ) -> Result<Self, OpenError> {
+    pub(super) fn open(foundation: &Foundation, files: RecordFiles) -> Result<Self, OpenError> {
+        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
         let snapshot = journal.read();
         let nodes = NodeRegistry::new(verifier);
         let mut known = load_records(&files, &snapshot)?;

@@ -60,8 +60,15 @@ pub(super) struct NodeState {
     pub(super) chain_state: ChainState,
     /// Its former and new name, from a rename until its first heartbeat under the new one.
     renaming: Option<Renaming>,
-    /// The digest of the last valid certificate as sent, when that verdict expires, and which name it has.
-    verdict: Option<(Digest, UnixTime, NameInUse)>,
+    verdict: Option<CachedVerdict>,
+}
+
+/// The last valid certificate that a node sent, so that the same bytes are not verified twice.
+#[derive(Clone, Copy)]
+struct CachedVerdict {
+    digest: Digest,
+    expires_at: UnixTime,
+    name_in_use: NameInUse,
 }
 
 /// A rename in progress.
@@ -200,7 +207,8 @@ impl NodeRegistry {
     /// single verification and gets the same answer as a wrong key.
     pub(super) fn verify_proof<T: Report>(
         &self,
-        (id, refused): (&NodeId, bool),
+        id: &NodeId,
+        refused: bool,
         purpose: Purpose,
         proof: &Proof,
         nonce: &Nonce,
@@ -234,9 +242,8 @@ impl NodeRegistry {
                     known.key.fingerprint().node_id()
                 )));
             };
-            if let Some((_, _, name_in_use)) = state.verdict.filter(|(good, until, _)| *good == digest && now <= *until)
-            {
-                return Ok(name_in_use);
+            if let Some(cached) = state.verdict.filter(|cached| cached.digest == digest && now <= cached.expires_at) {
+                return Ok(cached.name_in_use);
             }
             let renaming = state.renaming.clone();
             let hostname = renaming.as_ref().map_or(&record.hostname, |renaming| &renaming.to).clone();
@@ -262,7 +269,7 @@ impl NodeRegistry {
                 let mut state = lock(&known.state);
                 // If a rename happened meanwhile, the next call verifies again.
                 if state.renaming == renaming {
-                    state.verdict = Some((digest, chain.not_after(), name_in_use));
+                    state.verdict = Some(CachedVerdict { digest, expires_at: chain.not_after(), name_in_use });
                 }
                 Ok(name_in_use)
             }

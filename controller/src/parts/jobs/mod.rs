@@ -26,12 +26,13 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::audit::Audit;
 use super::fleet::Fleet;
+use super::foundation::Foundation;
 use super::journal::{JournalStore, removals};
-use super::long_polls::{LongPolls, OpenPoll};
+use super::long_polls::{LongPollCounts, LongPolls, OpenPoll};
 use super::orders::{JobNote, Orders, ReportedJobEnd};
 use crate::refusal::{Refusal, error_chain};
 use crate::store::JsonFileError;
-use crate::store::results::{ResultFiles, ResultRow};
+use crate::store::results::{ResultFiles, ResultRow, StorageUsage};
 
 /// Held calls, asks and results.
 pub struct Jobs {
@@ -69,10 +70,14 @@ pub struct JobCounts {
 
 impl Jobs {
     pub(super) fn new(
-        (clock, journal, audit): (Arc<dyn Clock>, Arc<JournalStore>, Arc<Audit>),
-        (fleet, orders, long_polls): (Arc<Fleet>, Arc<Orders>, Arc<LongPolls>),
+        foundation: &Foundation,
+        audit: Arc<Audit>,
+        fleet: Arc<Fleet>,
+        orders: Arc<Orders>,
+        long_polls: Arc<LongPolls>,
         files: Arc<ResultFiles>,
     ) -> Self {
+        let Foundation { clock, journal, .. } = foundation.clone();
         let (audited_queries, swept, wakes, results) = Default::default();
         Self { clock, journal, audit, fleet, orders, long_polls, files, audited_queries, swept, wakes, results }
     }
@@ -121,7 +126,7 @@ impl Jobs {
             if !self.orders.awaits_result(result.order, id)? {
                 continue;
             }
-            let (received_at, audit_after) = (self.clock.now(), self.audit.size().0);
+            let (received_at, audit_after) = (self.clock.now(), self.audit.size().lines);
             let row = ResultRow { schema_version: Version, received_at, audit_after, result: result.clone() };
             let ResultRow { audit_after, result: first, .. } =
                 self.files.insert_if_absent(id, row).map_err(Refusal::persistence)?;
@@ -204,8 +209,8 @@ impl Jobs {
     }
 
     pub(super) fn counts(&self) -> JobCounts {
-        let ((open_polls, open_queries), (result_bytes, result_bytes_max)) =
-            (self.long_polls.counts(), self.files.usage());
+        let LongPollCounts { open_polls, open_queries } = self.long_polls.counts();
+        let StorageUsage { used_bytes: result_bytes, max_bytes: result_bytes_max } = self.files.usage();
         let [wakes, results] = [&self.wakes, &self.results].map(|count| count.load(Ordering::Relaxed));
         JobCounts { open_polls, open_queries, wakes, results, result_bytes, result_bytes_max }
     }

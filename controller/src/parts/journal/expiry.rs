@@ -15,8 +15,8 @@ pub(crate) fn expire(journal: &mut Journal, window_expired: bool, now: UnixTime)
     if window_expired || journal.window_expires_at.is_some_and(|until| until <= now) {
         close_window(journal, AuditAction::WindowExpired, CONTROLLER, now)?;
     }
-    for (id, task_id, granted) in expired_tasks(journal, now) {
-        let (event, kind, message) = if granted {
+    for ExpiredTask { node_id: id, task_id, was_granted } in expired_tasks(journal, now) {
+        let (event, kind, message) = if was_granted {
             let message = "The installation did not finish before its grant expired.";
             (MachineEvent::ProgressExpired, AuditAction::InstallationExpired, message)
         } else {
@@ -37,15 +37,24 @@ pub(crate) fn has_expired_entries(journal: &Journal, window_expired: bool, now: 
         || !expired_tasks(journal, now).is_empty()
 }
 
-/// Returns the expired tasks, and whether each had its grant.
-fn expired_tasks(journal: &Journal, now: UnixTime) -> Vec<(NodeId, TaskId, bool)> {
+struct ExpiredTask {
+    node_id: NodeId,
+    task_id: TaskId,
+    was_granted: bool,
+}
+
+fn expired_tasks(journal: &Journal, now: UnixTime) -> Vec<ExpiredTask> {
     let open = journal.tasks.iter().filter(|task| !task.phase.is_ended() && task.phase != TaskPhase::Managed);
     open.filter_map(|task| {
-        let (until, granted) = match &task.grant {
+        let (until, was_granted) = match &task.grant {
             None => (task.authority_expires_at, false),
             Some(grant) => (grant.progress_expires_at, true),
         };
-        (until <= now).then(|| (task.node_id.clone(), task.task_id.clone(), granted))
+        (until <= now).then(|| ExpiredTask {
+            node_id: task.node_id.clone(),
+            task_id: task.task_id.clone(),
+            was_granted,
+        })
     })
     .collect()
 }

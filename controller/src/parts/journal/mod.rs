@@ -48,8 +48,14 @@ pub struct JournalStore {
     current: RwLock<Arc<Journal>>,
     writer: Mutex<JournalWriter>,
     events: watch::Sender<u64>,
-    /// Last event and generation at the start.
-    opened: (u64, u64),
+    /// The counts since the journal was created, as they were at the start.
+    opened: JournalCounts,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JournalCounts {
+    pub(super) events: u64,
+    pub(super) writes: u64,
 }
 
 struct JournalWriter {
@@ -62,14 +68,16 @@ impl JournalStore {
     pub(super) fn new(file: JournalFile, journal: Journal) -> Self {
         let events = watch::Sender::new(journal.last_event_id);
         let writer = Mutex::new(JournalWriter { file, broken: None });
-        let opened = (journal.last_event_id, journal.generation);
+        let opened = JournalCounts { events: journal.last_event_id, writes: journal.generation };
         Self { current: RwLock::new(Arc::new(journal)), writer, events, opened }
     }
 
     /// Events and writes since the start.
-    pub(super) const fn counts_since_start(&self, journal: &Journal) -> (u64, u64) {
-        let (event, generation) = self.opened;
-        (journal.last_event_id.saturating_sub(event), journal.generation.saturating_sub(generation))
+    pub(super) const fn counts_since_start(&self, journal: &Journal) -> JournalCounts {
+        JournalCounts {
+            events: journal.last_event_id.saturating_sub(self.opened.events),
+            writes: journal.generation.saturating_sub(self.opened.writes),
+        }
     }
 
     /// Returns a snapshot of the journal, which later changes do not affect.

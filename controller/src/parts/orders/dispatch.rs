@@ -11,7 +11,7 @@ use lucia_people::host_api::{KeepInstanceForm, NodeOrderStatus, RenameForm};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
-use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
@@ -28,7 +28,7 @@ use super::book::{OrderBook, to_signed_order};
 use super::progress::{TrackedOrder, check_signers_authorized, is_done, is_final};
 use super::relay::{OutcomeNote, PendingOrder, WithheldScripts};
 use crate::lock::lock;
-use crate::parts::fleet::CallerKind;
+use crate::parts::fleet::HeartbeatCaller;
 use crate::refusal::Refusal;
 
 /// Node questions written per tick. Each waits for the disk.
@@ -40,11 +40,11 @@ impl Orders {
         &self,
         node: &NodeId,
         report: Option<&OrdersReport>,
-        by: (Option<&StartId>, CallerKind, SupportedKinds),
+        caller: &HeartbeatCaller,
         now: UnixTime,
     ) -> Option<OrdersReply> {
         let since_boot = self.clock.since_boot();
-        let reply = lock(&self.relay).on_heartbeat(node, report?, by, now, since_boot);
+        let reply = lock(&self.relay).on_heartbeat(node, report?, caller, now, since_boot);
         (!reply.is_empty()).then_some(reply)
     }
 
@@ -474,7 +474,7 @@ pub(super) fn build_index(orders: &OrderBook, now: UnixTime) -> DeliveryIndex {
         if nodes.is_empty() && !decides {
             continue;
         }
-        let mut order = PendingOrder::new((entry.id, entry.kind()), effect, entry.not_after(), to_signed_order(entry));
+        let mut order = PendingOrder::new(entry.id, entry.kind(), effect, entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
         let order = Arc::new(order);
         if let Some(node) = entry.node().filter(|_| decides) {

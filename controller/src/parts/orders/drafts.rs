@@ -158,6 +158,13 @@ fn add_signature(
     Ok(next)
 }
 
+/// An order as [`Orders::select`] returns it.
+pub(crate) struct SelectedOrder {
+    pub(crate) line: DraftLine,
+    pub(crate) head: OrderHead,
+    pub(crate) body: Body,
+}
+
 impl Orders {
     /// Returns the order's nodes that were removed before they carried it out, from the journal's events.
     fn gone_nodes(&self, entry: &TrackedOrder, removals: &BTreeMap<&NodeId, &Event>) -> Vec<RemovedNode> {
@@ -240,8 +247,7 @@ impl Orders {
         }
         let bytes = new.row.draft.head_json.len() + new.row.draft.body.len();
         let node_exists = |node: &NodeId| self.fleet.contains(node);
-        let (by, owner) = (&new.row.drafted_by, &new.head.owner);
-        orders.make_room(by, (owner, new.kind()), bytes, now, node_exists)?;
+        orders.make_room(&new.row.drafted_by, &new.head.owner, new.kind(), bytes, now, node_exists)?;
         let answer = draft_view(&new);
         orders.write(new)?;
         Ok(answer)
@@ -300,12 +306,15 @@ impl Orders {
         Ok(DraftsView { server_time: now, drafts })
     }
 
-    /// Every order that `is_wanted` picks, the newest first, with its head and body.
-    pub(crate) fn select(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<(DraftLine, OrderHead, Body)> {
+    /// Every order that `is_wanted` picks, the newest first.
+    pub(crate) fn select(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<SelectedOrder> {
         let orders = lock(&self.book);
         let entries = newest_first(&orders, |entry| is_wanted(&entry.id, &entry.head));
         let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
-        lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.head.clone(), entry.body.clone())).collect()
+        let selected = lines.into_iter().zip(entries);
+        selected
+            .map(|(line, entry)| SelectedOrder { line, head: entry.head.clone(), body: entry.body.clone() })
+            .collect()
     }
 
     /// Every order, the newest first, with the nodes it names.

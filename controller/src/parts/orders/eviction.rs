@@ -30,7 +30,8 @@ impl OrderBook {
     pub(super) fn make_room(
         &mut self,
         by: &Label,
-        (owner, kind): (&OwnerId, OrderKind),
+        owner: &OwnerId,
+        kind: OrderKind,
         bytes: usize,
         now: UnixTime,
         node_exists: impl Fn(&NodeId) -> bool + Copy,

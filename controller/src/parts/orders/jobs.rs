@@ -92,7 +92,7 @@ impl Orders {
         let Some(after) = ends.values().map(|end| end.audit_after).min() else { return Ok(()) };
         // Lines that waited for disk space must be found too.
         self.audit.record(Vec::new())?;
-        for after in (after..self.audit.size().0).step_by(AUDIT_PER_ANSWER_MAX) {
+        for after in (after..self.audit.size().lines).step_by(AUDIT_PER_ANSWER_MAX) {
             for line in self.audit.entries(after, AUDIT_PER_ANSWER_MAX)?.entries {
                 if line.action == AuditAction::JobEnded && line.order_id == Some(entry.id) {
                     ends.retain(|node, _| line.node.as_ref() != Some(*node));

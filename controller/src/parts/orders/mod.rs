@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use super::audit::Audit;
 use super::enrollment::Enrollment;
 use super::fleet::Fleet;
+use super::foundation::Foundation;
 use super::journal::JournalStore;
 use super::long_polls::LongPolls;
 use super::open_error::OpenError;
@@ -43,6 +44,7 @@ use crate::store::results::ResultFiles;
 use book::OrderBook;
 use relay::Relay;
 
+pub(crate) use drafts::SelectedOrder;
 pub(super) use job_note::{JobNote, ReportedJobEnd};
 
 /// Orders and their delivery.
@@ -68,14 +70,26 @@ pub struct Orders {
     changes: watch::Receiver<u64>,
 }
 
+/// The parts that [`Orders`] calls, besides the [`Foundation`].
+pub(super) struct PartsBelowOrders {
+    pub(super) audit: Arc<Audit>,
+    pub(super) fleet: Arc<Fleet>,
+    pub(super) people: Arc<People>,
+    pub(super) enrollment: Arc<Enrollment>,
+    pub(super) long_polls: Arc<LongPolls>,
+}
+
 impl Orders {
     /// Loads every order, and finds those that are in the worker's queue.
     pub(super) fn open(
-        (clock, verifier, journal): (Arc<dyn Clock>, Arc<Verifier>, Arc<JournalStore>),
-        (audit, fleet, people, enrollment): (Arc<Audit>, Arc<Fleet>, Arc<People>, Arc<Enrollment>),
-        (queue, long_polls): (Arc<OwnerQueue>, Arc<LongPolls>),
-        (files, archive): (OrderFiles, Arc<ResultFiles>),
+        foundation: &Foundation,
+        below: PartsBelowOrders,
+        queue: Arc<OwnerQueue>,
+        files: OrderFiles,
+        archive: Arc<ResultFiles>,
     ) -> Result<Self, OpenError> {
+        let Foundation { clock, verifier, journal, .. } = foundation.clone();
+        let PartsBelowOrders { audit, fleet, people, enrollment, long_polls } = below;
         let worker_queued = Mutex::new(recover_queued_orders(&queue).map_err(OpenError::Write)?);
         let book = Mutex::new(OrderBook::open(files, archive).map_err(OpenError::Drafts)?);
         let (relay, unwritten) = (Mutex::new(Relay::new(long_polls)), Mutex::default());

@@ -21,7 +21,7 @@ use lucia_proto::owners::freshness::SignedFreshness;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::progress::{check_signers_authorized, is_retryable};
-use crate::parts::fleet::CallerKind;
+use crate::parts::fleet::{CallerKind, HeartbeatCaller};
 use crate::parts::long_polls::LongPolls;
 use crate::parts::people::Trust;
 
@@ -50,7 +50,8 @@ pub(super) struct PendingOrder {
 
 impl PendingOrder {
     pub(super) fn new(
-        (id, kind): (OrderId, OrderKind),
+        id: OrderId,
+        kind: OrderKind,
         effect: Effect<'_>,
         not_after: Option<UnixTime>,
         signed: SignedOrder,
@@ -93,11 +94,17 @@ pub(super) struct OutcomeNote {
 /// Scripts that a node gets only after it has taken one of these stops.
 pub(super) type WithheldScripts = BTreeMap<(NodeId, OrderId), Vec<OrderId>>;
 
+/// How much room each takes in a reply.
+#[derive(Clone, Copy, Debug, Default)]
+struct TrustBytes {
+    bundle: usize,
+    roster: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Relay {
     trust: Option<Trust>,
-    /// Wire sizes of bundle and roster.
-    trust_bytes: (usize, usize),
+    trust_bytes: TrustBytes,
     /// For each node: stops first, then in the order they were signed.
     waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
     /// Decisions about cloned identities (another instance is kept, or none), for instances that have not received them
@@ -150,7 +157,7 @@ impl Relay {
         since_boot: Duration,
     ) -> bool {
         let is_due = self.wakes.get(node).is_some_and(|from| *from <= since_boot)
-            && self.next_order(node, (CallerKind::Sole, supported_kinds), now).is_some();
+            && self.next_order(node, CallerKind::Sole, supported_kinds, now).is_some();
         if is_due {
             self.wakes.insert(node.clone(), since_boot.saturating_add(WAKE_AGAIN));
         }
@@ -167,9 +174,9 @@ impl Relay {
     /// Sets the bundle and roster that nodes receive.
     pub(super) fn set_trust(&mut self, trust: Option<Trust>) {
         let bytes = |text: Result<String, json::JsonError>| text.map_or(usize::MAX, |text| text.len());
-        self.trust_bytes = trust.as_ref().map_or((0, 0), |trust| {
+        self.trust_bytes = trust.as_ref().map_or_else(TrustBytes::default, |trust| {
             let roster = trust.roster.as_ref().map_or(0, |roster| bytes(json::to_string(roster.signed())));
-            (bytes(json::to_string(trust.bundle.signed())), roster)
+            TrustBytes { bundle: bytes(json::to_string(trust.bundle.signed())), roster }
         });
         self.trust = trust;
         let nodes: Vec<NodeId> = self.waiting.keys().cloned().collect();
@@ -244,17 +251,18 @@ impl Relay {
         &mut self,
         node: &NodeId,
         report: &OrdersReport,
-        (instance, caller_kind, supported_kinds): (Option<&StartId>, CallerKind, SupportedKinds),
+        caller: &HeartbeatCaller,
         now: UnixTime,
         since_boot: Duration,
     ) -> OrdersReply {
-        if caller_kind != CallerKind::Refused {
+        if caller.kind != CallerKind::Refused {
             self.wakes.remove(node);
             report.outcomes.iter().for_each(|outcome| self.record_outcome(node, outcome, now, since_boot));
+            let instance = caller.querying_start.as_ref();
             report.freshness.iter().for_each(|nonce| self.record_query(node, instance, nonce, since_boot));
         }
-        let reply = self.build_reply(node, report, (caller_kind, supported_kinds), now);
-        if reply.freshness.is_some() && caller_kind != CallerKind::Refused {
+        let reply = self.build_reply(node, report, caller, now);
+        if reply.freshness.is_some() && caller.kind != CallerKind::Refused {
             self.delivered_at.insert(node.clone(), now);
         }
         reply
@@ -325,7 +333,7 @@ impl Relay {
         &mut self,
         node: &NodeId,
         report: &OrdersReport,
-        caller: (CallerKind, SupportedKinds),
+        caller: &HeartbeatCaller,
         now: UnixTime,
     ) -> OrdersReply {
         let mut room = ANSWER_MAX - REPLY_BASE;
@@ -336,12 +344,12 @@ impl Relay {
         };
         let mut reply = OrdersReply::default();
         if let Some(trust) = &self.trust {
-            if trust.bundle.bundle().version > report.bundle_version && fits(self.trust_bytes.0) {
+            if trust.bundle.bundle().version > report.bundle_version && fits(self.trust_bytes.bundle) {
                 reply.bundle = Some(trust.bundle.signed().clone());
             }
             if let Some(roster) = &trust.roster
                 && roster.version() > report.roster_version
-                && fits(self.trust_bytes.1)
+                && fits(self.trust_bytes.roster)
             {
                 reply.roster = Some(roster.signed().clone());
             }
@@ -355,7 +363,7 @@ impl Relay {
         if !reply.is_empty() {
             self.deferred.remove(node);
         }
-        let Some(order) = self.next_order(node, caller, now) else { return reply };
+        let Some(order) = self.next_order(node, caller.kind, caller.supported_kinds, now) else { return reply };
         if fits(order.bytes) {
             reply.order = Some(Box::new(order.signed.clone()));
             self.crowded.remove(node);
@@ -377,7 +385,8 @@ impl Relay {
     fn next_order(
         &self,
         node: &NodeId,
-        (caller_kind, supported_kinds): (CallerKind, SupportedKinds),
+        caller_kind: CallerKind,
+        supported_kinds: SupportedKinds,
         now: UnixTime,
     ) -> Option<&PendingOrder> {
         let is_due = |order: &&Arc<PendingOrder>| {

@@ -42,7 +42,8 @@ pub(super) fn needs_signature(entry: &TrackedOrder, node: &NodeId) -> Option<Wai
 }
 
 pub(super) fn evaluate_gate<'a>(
-    (id, wave): (OrderId, &WaveRow),
+    id: OrderId,
+    wave: &WaveRow,
     order: impl Fn(&OrderId) -> Option<&'a TrackedOrder>,
     node_exists: impl Fn(&NodeId) -> bool + Copy,
     last_seen: impl Fn(&NodeId) -> Option<UnixTime>,

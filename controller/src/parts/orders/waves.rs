@@ -145,8 +145,9 @@ impl Orders {
         Ok(stopped)
     }
 
-    fn wave_gate(&self, book: &OrderBook, wave: (OrderId, &WaveRow), now: UnixTime) -> WaveGate {
-        evaluate_gate(wave, |id| book.get(id), |node| self.fleet.contains(node), |node| self.fleet.last_seen(node), now)
+    fn wave_gate(&self, book: &OrderBook, id: OrderId, wave: &WaveRow, now: UnixTime) -> WaveGate {
+        let node_exists = |node: &NodeId| self.fleet.contains(node);
+        evaluate_gate(id, wave, |id| book.get(id), node_exists, |node| self.fleet.last_seen(node), now)
     }
 
     /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.
@@ -159,7 +160,7 @@ impl Orders {
 
     fn advance_wave(&self, book: &mut OrderBook, id: OrderId, now: UnixTime) -> Result<(), Refusal> {
         let Some(wave) = book.get(&id).and_then(|entry| entry.waiting_wave(now)).cloned() else { return Ok(()) };
-        match self.wave_gate(book, (id, &wave), now) {
+        match self.wave_gate(book, id, &wave, now) {
             WaveGate::Unsigned
             | WaveGate::Behind
             | WaveGate::Running(_)
@@ -198,7 +199,7 @@ impl Orders {
                 stopped("The order expired before this wave could start. Start a new rollout for the remaining nodes.")
             }
             WavePhase::NotStarted => {
-                let why = match self.wave_gate(book, (entry.id, wave), now) {
+                let why = match self.wave_gate(book, entry.id, wave, now) {
                     WaveGate::Unsigned => {
                         format!("The rollout starts once every wave is signed: luciactl sign {rollout}")
                     }

@@ -27,7 +27,8 @@ fn read_changed_list<E: ListEntry>(
     file: &str,
     seen: &mut Option<(Digest, u64)>,
     current: Option<&HighWaterMark>,
-    (bundle, fleet): (&VerifiedBundle, &Digest),
+    bundle: &VerifiedBundle,
+    fleet: &Digest,
 ) -> Result<Option<VerifiedList<E>>, String> {
     let Some(bytes) = answers.map_or(Ok(None), |answers| answers.read(file, LIST_FILE_MAX))? else { return Ok(None) };
     let looked_at = Some((Digest::of(&bytes), bundle.bundle().version));
@@ -47,7 +48,7 @@ impl People {
     pub(super) fn sync_lists(&self) {
         let Some(trust) = self.trust() else { return };
         let fleet = self.verifier.fleet_id();
-        let by = (trust.bundle.as_ref(), &fleet);
+        let bundle = trust.bundle.as_ref();
         // Problems with the directory are reported when the roster is read.
         let answers = self.queue.open_answers().ok();
         let mut seen = lock(&self.lists);
@@ -56,10 +57,10 @@ impl People {
         let mut current = self.fleet.verified_revocations();
         // A list not signed by the bundle's worker is from a retired worker. Its successor's list replaces it whatever
         // its number; until then its keys stay barred.
-        let version = Some(by.0.bundle().version);
+        let version = Some(bundle.bundle().version);
         if let Some((signed, tried)) = stored.as_mut().filter(|(_, tried)| *tried != version) {
             *tried = version;
-            if let Ok(before) = signed.verify(by.0, by.1) {
+            if let Ok(before) = signed.verify(bundle, &fleet) {
                 let before = Arc::new(before);
                 self.fleet.set_revoked_keys(RevokedKeySet::Verified(Arc::clone(&before)));
                 current = Some(before);
@@ -72,7 +73,8 @@ impl People {
             REVOKED_FILE,
             looked_at,
             current.as_ref().map(|current| current.high_water_mark()),
-            by,
+            bundle,
+            &fleet,
         ) {
             Ok(Some(list)) => match revoked::write(&self.dir, list.signed()) {
                 Ok(()) => {
@@ -94,7 +96,8 @@ impl People {
             NAMES_FILE,
             names,
             current.as_ref().map(|current| current.high_water_mark()),
-            by,
+            bundle,
+            &fleet,
         ) {
             Ok(Some(list)) => *write(&self.names) = Some(Arc::new(list)),
             Ok(None) => {}

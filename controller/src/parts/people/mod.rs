@@ -29,6 +29,7 @@ use lucia_proto::orders::lists::VerifiedNames;
 use super::audit::Audit;
 use super::challenges::Challenges;
 use super::fleet::{Fleet, RevokedKeySet};
+use super::foundation::Foundation;
 use super::open_error::OpenError;
 use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
@@ -82,6 +83,14 @@ pub struct People {
     token_calls: SourceRateLimiter,
 }
 
+/// Where [`People`] keeps its files.
+pub(super) struct PeopleDirs {
+    /// Shared with the orders; it holds the mark of the last roster and the barred keys.
+    pub(super) orders: Arc<PrivateDir>,
+    pub(super) passkeys: PrivateDir,
+    pub(super) tokens: PrivateDir,
+}
+
 /// A token's last use and rate limit.
 #[derive(Debug)]
 struct TokenUse {
@@ -92,15 +101,17 @@ struct TokenUse {
 impl People {
     /// Loads the state saved by the previous run.
     pub(super) fn open(
-        (clock, challenges, verifier): (Arc<dyn Clock>, Arc<Challenges>, Arc<Verifier>),
-        (audit, fleet): (Arc<Audit>, Arc<Fleet>),
-        (queue, dir): (Arc<OwnerQueue>, Arc<PrivateDir>),
-        (passkey_dir, token_dir): (PrivateDir, PrivateDir),
+        foundation: &Foundation,
+        audit: Arc<Audit>,
+        fleet: Arc<Fleet>,
+        queue: Arc<OwnerQueue>,
+        dirs: PeopleDirs,
     ) -> Result<Self, OpenError> {
-        let stored = revoked::read(&dir).map_err(OpenError::RosterMark)?;
+        let Foundation { clock, challenges, verifier, .. } = foundation.clone();
+        let stored = revoked::read(&dirs.orders).map_err(OpenError::RosterMark)?;
         let (stored, keys) = stored.map(|stored| ((stored.signed, None), stored.keys)).unzip();
         fleet.set_revoked_keys(RevokedKeySet::Stored(keys.unwrap_or_default()));
-        let mark = roster_mark::read(&dir).map_err(OpenError::RosterMark)?;
+        let mark = roster_mark::read(&dirs.orders).map_err(OpenError::RosterMark)?;
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
         Ok(Self {
             clock,
@@ -108,15 +119,15 @@ impl People {
             verifier,
             audit,
             fleet,
-            dir,
+            dir: dirs.orders,
             seen: Mutex::new(FilesRead { mark, ..FilesRead::default() }),
             lists: Mutex::new(ListsRead { stored, ..ListsRead::default() }),
             requests: Mutex::default(),
             waiting: Mutex::new(WaitingApplications::load(&queue).map_err(OpenError::Write)?),
-            passkeys: Mutex::new(Passkeys::open(passkey_dir).map_err(OpenError::Passkeys)?),
+            passkeys: Mutex::new(Passkeys::open(dirs.passkeys).map_err(OpenError::Passkeys)?),
             sessions: Mutex::default(),
             read_only: Mutex::default(),
-            tokens: Mutex::new(TokenStore::open(token_dir).map_err(OpenError::Tokens)?),
+            tokens: Mutex::new(TokenStore::open(dirs.tokens).map_err(OpenError::Tokens)?),
             tokens_used: Mutex::default(),
             trust: RwLock::default(),
             names: RwLock::default(),

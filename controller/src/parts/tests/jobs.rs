@@ -92,7 +92,7 @@ impl JobFixture {
     }
 
     fn draft(&self, kind: OrderKind, nodes: &[&Machine]) -> Draft {
-        let nonce = Nonce::from_bytes(Digest::of(&self.world.parts.audit.size().0.to_be_bytes()).as_bytes());
+        let nonce = Nonce::from_bytes(Digest::of(&self.world.parts.audit.size().lines.to_be_bytes()).as_bytes());
         self.fleet.draft(kind, |head| {
             head.issued_at = self.world.now();
             head.terms = Terms::Once { not_after: head.issued_at.plus(ORDER_LIFETIME_MAX), nonce };

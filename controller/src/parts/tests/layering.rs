@@ -11,6 +11,9 @@ use lucia_proto::test_support::TestCa;
 use super::bench::{Scratch, config};
 use crate::bridge::owners::OwnerQueue;
 use crate::bridge::queue::EnrollmentQueue;
+use crate::parts::foundation::Foundation;
+use crate::parts::orders::PartsBelowOrders;
+use crate::parts::people::PeopleDirs;
 use crate::parts::{
     Audit, AuditedChange, Challenges, Enrollment, Fleet, JournalStore, Orders, People, Requester, Verifier, read_root,
 };
@@ -43,32 +46,28 @@ fn each_part_needs_only_the_parts_below_it() {
         Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records.clone()));
     let act = AuditedChange::new(AuditAction::WindowClosed, None);
     audit.run_audited(&Requester::Operator(0), &act, || Ok(())).unwrap();
-    assert_eq!(audit.size().0, 1);
+    assert_eq!(audit.size().lines, 1);
 
-    let below = (Arc::clone(&clock), Arc::clone(&challenges), Arc::clone(&verifier), Arc::clone(&journal));
-    let fleet = Arc::new(Fleet::open(below.clone(), records).unwrap());
+    let foundation = Foundation { clock: Arc::clone(&clock), challenges, verifier, journal };
+    let fleet = Arc::new(Fleet::open(&foundation, records).unwrap());
     assert_eq!(fleet.node_lines(clock.now()), []);
 
     let dir = Arc::new(layout.orders);
-    let people = People::open(
-        (Arc::clone(&clock), challenges, Arc::clone(&verifier)),
-        (Arc::clone(&audit), Arc::clone(&fleet)),
-        (Arc::clone(&owner_queue), Arc::clone(&dir)),
-        (layout.passkeys, layout.tokens),
-    );
+    let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys: layout.passkeys, tokens: layout.tokens };
+    let people = People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue), dirs);
     let people = Arc::new(people.unwrap());
     people.tick();
     assert!(people.verified_roster().is_none());
 
     let queue = EnrollmentQueue::new(layout.requests, layout.removals, layout.responses);
-    let settings = (config.names.clone(), config.limits);
-    let enrollment = Arc::new(Enrollment::open(below, Arc::clone(&fleet), settings, queue).unwrap());
+    let enrollment = Enrollment::open(&foundation, Arc::clone(&fleet), config.names.clone(), config.limits, queue);
+    let enrollment = Arc::new(enrollment.unwrap());
     enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
     assert!(enrollment.onboarding().window_expires_at.is_some());
 
-    let parts = (audit, fleet, people, enrollment);
-    let files = (OrderFiles::new(dir), Arc::new(ResultFiles::open(layout.results, config.results).unwrap()));
-    let orders = Orders::open((clock, verifier, journal), parts, (owner_queue, Arc::default()), files).unwrap();
+    let below = PartsBelowOrders { audit, fleet, people, enrollment, long_polls: Arc::default() };
+    let results = Arc::new(ResultFiles::open(layout.results, config.results).unwrap());
+    let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results).unwrap();
     orders.tick();
     assert_eq!(orders.drafts(None).unwrap().drafts, []);
 }

@@ -158,7 +158,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
 fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
     let (world, fleet, node) = world_with_owners();
     let order = issue_order(&world, &fleet, &key_draft(&fleet, 4));
-    let lines = || world.parts.audit.size().0;
+    let lines = || world.parts.audit.size().lines;
     let before = lines();
     let codes = [OrderCode::NoFreshness, OrderCode::RosterBehind, OrderCode::BundleBehind];
     report_outcome(&world, &node, &fleet, order, Some(codes[0]));

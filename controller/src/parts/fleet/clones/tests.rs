@@ -40,7 +40,7 @@ fn known_lineage() -> (Lineage, ChainState) {
     let chain_state = ChainState {
         first: 100,
         last: 200,
-        last_exchange: Some((Some(chain_value(1)), Some(chain_value(2)))),
+        last_exchange: Some(ChainExchange { presented: Some(chain_value(1)), given: Some(chain_value(2)) }),
         dropped: VecDeque::from([chain_value(7)]),
     };
     (lineage, chain_state)

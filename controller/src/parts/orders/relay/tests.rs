@@ -5,6 +5,10 @@ use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::freshness::FreshnessAnswer;
 use lucia_proto::test_support::OrderWorld;
 
+fn caller(start: Option<&StartId>, kind: CallerKind, supported_kinds: SupportedKinds) -> HeartbeatCaller {
+    HeartbeatCaller { querying_start: start.cloned(), kind, supported_kinds }
+}
+
 /// What an agent of this version carries out.
 fn all_kinds() -> SupportedKinds {
     SupportedKinds::from_features(&lucia_proto::node::agent::features())
@@ -21,7 +25,7 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     relay.set_trust(Some(Trust { bundle, roster }));
     let mut signed = world.order(OrderKind::SshKey);
     signed.body = "x".repeat(61 * 1024);
-    let order = Arc::new(PendingOrder::new((signed.id(), OrderKind::SshKey), Effect::None, None, signed));
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, Effect::None, None, signed));
     let node = &world.node.node_id;
     relay.set_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let holding = |bundle_version, roster_version| {
@@ -34,20 +38,26 @@ fn overflow_is_sent_with_the_next_heartbeat() {
         (holding(3, 0), (false, true, false)),
         (holding(3, 5), (false, false, true)),
     ] {
-        let reply = relay.on_heartbeat(node, &report, (None, CallerKind::Sole, all_kinds()), NOW, hour);
+        let reply = relay.on_heartbeat(node, &report, &caller(None, CallerKind::Sole, all_kinds()), NOW, hour);
         assert_eq!((reply.bundle.is_some(), reply.roster.is_some(), reply.order.is_some()), want);
         assert!(json::to_string(&reply).unwrap().len() + REPLY_BASE <= ANSWER_MAX);
     }
     // An expired order is no longer delivered, even before the next tick.
     let mut signed = world.order(OrderKind::RemoveIdentity);
     signed.body.clear();
-    let order = Arc::new(PendingOrder::new((signed.id(), OrderKind::RemoveIdentity), Effect::Wipes, Some(NOW), signed));
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::RemoveIdentity, Effect::Wipes, Some(NOW), signed));
     relay.set_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let report = holding(3, 5).1;
-    assert!(relay.on_heartbeat(node, &report, (None, CallerKind::Sole, all_kinds()), NOW, hour).order.is_some());
+    assert!(relay.on_heartbeat(node, &report, &caller(None, CallerKind::Sole, all_kinds()), NOW, hour).order.is_some());
     assert!(
         relay
-            .on_heartbeat(node, &report, (None, CallerKind::Sole, all_kinds()), NOW.plus(Duration::from_secs(1)), hour)
+            .on_heartbeat(
+                node,
+                &report,
+                &caller(None, CallerKind::Sole, all_kinds()),
+                NOW.plus(Duration::from_secs(1)),
+                hour
+            )
             .order
             .is_none()
     );
@@ -62,7 +72,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
     relay.set_trust(Some(Trust { bundle, roster }));
     let order = |kind: OrderKind| {
         let signed = world.order(kind);
-        Arc::new(PendingOrder::new((signed.id(), kind), Effect::None, None, signed))
+        Arc::new(PendingOrder::new(signed.id(), kind, Effect::None, None, signed))
     };
     let (first, second) = (order(OrderKind::RemoveIdentity), order(OrderKind::SshKey));
     let node = &world.node.node_id;
@@ -73,7 +83,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
         let reply = relay.on_heartbeat(
             node,
             &report_with_nonce(None),
-            (None, CallerKind::Sole, supported_kinds),
+            &caller(None, CallerKind::Sole, supported_kinds),
             NOW,
             Duration::ZERO,
         );
@@ -106,7 +116,7 @@ fn instances_cannot_displace_each_others_queries() {
     let at = Duration::from_secs(3600);
     let interval = FRESHNESS_QUERY_INTERVAL;
     let hear = |relay: &mut Relay, nonce: Option<&Nonce>, by: (&StartId, CallerKind), at| {
-        relay.on_heartbeat(node, &report_with_nonce(nonce), (Some(by.0), by.1, all_kinds()), NOW, at).freshness
+        relay.on_heartbeat(node, &report_with_nonce(nonce), &caller(Some(by.0), by.1, all_kinds()), NOW, at).freshness
     };
     let (ours, theirs) = ((&one, CallerKind::Frozen), (&two, CallerKind::Frozen));
     hear(&mut relay, Some(&first), ours, at);
@@ -171,7 +181,7 @@ fn queries_are_per_instance_and_bounded_per_node() {
         relay.on_heartbeat(
             node,
             &report_with_nonce(Some(&nonce)),
-            (Some(&start), CallerKind::Sole, all_kinds()),
+            &caller(Some(&start), CallerKind::Sole, all_kinds()),
             NOW,
             at,
         );
@@ -202,7 +212,13 @@ fn oldest_query_is_written_first() {
     let [first, second, _] = nonces();
     let mut relay = Relay::default();
     let hear = |relay: &mut Relay, node: &NodeId, nonce: &Nonce, at| {
-        relay.on_heartbeat(node, &report_with_nonce(Some(nonce)), (None, CallerKind::Sole, all_kinds()), NOW, at);
+        relay.on_heartbeat(
+            node,
+            &report_with_nonce(Some(nonce)),
+            &caller(None, CallerKind::Sole, all_kinds()),
+            NOW,
+            at,
+        );
     };
     let at = Duration::from_secs(3600);
     hear(&mut relay, honest, &first, at);

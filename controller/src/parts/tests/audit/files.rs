@@ -46,7 +46,8 @@ fn rotation_continues_the_chain_in_a_new_file() {
     let whole = verify(&concatenated_log(&world), None).unwrap();
     let report = verify_audit(&world.config).unwrap();
     assert_eq!((report.chain, report.files, report.torn), (whole, paths.len(), 0));
-    assert_eq!((whole.entries, world.parts.audit.size()), (20, (20, report.bytes)));
+    let size = world.parts.audit.size();
+    assert_eq!((whole.entries, size.lines, size.bytes), (20, 20, report.bytes));
     let sequences = |world: &World, after, limit| -> Vec<u64> {
         let entries = world.parts.audit.entries(after, limit).unwrap().entries;
         entries.iter().map(|entry| entry.sequence).collect()
@@ -67,7 +68,7 @@ fn rotation_continues_the_chain_in_a_new_file() {
 fn rotation_survives_a_crash_at_every_step() {
     let begin = || {
         let world = world_with_small_files();
-        while world.parts.audit.size().1 < 400 {
+        while world.parts.audit.size().bytes < 400 {
             open_window_audited(&world).unwrap();
         }
         assert_eq!(audit_files(&world).len(), 1);
