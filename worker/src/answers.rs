@@ -14,13 +14,20 @@ use crate::ca::Issued;
 use crate::directory::readers::Reader;
 use crate::state_dir::{Identity, Receipt};
 
+/// The worker as it signs an answer, and the roster that it passes on.
+#[derive(Clone, Copy)]
+pub struct AnswerSigner<'a> {
+    pub identity: &'a Identity,
+    pub roster: Option<&'a SignedRoster>,
+}
+
 /// Returns a certificate's receipt. Reuses the previous one if nothing changed, so that the same request gets the same
 /// bytes.
 ///
 /// # Errors
 /// The answer cannot be signed.
 pub fn build_receipt(
-    (identity, roster): (&Identity, Option<&SignedRoster>),
+    signer: AnswerSigner<'_>,
     former: Option<Receipt>,
     request: &EnrollmentRequest,
     leaf: &Issued,
@@ -28,6 +35,7 @@ pub fn build_receipt(
     reader: Option<Reader>,
     now: UnixTime,
 ) -> Result<Receipt, AnswerError> {
+    let AnswerSigner { identity, roster } = signer;
     let is_unchanged = |payload: AnswerPayload| {
         payload.task_id == request.task_id
             && payload.bundle == *identity.bundle.signed()

@@ -218,7 +218,7 @@ impl Worker {
                 (so_far.more, *swept) = (true, swept.saturating_sub(requests.len() - waits));
             }
             let owners = owners.as_ref().map(|(owners, _)| owners);
-            persist_and_deliver(home, (&queue, owners), transaction, pending, so_far, now)
+            persist_and_deliver(home, &queue, owners, transaction, pending, so_far, now)
         });
         match written {
             Err(error) if is_disk_full(&error) => {
@@ -367,7 +367,8 @@ impl Worker {
 /// turn retries.
 fn persist_and_deliver(
     home: &StateDir,
-    (queue, owners): (&Queue, Option<&OwnerQueue>),
+    queue: &Queue,
+    owners: Option<&OwnerQueue>,
     transaction: Transaction<'_>,
     mut pending: PendingWrites,
     summary: &CycleSummary,

@@ -360,8 +360,8 @@ fn check_known_node(
         return Err(Refusal::OtherKey);
     }
     let name = &record.names.hostname;
-    if let Some((at, _)) = record.suspended {
-        return Err(Refusal::Suspended { at, name: name.clone() });
+    if let Some(suspension) = record.suspended {
+        return Err(Refusal::Suspended { at: suspension.at, name: name.clone() });
     }
     let gone = record.leaf.as_ref().map_or(Duration::ZERO, |(_, not_after)| now.since(*not_after));
     if gone > config.max_lapse && !record.is_released(now) {

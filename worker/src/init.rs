@@ -52,8 +52,13 @@ struct FleetKeys {
     root: Root,
     root_key: PrivateKey,
     issuing: IssuingCert,
-    /// The keys of the root and the issuing CA, if generated here.
-    generated_keys: Option<(Zeroizing<String>, Zeroizing<String>)>,
+    /// `None` if the CA was imported.
+    generated_keys: Option<GeneratedKeys>,
+}
+
+struct GeneratedKeys {
+    root_pem: Zeroizing<String>,
+    issuing_pem: Zeroizing<String>,
 }
 
 impl FleetKeys {
@@ -63,7 +68,7 @@ impl FleetKeys {
         let issuing_key = key_pem(&issuing.key)?;
         // Check that key and certificate match before writing them.
         let embedded = EmbeddedCa::open(&issuing.pem, &issuing_key)?;
-        let generated_keys = Some((key_pem(&root.key)?, issuing_key));
+        let generated_keys = Some(GeneratedKeys { root_pem: key_pem(&root.key)?, issuing_pem: issuing_key });
         let checked = Root::from_pem(&root.pem)?;
         Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing().clone(), generated_keys })
     }
@@ -197,9 +202,9 @@ pub fn init_with(config: &Config, given: Option<&ExternalCa>, now: UnixTime) -> 
         place.create_new(&file(name), text.as_bytes(), SECRET_MODE).map_err(InitError::Write)
     };
     lay(&home.dir, "worker.key", &key_pem(&worker_key)?)?;
-    if let Some((root_key, issuing_key)) = &fleet.generated_keys {
-        lay(&home.ca, "root.key", root_key)?;
-        lay(&home.ca, "issuing.key", issuing_key)?;
+    if let Some(keys) = &fleet.generated_keys {
+        lay(&home.ca, "root.key", &keys.root_pem)?;
+        lay(&home.ca, "issuing.key", &keys.issuing_pem)?;
     }
     lay(&home.ca, "root.pem", &root.pem())?;
     lay(&home.ca, "issuing.pem", &issuing.pem)?;

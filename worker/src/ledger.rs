@@ -28,7 +28,7 @@ pub use audit_anchors::{AuditAnchor, AuditAnchors};
 pub use entry::{AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JournalMark, NodeNames, OrderEffect, OrderedBy};
 pub use error::LedgerError;
 pub use recent::HourlyWindow;
-pub use records::{NodeRecord, Rates, Records};
+pub use records::{NodeRecord, Rates, Records, Suspension};
 
 use anchor::Anchor;
 use entry::Line;

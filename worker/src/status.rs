@@ -252,9 +252,9 @@ fn check_nodes(status: &mut Status, config: &Config, records: &Records, now: Uni
                 status.barred += 1;
                 status.removed += usize::from(node.removed_at.is_some());
             }
-            (None, Some((_, waits))) => {
+            (None, Some(suspension)) => {
                 status.suspended += 1;
-                unconfirmed += usize::from(waits || owned);
+                unconfirmed += usize::from(suspension.needs_confirmation || owned);
             }
             (None, None) => {
                 status.nodes += 1;

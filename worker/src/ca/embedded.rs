@@ -1,5 +1,6 @@
 //! The embedded CA: an issuing CA under a root whose key is needed only to create it.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use lucia_daemon::random;
@@ -148,9 +149,9 @@ impl EmbeddedCa {
         common_name: &str,
         names: Vec<SanType>,
         usage: ExtendedKeyUsagePurpose,
-        (from, to): (UnixTime, UnixTime),
+        validity: RangeInclusive<UnixTime>,
     ) -> Result<rcgen::Certificate, CaError> {
-        let mut params = base_params(common_name, from, to)?;
+        let mut params = base_params(common_name, *validity.start(), *validity.end())?;
         params.subject_alt_names = names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![usage];
@@ -163,7 +164,7 @@ impl Ca for EmbeddedCa {
         let names = vec![dns_san(node.hostname.as_str())?];
         let (from, usage) = (now.minus(LEAF_BACKDATE), ExtendedKeyUsagePurpose::ClientAuth);
         let to = from.plus(LEAF_LIFETIME).min(self.issuing.not_after);
-        let leaf = self.sign_leaf(csr.public_key(), node.node_id.as_str(), names, usage, (from, to))?;
+        let leaf = self.sign_leaf(csr.public_key(), node.node_id.as_str(), names, usage, from..=to)?;
         Ok(PemChain { leaf: leaf.pem(), issuers: self.issuing.pem.clone() })
     }
 
@@ -179,7 +180,7 @@ impl Ca for EmbeddedCa {
         let common_name = csr.names().first().to_string();
         let from = now.minus(LEAF_BACKDATE);
         let to = from.plus(lifetime).min(self.issuing.not_after);
-        let leaf = self.sign_leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, (from, to))?;
+        let leaf = self.sign_leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, from..=to)?;
         let (serial, not_after) = check_server(leaf.der(), csr)?;
         Ok(Issued { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
     }

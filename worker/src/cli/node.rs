@@ -19,7 +19,7 @@ use crate::controller_journal::{self, mark_of, read_trusted};
 use crate::decide::check_name_available;
 use crate::error_chain;
 use crate::files::id_file;
-use crate::ledger::{AuthorizedBy, Entry, JournalMark, Ledger, NodeNames, NodeRecord, Records};
+use crate::ledger::{AuthorizedBy, Entry, JournalMark, Ledger, NodeNames, NodeRecord, Records, Suspension};
 use crate::state_dir::StateDir;
 use crate::status::{join_names, pending_table};
 use crate::survey::{Outlook, SurveyRow, survey, survey_by_code};
@@ -124,7 +124,7 @@ fn describe_known_node(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbRes
         (Some(at), _) => Err(Exit::failed(format!(
             "{name} ({id}) was removed at {at} and its key is barred; give it a new key with `lucia-node-agent rekey`"
         ))),
-        (None, Some((at, _))) => Err(Exit::failed(format!(
+        (None, Some(Suspension { at, .. })) => Err(Exit::failed(format!(
             "{name} ({id}) was removed by the controller at {at} and is suspended; run `lucia-enrollment-worker \
              resume {name}` or `lucia-enrollment-worker confirm-removals {name}`"
         ))),
@@ -237,7 +237,7 @@ fn choose_suspended(records: &Records, names: &[String], all: bool) -> Result<Ve
 }
 
 fn suspended_line(node: &NodeRecord) -> String {
-    let since = node.suspended.map(|(at, _)| at.to_string()).unwrap_or_default();
+    let since = node.suspended.map(|suspension| suspension.at.to_string()).unwrap_or_default();
     format!("{:<32} {:<20} suspended {since}\n", node.names.node_id.as_str(), node.names.hostname.as_str())
 }
 

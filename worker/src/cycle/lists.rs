@@ -55,14 +55,15 @@ fn node_names(records: &Records) -> Vec<NamedNode> {
 impl Pass<'_> {
     /// Publishes each list that is due.
     pub(super) fn publish_lists(&mut self, owners: &OwnerQueue, lists: &mut PublishedLists) -> Result<(), CycleError> {
-        self.publish_list(owners, (REVOKED_FILE, revoked_keys), &mut lists.revoked)?;
-        self.publish_list(owners, (NAMES_FILE, node_names), &mut lists.names)
+        self.publish_list(owners, REVOKED_FILE, revoked_keys, &mut lists.revoked)?;
+        self.publish_list(owners, NAMES_FILE, node_names, &mut lists.names)
     }
 
     fn publish_list<E: ListEntry + PartialEq>(
         &mut self,
         owners: &OwnerQueue,
-        (name, entries): (&str, fn(&Records) -> Vec<E>),
+        name: &str,
+        entries: fn(&Records) -> Vec<E>,
         last: &mut Option<PublishedList>,
     ) -> Result<(), CycleError> {
         let (records, name) = (self.transaction.records(), file(name));

@@ -160,7 +160,7 @@ impl Pass<'_> {
     fn remove(&mut self, record: NodeRecord) -> Result<(), CycleError> {
         let (node, owned) = (record.names, self.transaction.records().has_owner());
         let needs_confirmation = match record.suspended {
-            Some((_, needs_confirmation)) => needs_confirmation || owned,
+            Some(suspension) => suspension.needs_confirmation || owned,
             None => {
                 let needs_confirmation =
                     owned || self.transaction.records().rates().revocations.count(self.now) >= REMOVALS_PER_HOUR;
@@ -407,8 +407,8 @@ impl Pass<'_> {
             self.summary.reused += 1;
         }
         self.queue_log.resolve(id.as_str());
-        let trust = (identity, self.roster.map(VerifiedRoster::signed));
-        let new_receipt = answers::build_receipt(trust, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
+        let signer = answers::AnswerSigner { identity, roster: self.roster.map(VerifiedRoster::signed) };
+        let new_receipt = answers::build_receipt(signer, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
         if receipt.as_ref() != Some(&new_receipt) {
             self.pending.receipts.push((id_file(id), json::to_string(&new_receipt)?.into_bytes()));
         }

@@ -74,8 +74,7 @@ pub enum DesiredReader {
 /// The readers of a fleet.
 pub struct Readers {
     directory: Box<dyn Directory>,
-    /// After a failure: the retry time, the pause length and the reason.
-    failed: Option<(UnixTime, Duration, String)>,
+    outage: Option<Outage>,
     budget: Budget,
     /// Whether a slow directory deferred work to the next turn.
     is_late: bool,
@@ -84,6 +83,13 @@ pub struct Readers {
     /// The last completed scan.
     last_scan: Option<ScanResult>,
     batch_size: usize,
+}
+
+/// The last failure, while the directory has not answered since.
+struct Outage {
+    retry_at: UnixTime,
+    pause: Duration,
+    reason: String,
 }
 
 /// A scan of all readers, which may take several turns.
@@ -123,7 +129,7 @@ impl Readers {
     #[must_use]
     pub fn new(directory: Box<dyn Directory>, stopwatch: Stopwatch) -> Self {
         let budget = Budget::new(stopwatch);
-        Self { directory, failed: None, budget, is_late: false, scan: None, last_scan: None, batch_size: BATCH_MAX }
+        Self { directory, outage: None, budget, is_late: false, scan: None, last_scan: None, batch_size: BATCH_MAX }
     }
 
     /// Starts a turn with a fresh time budget.
@@ -135,7 +141,7 @@ impl Readers {
     /// Returns the current problem with the directory, if any.
     #[must_use]
     pub fn outage(&self) -> Option<&str> {
-        self.failed.as_ref().map(|(_, _, why)| why.as_str())
+        self.outage.as_ref().map(|outage| outage.reason.as_str())
     }
 
     /// Returns a warning if a slow directory deferred work to the next turn.
@@ -322,18 +328,19 @@ impl Readers {
         operation: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         self.check_backoff(now)?;
-        let pause = self.failed.as_ref().map_or(PAUSE, |(_, pause, _)| (*pause * 2).min(PAUSE_MAX));
+        let pause = self.outage.as_ref().map_or(PAUSE, |outage| (outage.pause * 2).min(PAUSE_MAX));
         let Self { directory, budget, .. } = self;
         let answer = budget.spend(|| operation(directory.as_ref()));
-        self.failed = answer.as_ref().err().map(|error| (now.plus(pause), pause, error_chain(error)));
+        self.outage =
+            answer.as_ref().err().map(|error| Outage { retry_at: now.plus(pause), pause, reason: error_chain(error) });
         answer
     }
 
     fn check_backoff(&self, now: UnixTime) -> Result<(), DirectoryError> {
-        match &self.failed {
+        match &self.outage {
             // Setting the clock back must not extend the wait.
-            Some((at, pause, before)) if now < *at && at.since(now) <= *pause => {
-                Err(DirectoryError::BackingOff { at: *at, before: before.clone() })
+            Some(Outage { retry_at, pause, reason }) if now < *retry_at && retry_at.since(now) <= *pause => {
+                Err(DirectoryError::BackingOff { at: *retry_at, before: reason.clone() })
             }
             _ => Ok(()),
         }

@@ -22,6 +22,15 @@ use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffe
 /// A node released from its lapse must renew within this time, or be released again.
 const RELEASE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
+/// The state of a node that the controller has removed, until its key is barred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Suspension {
+    /// When it began.
+    pub at: UnixTime,
+    /// Whether barring the key waits for `confirm-removals`.
+    pub needs_confirmation: bool,
+}
+
 /// The record of a node that was ever admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
@@ -31,8 +40,8 @@ pub struct NodeRecord {
     pub admitted_at: UnixTime,
     /// By whom.
     pub by: AuthorizedBy,
-    /// When it was suspended, and whether barring its key waits for `confirm-removals`.
-    pub suspended: Option<(UnixTime, bool)>,
+    /// Present while it is suspended.
+    pub suspended: Option<Suspension>,
     /// When its key was barred.
     pub revoked_at: Option<UnixTime>,
     /// When everything but this record was deleted.
@@ -290,7 +299,7 @@ impl Records {
                 if record.suspended.is_some() {
                     return Err("a node is suspended twice");
                 }
-                record.suspended = Some((at, *needs_confirmation));
+                record.suspended = Some(Suspension { at, needs_confirmation: *needs_confirmation });
             }
             Entry::Resumed { node } => {
                 let record = self.unrevoked_mut(node)?;

@@ -137,8 +137,9 @@ fn removals_suspend_immediately_and_revoke_five_per_hour() {
     let summary = story.run_cycle(NOW);
     assert_eq!((summary.suspended, summary.removed), (7, 5));
     let barred = |story: &Story| story.records().nodes().filter(|node| node.revoked_at.is_some()).count();
-    let unconfirmed: Vec<u8> =
-        (1..=7).filter(|number| story.record(*number).suspended.is_some_and(|(_, unconfirmed)| unconfirmed)).collect();
+    let unconfirmed: Vec<u8> = (1..=7)
+        .filter(|number| story.record(*number).suspended.is_some_and(|suspension| suspension.needs_confirmation))
+        .collect();
     assert_eq!((barred(&story), unconfirmed.len()), (5, 2));
     assert!(story.record(8).suspended.is_none());
     // An hour changes nothing for the two.
