@@ -26,8 +26,16 @@ fn compare_part(mut left: &str, mut right: &str) -> Ordering {
     order
 }
 
+/// Fields are in the order of comparison; without leading zeros, a longer number is a larger one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey<'a> {
+    non_digits: Vec<i32>,
+    digit_count: usize,
+    digits: &'a str,
+}
+
 /// Takes the next non-digits and the number after them, which may be of any length.
-fn next_key<'a>(text: &mut &'a str) -> (Vec<i32>, usize, &'a str) {
+fn next_key<'a>(text: &mut &'a str) -> SortKey<'a> {
     let (letters, rest) = text.split_at(text.find(|c: char| c.is_ascii_digit()).unwrap_or(text.len()));
     let (digits, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
     *text = rest;
@@ -37,22 +45,27 @@ fn next_key<'a>(text: &mut &'a str) -> (Vec<i32>, usize, &'a str) {
         _ => i32::from(byte) + 256,
     };
     let digits = digits.trim_start_matches('0');
-    (letters.bytes().map(weight).chain([0]).collect(), digits.len(), digits)
+    SortKey { non_digits: letters.bytes().map(weight).chain([0]).collect(), digit_count: digits.len(), digits }
 }
 
 /// Returns the newest installed kernel of the running flavor, if it is newer. A reboot would not switch flavors.
 pub fn newer_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let (version, flavor) = split_kernel_release(running);
-    let same_flavor = installed.filter(|release| split_kernel_release(release).1 == flavor);
+    let KernelRelease { version, flavor } = split_kernel_release(running);
+    let same_flavor = installed.filter(|release| split_kernel_release(release).flavor == flavor);
     same_flavor
-        .max_by(|left, right| compare(&split_kernel_release(left).0, &split_kernel_release(right).0))
-        .filter(|newest| compare(&split_kernel_release(newest).0, &version).is_gt())
+        .max_by(|left, right| compare(&split_kernel_release(left).version, &split_kernel_release(right).version))
+        .filter(|newest| compare(&split_kernel_release(newest).version, &version).is_gt())
+}
+
+struct KernelRelease {
+    version: String,
+    flavor: String,
 }
 
 /// Splits `6.1.0-18-cloud-amd64` into `6.1.0-18` and `cloud-amd64`.
-fn split_kernel_release(release: &str) -> (String, String) {
+fn split_kernel_release(release: &str) -> KernelRelease {
     let release = release.replace("-rc", "~rc");
     let (version, flavor): (Vec<_>, Vec<_>) =
         release.split('-').partition(|part| part.starts_with(|c: char| c.is_ascii_digit()));
-    (version.join("-"), flavor.join("-"))
+    KernelRelease { version: version.join("-"), flavor: flavor.join("-") }
 }

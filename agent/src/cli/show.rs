@@ -41,11 +41,13 @@ struct StatusJson<'a> {
 fn print_health(root: &Root, json: bool, text: impl FnOnce(&HealthInput<'_>, &Health) -> String) -> Result<(), Exit> {
     // Check the lock first: a daemon that exits in between has already recorded why.
     let lock_owner = StateDir::lock_owner(root)?;
-    let (status, hot) = status::read_with_source(root)?.unzip();
+    let found = status::read_with_source(root)?;
+    let from_this_boot = found.as_ref().is_some_and(|found| found.from_this_boot);
+    let status = found.map(|found| found.status);
     let boot = boot::boot_id(root).ok();
     let input = HealthInput {
         status: status.as_ref(),
-        from_this_boot: hot == Some(true),
+        from_this_boot,
         lock_owner: lock_owner.as_deref(),
         boot: boot.as_ref(),
         since_boot: SystemClock.since_boot(),

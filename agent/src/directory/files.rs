@@ -24,30 +24,42 @@ pub enum ConfigFile {
     Sshd,
 }
 
+struct FileLayout {
+    dir: EtcDir,
+    name: &'static str,
+    first_line: &'static str,
+    mode: u32,
+    widest_mode: u32,
+}
+
 impl ConfigFile {
     /// Both files.
     pub const ALL: [Self; 2] = [Self::Sssd, Self::Sshd];
 
-    /// Returns the file's directory, name and first line.
-    const fn layout(self) -> (EtcDir, &'static str, &'static str) {
+    const fn layout(self) -> FileLayout {
         match self {
-            Self::Sssd => (EtcDir::Sssd, "sssd.conf", sssd::MARK),
-            Self::Sshd => (EtcDir::SshdConfig, sshd::NAME, sshd::MARK),
-        }
-    }
-
-    /// Returns the mode to set and the most permissive mode accepted: sssd adds group read permission at each start.
-    const fn modes(self) -> (u32, u32) {
-        match self {
-            Self::Sssd => (0o600, 0o640),
-            Self::Sshd => (0o644, 0o644),
+            // sssd adds group read permission at each start.
+            Self::Sssd => FileLayout {
+                dir: EtcDir::Sssd,
+                name: "sssd.conf",
+                first_line: sssd::MARK,
+                mode: 0o600,
+                widest_mode: 0o640,
+            },
+            Self::Sshd => FileLayout {
+                dir: EtcDir::SshdConfig,
+                name: sshd::NAME,
+                first_line: sshd::MARK,
+                mode: 0o644,
+                widest_mode: 0o644,
+            },
         }
     }
 
     /// Returns the file's path on a node.
     #[must_use]
     pub fn path(self) -> String {
-        let (dir, name, _) = self.layout();
+        let FileLayout { dir, name, .. } = self.layout();
         format!("{}/{name}", dir.path())
     }
 }
@@ -129,7 +141,7 @@ impl ConfigFileError {
     #[must_use]
     pub fn hint(&self) -> String {
         let hint = match self {
-            Self::Dir(file, DirError::Missing { .. }) => file.layout().0.hint(),
+            Self::Dir(file, DirError::Missing { .. }) => file.layout().dir.hint(),
             Self::Dir { .. } | Self::Read { .. } => "find out who changed it and correct it; the agent retries",
             Self::Foreign(file) => {
                 return format!(
@@ -146,20 +158,25 @@ impl ConfigFileError {
     }
 }
 
-/// Returns the file's directory, its name, and what exists there.
-fn open_and_read(root: &Root, file: ConfigFile) -> Result<(PrivateDir, FileName, ExistingFile), ConfigFileError> {
-    let ((dir, name, mark), (_, widest)) = (file.layout(), file.modes());
+struct OpenedFile {
+    dir: PrivateDir,
+    name: FileName,
+    found: ExistingFile,
+}
+
+fn open_and_read(root: &Root, file: ConfigFile) -> Result<OpenedFile, ConfigFileError> {
+    let FileLayout { dir, name, first_line, widest_mode, .. } = file.layout();
     let dir = dir.open(root).map_err(|source| ConfigFileError::Dir(file, source))?;
     // Both are constants of this crate and valid file names.
     let name =
         FileName::new(name).map_err(|_| ConfigFileError::Dir(file, DirError::Missing { path: file.path().into() }))?;
-    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest)
+    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest_mode)
         .map_err(|source| ConfigFileError::Read(file, source))?;
     let found = bytes.map(Zeroizing::new).map_or(ExistingFile::Missing, |bytes| match std::str::from_utf8(&bytes) {
-        Ok(text) if text.lines().next() == Some(mark) => ExistingFile::Ours(Zeroizing::new(text.to_owned())),
+        Ok(text) if text.lines().next() == Some(first_line) => ExistingFile::Ours(Zeroizing::new(text.to_owned())),
         _ => ExistingFile::Foreign,
     });
-    Ok((dir, name, found))
+    Ok(OpenedFile { dir, name, found })
 }
 
 /// Returns what exists at the file's path.
@@ -167,7 +184,7 @@ fn open_and_read(root: &Root, file: ConfigFile) -> Result<(PrivateDir, FileName,
 /// # Errors
 /// [`ConfigFileError::Dir`], [`ConfigFileError::Read`].
 pub fn read_existing(root: &Root, file: ConfigFile) -> Result<ExistingFile, ConfigFileError> {
-    open_and_read(root, file).map(|(_, _, found)| found)
+    open_and_read(root, file).map(|opened| opened.found)
 }
 
 /// Writes `text`, or removes the file if it is `None`. Never touches a file that the agent did not write.
@@ -175,12 +192,12 @@ pub fn read_existing(root: &Root, file: ConfigFile) -> Result<ExistingFile, Conf
 /// # Errors
 /// Any [`ConfigFileError`]. The previous file remains, unless the state of the disk is uncertain.
 pub fn write_or_remove(root: &Root, file: ConfigFile, text: Option<&str>) -> Result<(), ConfigFileError> {
-    let (dir, name, found) = open_and_read(root, file)?;
+    let OpenedFile { dir, name, found } = open_and_read(root, file)?;
     if found == ExistingFile::Foreign {
         return Err(ConfigFileError::Foreign(file));
     }
     let done = match text {
-        Some(text) => dir.replace(&name, text.as_bytes(), file.modes().0),
+        Some(text) => dir.replace(&name, text.as_bytes(), file.layout().mode),
         None => dir.remove(&name).map(drop),
     };
     done.map_err(|source| ConfigFileError::Write(file, source))
@@ -191,9 +208,9 @@ pub fn write_or_remove(root: &Root, file: ConfigFile, text: Option<&str>) -> Res
 /// # Errors
 /// Any [`ConfigFileError`].
 pub fn remove_managed_part(root: &Root, file: ConfigFile) -> Result<bool, ConfigFileError> {
-    let (dir, name, _) = open_and_read(root, file)?;
-    let (mode, widest) = file.modes();
-    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest)
+    let OpenedFile { dir, name, .. } = open_and_read(root, file)?;
+    let FileLayout { mode, widest_mode, .. } = file.layout();
+    let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest_mode)
         .map_err(|source| ConfigFileError::Read(file, source))?;
     let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Zeroizing::new) else {
         return Ok(false);

@@ -206,18 +206,24 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<(u8, O
     }
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await.map_err(LdapError::Reach)?;
-    let (INTEGER, number, rest) = split_element(&message).ok_or(LdapError::Malformed)? else {
+    let (BerElement { tag: INTEGER, content: number }, rest) = split_element(&message).ok_or(LdapError::Malformed)?
+    else {
         return Err(LdapError::Malformed);
     };
     if number != [id] {
         return Err(LdapError::Malformed);
     }
-    let (tag, content, _controls) = split_element(rest).ok_or(LdapError::Malformed)?;
+    let (BerElement { tag, content }, _controls) = split_element(rest).ok_or(LdapError::Malformed)?;
     Ok((tag, if let [ENUMERATED, 1, code, ..] = content { Some(*code) } else { None }))
 }
 
-/// Splits the first element off `bytes`, returning its tag, its content and the rest.
-fn split_element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+struct BerElement<'a> {
+    tag: u8,
+    content: &'a [u8],
+}
+
+/// Splits `bytes` into its first element and the rest.
+fn split_element(bytes: &[u8]) -> Option<(BerElement<'_>, &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     let (first, rest) = rest.split_first()?;
     let (length, rest) = match *first {
@@ -229,7 +235,7 @@ fn split_element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
         _ => return None,
     };
     let (content, rest) = rest.split_at_checked(length)?;
-    Some((*tag, content, rest))
+    Some((BerElement { tag: *tag, content }, rest))
 }
 
 #[cfg(test)]

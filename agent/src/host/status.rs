@@ -411,24 +411,32 @@ impl StatusFile {
 /// # Errors
 /// If the file exists but cannot be read.
 pub fn read(root: &Root) -> Result<Option<AgentStatus>, Failure> {
-    Ok(read_with_source(root)?.map(|(status, _)| status))
+    Ok(read_with_source(root)?.map(|found| found.status))
 }
 
-/// Like [`read`], but also returns whether the status is from this boot's `/run`.
+/// A status, and where it was read.
+#[derive(Debug)]
+pub struct FoundStatus {
+    pub status: AgentStatus,
+    /// Whether it is from `/run`, and not the persistent copy.
+    pub from_this_boot: bool,
+}
+
+/// Like [`read`], but also says where the status is from.
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_with_source(root: &Root) -> Result<Option<(AgentStatus, bool)>, Failure> {
+pub fn read_with_source(root: &Root) -> Result<Option<FoundStatus>, Failure> {
     let (file, runtime) = (StateFile::Status, PrivateDir::open(&root.runtime(), DirRules::private()).ok());
     let mut bytes =
         runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max_size(), FileRules::private()).ok()?.found());
-    let is_hot = bytes.is_some();
-    if !is_hot && root.state().exists() {
+    let from_this_boot = bytes.is_some();
+    if !from_this_boot && root.state().exists() {
         bytes = StateDir::open(root).and_then(|state| state.read(file))?;
     }
     let Some(bytes) = bytes else { return Ok(None) };
     let status = json::from_slice(&bytes, bytes.len(), lucia_proto::base::limits::JSON_DEPTH_MAX);
-    let status = status.map(|status| Some((status, is_hot)));
+    let status = status.map(|status| Some(FoundStatus { status, from_this_boot }));
     status.map_err(|error| {
         Failure::new(format!("cannot read the agent's status file: {error}; the agent will recreate it"))
     })

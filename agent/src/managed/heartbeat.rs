@@ -65,6 +65,17 @@ fn heartbeat_interval() -> Duration {
     HEARTBEAT_INTERVAL
 }
 
+/// What a heartbeat reports besides the readings.
+#[derive(Default)]
+pub struct HeartbeatContent<'a> {
+    /// Whether the controller wants the usage of each disk and interface.
+    pub details: bool,
+    pub starts: Option<&'a StartHistory>,
+    pub directory: Option<DirectoryReport>,
+    pub orders: Option<OrdersReport>,
+    pub extensions: Extensions,
+}
+
 /// Builds the heartbeat for one reading.
 ///
 /// # Errors
@@ -72,11 +83,10 @@ fn heartbeat_interval() -> Duration {
 pub fn build_heartbeat(
     node_id: &NodeId,
     hostname: &Hostname,
-    (readings, details): (&Readings, bool),
-    starts: Option<&StartHistory>,
-    directory: Option<DirectoryReport>,
-    (orders, extensions): (Option<OrdersReport>, Extensions),
+    readings: &Readings,
+    content: HeartbeatContent<'_>,
 ) -> Result<Heartbeat, OutOfBounds> {
+    let HeartbeatContent { details, starts, directory, orders, extensions } = content;
     Heartbeat::try_from(HeartbeatFields {
         node_id: node_id.clone(),
         purpose: Purpose::Heartbeat,
@@ -280,18 +290,14 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
         }
         let skipped = self.shared.keys_skipped.borrow();
-        let orders_and_extensions = (
-            Some(orders),
-            if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
-        );
-        let report = build_heartbeat(
-            self.client.node_id(),
-            hostname,
-            (&readings, self.details),
-            Some(starts),
+        let content = HeartbeatContent {
+            details: self.details,
+            starts: Some(starts),
             directory,
-            orders_and_extensions,
-        );
+            orders: Some(orders),
+            extensions: if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
+        };
+        let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");
         let updates = self.shared.updates.summary.borrow().clone();
         Ok(report.inspect_err(unsent).ok().map(|report| with_updates(report, updates, self.details)))

@@ -28,7 +28,7 @@ use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
 use super::job::{Job, Properties, base_properties, micros};
-use super::program::{ENVIRONMENT, Invocation};
+use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 
 /// The system bus, regardless of the environment.
@@ -274,7 +274,7 @@ impl Runner for Systemd {
     }
 
     async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
-        let (unit, method, doing) = act.dbus_job();
+        let UnitJob { unit, method, doing } = act.dbus_job();
         let done = async {
             let mut manager = Manager::connect(doing).await?;
             let job: OwnedObjectPath = manager.bus.call(method, &(unit, "replace")).await.map_err(bus_error(doing))?;

@@ -54,7 +54,7 @@ impl FakeRunner {
     fn respond(&self, request: &RunnerCall) -> ScriptedResult {
         let word = match request {
             RunnerCall::Run(program) => program.invocation().label,
-            RunnerCall::Service(action) => action.dbus_job().2,
+            RunnerCall::Service(action) => action.dbus_job().doing,
         };
         let mut inner = self.0.borrow_mut();
         inner.1.push(word.to_owned());
@@ -78,8 +78,10 @@ impl Runner for FakeRunner {
     async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
         match self.respond(&RunnerCall::Service(act)) {
             ScriptedResult::Exit(0, _) | ScriptedResult::Output(_) => Ok(()),
-            ScriptedResult::Exit(..) => Err(UnitError::Job { doing: act.dbus_job().2, result: "failed".to_owned() }),
-            ScriptedResult::Unreachable => Err(unreachable_error(act.dbus_job().2)),
+            ScriptedResult::Exit(..) => {
+                Err(UnitError::Job { doing: act.dbus_job().doing, result: "failed".to_owned() })
+            }
+            ScriptedResult::Unreachable => Err(unreachable_error(act.dbus_job().doing)),
         }
     }
 }

@@ -192,15 +192,33 @@ pub enum ServiceAction {
     StopAgent,
 }
 
+/// A call that makes PID 1 queue a job for a unit.
+#[derive(Clone, Copy, Debug)]
+pub struct UnitJob {
+    pub unit: &'static str,
+    /// The method of PID 1's manager.
+    pub method: &'static str,
+    /// What it does, for messages.
+    pub doing: &'static str,
+}
+
 impl ServiceAction {
-    /// Returns the unit, the method of PID 1's manager, and a description for messages.
+    /// Returns what to ask of PID 1.
     #[must_use]
-    pub const fn dbus_job(self) -> (&'static str, &'static str, &'static str) {
+    pub const fn dbus_job(self) -> UnitJob {
         match self {
-            Self::RestartSssd => ("sssd.service", "RestartUnit", "restart sssd.service"),
-            Self::StartAgent => ("lucia-node-agent.service", "StartUnit", "start lucia-node-agent.service"),
-            Self::StopAgent => ("lucia-node-agent.service", "StopUnit", "stop lucia-node-agent.service"),
-            Self::ReloadSshd => ("ssh.service", "ReloadOrTryRestartUnit", "reload ssh.service"),
+            Self::RestartSssd => UnitJob { unit: "sssd.service", method: "RestartUnit", doing: "restart sssd.service" },
+            Self::StartAgent => UnitJob {
+                unit: "lucia-node-agent.service",
+                method: "StartUnit",
+                doing: "start lucia-node-agent.service",
+            },
+            Self::StopAgent => {
+                UnitJob { unit: "lucia-node-agent.service", method: "StopUnit", doing: "stop lucia-node-agent.service" }
+            }
+            Self::ReloadSshd => {
+                UnitJob { unit: "ssh.service", method: "ReloadOrTryRestartUnit", doing: "reload ssh.service" }
+            }
         }
     }
 }
@@ -230,7 +248,7 @@ mod tests {
             (ServiceAction::RestartSssd, ("sssd.service", "RestartUnit")),
             (ServiceAction::ReloadSshd, ("ssh.service", "ReloadOrTryRestartUnit")),
         ] {
-            assert_eq!((act.dbus_job().0, act.dbus_job().1), line);
+            assert_eq!((act.dbus_job().unit, act.dbus_job().method), line);
         }
     }
 

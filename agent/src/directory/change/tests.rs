@@ -212,7 +212,7 @@ async fn failure_at_any_step_rolls_back() {
             let runner = FakeRunner::new(move |request| {
                 let word = match request {
                     RunnerCall::Run(program) => program.invocation().label,
-                    RunnerCall::Service(act) => act.dbus_job().2,
+                    RunnerCall::Service(act) => act.dbus_job().doing,
                 };
                 // A query is retried; every other step is tried once.
                 if word == step && (step == "getent-group" || !seen.replace(true)) {

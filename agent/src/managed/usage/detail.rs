@@ -68,7 +68,13 @@ pub(super) fn all_disk_usage(root: &Root) -> Vec<DiskUsage> {
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     uptime: u64,
-    counters: BTreeMap<String, (u64, u64)>,
+    counters: BTreeMap<String, ByteCounts>,
+}
+
+#[derive(Debug)]
+struct ByteCounts {
+    received: u64,
+    sent: u64,
 }
 
 impl Traffic {
@@ -82,7 +88,7 @@ impl Traffic {
             let (received, sent) = (numbers.next()??, numbers.nth(7)??);
             let counts =
                 name != "lo" && (received, sent) != (0, 0) && !VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
-            counts.then(|| (name.to_owned(), (received, sent)))
+            counts.then(|| (name.to_owned(), ByteCounts { received, sent }))
         });
         let before = std::mem::replace(self, Self { uptime, counters: counters.collect() });
         let rate = |now: u64, then| {
@@ -95,8 +101,8 @@ impl Traffic {
                 let then = before.counters.get(name)?;
                 Some(InterfaceUsage {
                     name: Text::truncated(name)?,
-                    received_per_second: rate(now.0, then.0)?,
-                    sent_per_second: rate(now.1, then.1)?,
+                    received_per_second: rate(now.received, then.received)?,
+                    sent_per_second: rate(now.sent, then.sent)?,
                 })
             })
             .collect();

@@ -1,15 +1,19 @@
-use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::heartbeat::Heartbeat;
 
 use super::*;
 use crate::host::scratch::Scratch;
 use crate::inventory::fixture;
-use crate::managed::heartbeat::build_heartbeat;
+use crate::managed::heartbeat::{HeartbeatContent, build_heartbeat};
 
 fn heartbeat_for(readings: &Readings) -> Result<Heartbeat, lucia_proto::base::bounded::OutOfBounds> {
     let node = "0".repeat(32).parse::<NodeId>().unwrap();
-    build_heartbeat(&node, &"n1".parse().unwrap(), (readings, true), None, None, (None, Extensions::default()))
+    build_heartbeat(
+        &node,
+        &"n1".parse().unwrap(),
+        readings,
+        HeartbeatContent { details: true, ..HeartbeatContent::default() },
+    )
 }
 
 // spec: AG-70

@@ -82,7 +82,7 @@ pub fn set_rule(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditErro
         let (rules, tables) = text.split_at(format!("\n{text}").find("\n[").unwrap_or(text.len()));
         format!("{rules}{line}\n{tables}")
     };
-    set_line(root, (kind.as_str(), rule), above_tables, |before| PolicyFile {
+    set_line(root, kind.as_str(), rule, above_tables, |before| PolicyFile {
         rules: before.rules.with(kind, rule),
         ..before
     })
@@ -97,7 +97,7 @@ pub fn set_query(root: &Root, query: QueryKind, allowed: bool) -> Result<(), Edi
         Some((above, below)) => format!("{above}[asks]\n{line}\n{below}"),
         None => format!("{text}{QUERIES_HEAD}{line}\n"),
     };
-    set_line(root, (query.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }), in_its_table, |mut file| {
+    set_line(root, query.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }, in_its_table, |mut file| {
         file.queries.retain(|other| *other != query);
         file.logs.retain(|_| query != QueryKind::Logs);
         file.queries.extend(allowed.then_some(query));
@@ -108,7 +108,8 @@ pub fn set_query(root: &Root, query: QueryKind, allowed: bool) -> Result<(), Edi
 /// Changes the line of `key`, or has `insert` add one. Nothing is written unless the result means what is `wanted`.
 fn set_line(
     root: &Root,
-    (key, rule): (&str, Rule),
+    key: &str,
+    rule: Rule,
     insert: impl FnOnce(&str, &str) -> String,
     wanted: impl FnOnce(PolicyFile) -> PolicyFile,
 ) -> Result<(), EditError> {

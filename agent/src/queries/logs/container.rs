@@ -125,7 +125,9 @@ impl<'a> LogReader<'a> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
-        while let Some((is_stderr, entry, after)) = if self.tty { split_tty_entry(rest) } else { split_frame(rest) } {
+        while let Some(SplitEntry { is_stderr, entry, after }) =
+            if self.tty { split_tty_entry(rest) } else { split_frame(rest) }
+        {
             self.push_entry(is_stderr, entry)?;
             rest = after;
         }
@@ -179,24 +181,28 @@ impl<'a> LogReader<'a> {
     }
 }
 
-/// Whether the first entry is from standard error, that entry, and the remaining bytes.
-type SplitEntry<'a> = Option<(bool, &'a [u8], &'a [u8])>;
+/// The first entry of a stream, and the bytes after it.
+struct SplitEntry<'a> {
+    is_stderr: bool,
+    entry: &'a [u8],
+    after: &'a [u8],
+}
 
-fn split_frame(bytes: &[u8]) -> SplitEntry<'_> {
+fn split_frame(bytes: &[u8]) -> Option<SplitEntry<'_>> {
     let (&[stream, _, _, _, length @ ..], rest) = bytes.split_first_chunk::<8>()?;
-    let (entry, rest) = rest.split_at_checked(u32::from_be_bytes(length) as usize)?;
-    Some((stream == 2, entry, rest))
+    let (entry, after) = rest.split_at_checked(u32::from_be_bytes(length) as usize)?;
+    Some(SplitEntry { is_stderr: stream == 2, entry, after })
 }
 
 /// A TTY stream has no frames: an entry ends at the end of its line, or where its timestamp repeats.
-fn split_tty_entry(bytes: &[u8]) -> SplitEntry<'_> {
+fn split_tty_entry(bytes: &[u8]) -> Option<SplitEntry<'_>> {
     let stamp = bytes.get(..TIMESTAMP_LEN)?;
     let ends = |(at, byte): (usize, &u8)| {
         let is_next_part = *byte == b'2' && at >= TIMESTAMP_LEN + PART_LEN && bytes.split_at(at).1.starts_with(stamp);
         if *byte == b'\n' { Some(at + 1) } else { is_next_part.then_some(at) }
     };
-    let (entry, rest) = bytes.split_at(bytes.iter().enumerate().find_map(ends)?);
-    Some((false, entry, rest))
+    let (entry, after) = bytes.split_at(bytes.iter().enumerate().find_map(ends)?);
+    Some(SplitEntry { is_stderr: false, entry, after })
 }
 
 fn split_timestamp(entry: &[u8]) -> Option<(u64, &[u8])> {

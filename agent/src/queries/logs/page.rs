@@ -46,10 +46,16 @@ impl LogEntry {
     }
 }
 
+struct PageEntry {
+    /// Unix time, in seconds.
+    at: u64,
+    text: Vec<u8>,
+    lines: usize,
+}
+
 pub(super) struct PageBuilder<'a> {
     query: &'a Logs,
-    /// Unix time, text and number of lines.
-    entries: VecDeque<(u64, Vec<u8>, usize)>,
+    entries: VecDeque<PageEntry>,
     bytes: usize,
     lines: usize,
     pub(super) more: bool,
@@ -82,12 +88,12 @@ impl<'a> PageBuilder<'a> {
         }
         self.bytes += text.len() + time_bytes(at, self.entries.back());
         self.lines += lines;
-        self.entries.push_back((at, text, lines));
+        self.entries.push_back(PageEntry { at, text, lines });
         true
     }
 
     fn drop_oldest(&mut self) {
-        if let Some((at, text, lines)) = self.entries.pop_front() {
+        if let Some(PageEntry { at, text, lines }) = self.entries.pop_front() {
             self.bytes -= text.len() + time_bytes(at, self.entries.front());
             self.lines -= lines;
         }
@@ -95,7 +101,7 @@ impl<'a> PageBuilder<'a> {
 
     pub(super) fn finish(self, position: &str) -> Result<LogPage, Failure> {
         let (mut bytes, mut before) = (Vec::new(), None);
-        for (at, text, _) in self.entries {
+        for PageEntry { at, text, .. } in self.entries {
             if before.replace(at) != Some(at) {
                 bytes.extend(at.to_string().bytes());
             }
@@ -107,6 +113,6 @@ impl<'a> PageBuilder<'a> {
 }
 
 /// Adjacent entries from the same second share a timestamp.
-fn time_bytes(at: u64, neighbour: Option<&(u64, Vec<u8>, usize)>) -> usize {
-    if neighbour.is_some_and(|(other, ..)| *other == at) { 0 } else { TIME_MAX }
+fn time_bytes(at: u64, neighbour: Option<&PageEntry>) -> usize {
+    if neighbour.is_some_and(|other| other.at == at) { 0 } else { TIME_MAX }
 }
