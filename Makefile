@@ -51,10 +51,9 @@ lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and sh
 advisories: setup ## check the dependencies against the RustSec database; needs the internet
 	$(DENY) check advisories
 
-bench: build ## run the benchmarks and compare each with its goal; ONLY=waiting,agent picks groups
+bench: build ## run the benchmarks and compare each with its goal; QUICK=1 runs a fifth of the size, ONLY=waiting,agent picks groups
 	$(CARGO) build --release -p lucia-qualification
 	@install -t "$(TARGET)/programs" "$(TARGET)/release/lucia-qualification"
-	$(if $(ONLY),,$(CARGO) bench --quiet -p lucia-worker --bench worker)
 	$(CARGO) bench --quiet -p lucia-tests --bench figures -- $(if $(filter-out 0,$(QUICK)),--quick) $(if $(ONLY),--only $(ONLY))
 
 fuzz: ## run libFuzzer on one target, starting from its seeds: TARGET=csr SECONDS=900

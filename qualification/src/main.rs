@@ -67,8 +67,11 @@ enum Verb {
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=200))]
         servers: u8,
     },
-    /// Measure the agent on a node over ten heartbeats (about five minutes); progress goes to standard error
+    /// Measure the agent on a node; progress goes to standard error
     MeasureAgent {
+        /// How many heartbeats to wait for, 30 seconds apart
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(2..))]
+        heartbeats: u8,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -119,7 +122,7 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Quickstart { repository, bookworm, servers } => {
             quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers)?;
         }
-        Verb::MeasureAgent { json, dir, bin } => measure_agent(json, dir, bin)?,
+        Verb::MeasureAgent { heartbeats, json, dir, bin } => measure_agent(heartbeats, json, dir, bin)?,
         Verb::NodePossible => {
             check_node_support()?;
             println!("container nodes can run here");
@@ -155,19 +158,22 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<
     Ok(())
 }
 
-fn measure_agent(json: bool, dir: Option<PathBuf>, bin: Option<PathBuf>) -> Result<(), Failure> {
+fn measure_agent(heartbeats: u8, json: bool, dir: Option<PathBuf>, bin: Option<PathBuf>) -> Result<(), Failure> {
     let target = skip::workspace().join("target");
-    let figures = demo::measure::measure(&Options {
-        once: true,
-        dir: Some(dir.unwrap_or_else(|| target.join("measure-agent"))),
-        bin: Some(bin.unwrap_or_else(|| target.join("programs"))),
-        ..Options::default()
-    })?;
+    let figures = demo::measure::measure(
+        &Options {
+            once: true,
+            dir: Some(dir.unwrap_or_else(|| target.join("measure-agent"))),
+            bin: Some(bin.unwrap_or_else(|| target.join("programs"))),
+            ..Options::default()
+        },
+        heartbeats,
+    )?;
     if json {
         println!("{}", serde_json::to_string(&figures)?);
     } else {
         println!("program              {} bytes", figures.binary_bytes);
-        println!("resident             {} bytes after ten heartbeats", figures.resident_bytes);
+        println!("resident             {} bytes after {heartbeats} heartbeats", figures.resident_bytes);
         println!("processor            {} µs a heartbeat", figures.cpu_micros_per_heartbeat);
         match figures.exporter_resident_bytes {
             Some(bytes) => println!("node-exporter        {bytes} bytes resident beside it"),

@@ -1,9 +1,10 @@
 //! CPU time, and V: the CPU time of one raw P-256 verify.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use lucia_tests::sim::Failure;
-use nix::sched::{CpuSet, sched_setaffinity};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::kill;
 use nix::time::{ClockId, clock_gettime};
@@ -13,12 +14,28 @@ use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
 };
 
+use crate::size::Size;
+
 /// Verifies in one measurement of V: about 20 ms.
 const VERIFIES: u32 = 200;
 /// A sample is dropped if its two V differ by more than this.
 const MAX_V_DRIFT: f64 = 0.12;
 /// Samples whose median is the figure.
-const SAMPLES: usize = 15;
+const SAMPLES: u32 = 15;
+
+/// The CPUs that this process was started with. "CPU 0" and "CPU 1" are the first two of them.
+static ALLOWED_CPUS: LazyLock<Vec<usize>> = LazyLock::new(|| {
+    let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
+    (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)).collect()
+});
+
+fn cpu_set(indices: &[usize]) -> Result<CpuSet, Failure> {
+    let mut set = CpuSet::new();
+    for index in indices {
+        set.set(*ALLOWED_CPUS.iter().cycle().nth(*index).ok_or("cannot read the allowed CPUs")?)?;
+    }
+    Ok(set)
+}
 
 /// Pins the calling thread, and anything it starts later, to one CPU.
 pub(crate) fn pin(cpu: usize) -> Result<(), Failure> {
@@ -27,17 +44,12 @@ pub(crate) fn pin(cpu: usize) -> Result<(), Failure> {
 
 /// Pins a process to one CPU. Threads that it starts later inherit this.
 pub(crate) fn pin_process(pid: Pid, cpu: usize) -> Result<(), Failure> {
-    let mut set = CpuSet::new();
-    set.set(cpu)?;
-    Ok(sched_setaffinity(pid, &set)?)
+    Ok(sched_setaffinity(pid, &cpu_set(&[cpu])?)?)
 }
 
 /// Lets the calling thread, and what it starts from now on, run on both CPUs.
 pub(crate) fn unpin() -> Result<(), Failure> {
-    let mut set = CpuSet::new();
-    set.set(0)?;
-    set.set(1)?;
-    Ok(sched_setaffinity(Pid::from_raw(0), &set)?)
+    Ok(sched_setaffinity(Pid::from_raw(0), &cpu_set(&[0, 1])?)?)
 }
 
 /// Raises the open file limit to the maximum, also for children, since each node needs a connection.
@@ -69,6 +81,7 @@ pub(crate) fn resident_bytes(pid: i32) -> Result<u64, Failure> {
 pub(crate) struct Meter {
     public: Vec<u8>,
     signature: Vec<u8>,
+    size: Size,
 }
 
 /// The result of a run of samples.
@@ -80,13 +93,13 @@ pub(crate) struct Cost {
 }
 
 impl Meter {
-    pub(crate) fn new() -> Result<Self, Failure> {
+    pub(crate) fn new(size: Size) -> Result<Self, Failure> {
         let random = SystemRandom::new();
         let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).map_err(|_| "no key")?;
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random)
             .map_err(|err| err.to_string())?;
         let signature = key.sign(&random, &[7; 900]).map_err(|_| "no signature")?;
-        Ok(Self { public: key.public_key().as_ref().to_vec(), signature: signature.as_ref().to_vec() })
+        Ok(Self { public: key.public_key().as_ref().to_vec(), signature: signature.as_ref().to_vec(), size })
     }
 
     /// One V, in seconds of this thread's CPU time.
@@ -104,11 +117,13 @@ impl Meter {
         let (mut costs, mut dropped) = (Vec::new(), 0);
         // The first sample only warms the caches.
         sample()?;
-        while costs.len() < SAMPLES && dropped < 5 * SAMPLES {
+        let samples = usize::try_from(self.size.count(SAMPLES))?;
+        while costs.len() < samples && dropped < 20 * samples {
             let before = self.verify_seconds()?;
             let (units, spent) = sample()?;
             let after = self.verify_seconds()?;
-            if (before - after).abs() / before.min(after) > MAX_V_DRIFT {
+            // Beside other tests, no two V agree.
+            if self.size != Size::Tiny && (before - after).abs() / before.min(after) > MAX_V_DRIFT {
                 dropped += 1;
                 continue;
             }

@@ -1,55 +1,89 @@
-//! The table that is printed: name, value, goal, ok or MISS.
+//! The measured figures, each printed with its goal as soon as it is known.
 
-use std::process::ExitCode;
+use std::fmt;
 use std::time::Duration;
 
 /// Every figure measured so far.
 #[derive(Default)]
 pub(crate) struct Figures {
-    missed: usize,
-    printed: usize,
+    /// The group that is running.
+    pub(crate) group: &'static str,
+    pub(crate) rows: Vec<Figure>,
+    /// Why parts could not be measured on this machine.
+    pub(crate) skipped: Vec<String>,
 }
 
-/// Which side of the goal is good.
+pub(crate) struct Figure {
+    pub(crate) group: &'static str,
+    pub(crate) name: String,
+    pub(crate) value: f64,
+    pub(crate) unit: &'static str,
+    pub(crate) goal: Goal,
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum Goal {
-    /// At most this.
     AtMost(f64),
-    /// At least this.
     AtLeast(f64),
-    /// Exactly this.
     Exactly(f64),
 }
 
-impl Figures {
-    /// Prints one figure.
-    pub(crate) fn add(&mut self, name: &str, value: f64, unit: &str, goal: Goal) {
-        let (sign, bound, good) = match goal {
-            Goal::AtMost(bound) => ("<=", bound, value <= bound),
-            Goal::AtLeast(bound) => (">=", bound, value >= bound),
-            Goal::Exactly(bound) => ("=", bound, (value - bound).abs() < 1e-9),
-        };
-        self.printed += 1;
-        self.missed += usize::from(!good);
-        let verdict = if good { "ok" } else { "MISS" };
-        println!("{name:<58} {value:>10.2} {unit:<8} goal {sign} {bound:<8} {verdict}");
+impl fmt::Display for Goal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AtMost(bound) => write!(f, "at most {bound}"),
+            Self::AtLeast(bound) => write!(f, "at least {bound}"),
+            Self::Exactly(bound) => write!(f, "{bound}"),
+        }
+    }
+}
+
+impl Figure {
+    pub(crate) fn meets_goal(&self) -> bool {
+        match self.goal {
+            Goal::AtMost(bound) => self.value <= bound,
+            Goal::AtLeast(bound) => self.value >= bound,
+            Goal::Exactly(bound) => (self.value - bound).abs() < 1e-9,
+        }
     }
 
-    /// Prints the median and the 99th percentile of an order's delay.
+    /// The value with about three digits, and a count without decimals.
+    pub(crate) fn rounded_value(&self) -> String {
+        let decimals = match self.value.abs() {
+            value if value >= 100.0 || value.fract() == 0.0 => 0,
+            10.0.. => 1,
+            0.1.. => 2,
+            _ => 3,
+        };
+        format!("{:.decimals$}", self.value)
+    }
+}
+
+impl Figures {
+    /// Records and prints one figure.
+    pub(crate) fn add(&mut self, name: &str, value: f64, unit: &'static str, goal: Goal) {
+        let figure = Figure { group: self.group, name: name.to_owned(), value, unit, goal };
+        let verdict = if figure.meets_goal() { "ok" } else { "MISS" };
+        println!("{:<10} {name:<64} {:>7} {unit:<5} {verdict:<4} (goal: {goal})", figure.group, figure.rounded_value());
+        self.rows.push(figure);
+    }
+
+    /// Records the median and the 99th percentile of an order's delay.
     pub(crate) fn add_latency(&mut self, name: &str, [median, p99]: [f64; 2]) {
         self.add(&format!("{name}, median"), median, "ms", Goal::AtMost(150.0));
-        self.add(&format!("{name}, p99"), p99, "ms", Goal::AtMost(500.0));
+        self.add(&format!("{name}, 99th percentile"), p99, "ms", Goal::AtMost(500.0));
     }
 
-    /// Prints a note about a figure.
+    /// Prints a note about the last figure.
     pub(crate) fn note(&self, text: &str) {
-        println!("  {text}");
+        println!("{:<12} {text}", "");
     }
 
-    /// Prints the last line. A miss does not fail the run: BENCHMARKS.md explains it.
-    pub(crate) fn finish(&self) -> ExitCode {
-        println!("bench: {} figures, {} missed", self.printed, self.missed);
-        if self.printed == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    /// Records that this machine cannot measure `what`.
+    pub(crate) fn skip(&mut self, what: &str, reason: impl fmt::Display) {
+        let text = format!("cannot measure {what}: {reason}");
+        self.note(&text);
+        self.skipped.push(text);
     }
 }
 

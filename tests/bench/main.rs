@@ -4,40 +4,31 @@
 //! verify of the same library, measured right before and after each sample on the same CPU. A sample whose two V
 //! differ by over 12 % is dropped and counted. CPU time is the process's own, never the wall clock's.
 //!
-//! `make bench` builds the programs in release mode first. `QUICK=1` shortens or skips whatever takes minutes;
+//! `make bench` builds the programs in release mode first. `--quick` (`QUICK=1`) runs at [`Size::Quick`];
 //! `--programs DIR` takes the programs from elsewhere, for a build with symbols; `--only A,B` (`ONLY=A,B`) measures
-//! some of [`GROUPS`]; `--nodes N` changes the number of waiting nodes from 5,000.
+//! some of [`GROUPS`].
 
-mod agent;
-mod care;
-mod controller;
 mod cost;
-mod ctl;
 mod figures;
-mod flood;
-mod page;
+mod fleet;
+mod groups;
 mod people;
 mod running_nodes;
-mod scale;
-mod script_start;
 mod signer;
-mod site;
-mod strangers;
+mod size;
 mod trace;
-mod waiting;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use figures::Figures;
+use groups::GROUPS;
 use lucia_tests::sim::Failure;
-
-const GROUPS: [&str; 10] =
-    ["controller", "ctl", "page", "care", "scale", "flood", "strangers", "waiting", "started", "agent"];
+use size::Size;
 
 fn main() -> ExitCode {
     match run() {
-        Ok(figures) => figures.finish(),
+        Ok(()) => ExitCode::SUCCESS,
         Err(err) => {
             eprintln!("bench: {err}");
             ExitCode::FAILURE
@@ -45,55 +36,41 @@ fn main() -> ExitCode {
     }
 }
 
-fn run() -> Result<Figures, Failure> {
+fn run() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().collect();
-    let given = |name: &str| arguments.iter().any(|argument| argument == name);
-    let after = |name: &str| arguments.iter().skip_while(|argument| *argument != name).nth(1);
-    let quick = given("--quick");
-    let built = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target/programs");
-    let bin = after("--programs").map_or(built, PathBuf::from).canonicalize()?;
+    let option = |name: &str| arguments.iter().skip_while(|argument| *argument != name).nth(1);
+    let size = if arguments.iter().any(|argument| argument == "--quick") { Size::Quick } else { Size::Full };
+    let target = lucia_qualification::skip::workspace().join("target");
+    let bin = option("--programs").map_or(target.join("programs"), PathBuf::from).canonicalize()?;
+    let names = GROUPS.map(|group| group.name);
+    let only = option("--only").map_or_else(|| names.to_vec(), |only| only.split(',').collect());
+    if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
+        return Err(format!("unknown group {unknown}; choose from {}", names.join(",")).into());
+    }
+
     let mut figures = Figures::default();
-    // The main thread shares CPU 0 with the program under test; the load runs on CPU 1.
-    cost::pin(0)?;
-    cost::raise_file_limit()?;
-    let only = after("--only").map_or_else(|| GROUPS.to_vec(), |only| only.split(',').collect());
-    if let Some(unknown) = only.iter().find(|group| !GROUPS.contains(group)) {
-        return Err(format!("unknown group {unknown}; choose from {}", GROUPS.join(",")).into());
+    for group in GROUPS.iter().filter(|group| only.contains(&group.name)) {
+        group.run(&bin, size, &mut figures)?;
     }
-    let wanted = |part: &str| only.contains(&part);
-    if wanted("controller") {
-        controller::measure(&bin, quick, &mut figures)?;
+    if figures.rows.is_empty() {
+        return Err("nothing could be measured on this machine".into());
     }
-    if wanted("ctl") {
-        ctl::measure(&bin, &mut figures)?;
+    std::fs::write(target.join("bench.md"), markdown_table(&figures))?;
+    // A miss does not fail the run: BENCHMARKS.md explains it.
+    let missed = figures.rows.iter().filter(|row| !row.meets_goal()).count();
+    println!("bench: {} figures, {missed} missed; the table is in target/bench.md", figures.rows.len());
+    if size != Size::Full {
+        println!("bench: QUICK=1 uses a fifth of the nodes and of the time, but the goals are for a full run");
     }
-    if wanted("page") {
-        page::measure(&bin, &mut figures)?;
-    }
-    if wanted("care") {
-        care::measure(&bin, &mut figures)?;
-    }
-    if wanted("scale") {
-        scale::measure(&bin, quick, &mut figures)?;
-    }
-    if wanted("flood") {
-        flood::measure(&bin, &mut figures)?;
-    }
-    if wanted("strangers") {
-        strangers::measure(&bin, &mut figures)?;
-    }
-    let nodes = after("--nodes").map_or(Ok(5000), |nodes| nodes.parse())?;
-    let delivery = wanted("waiting").then(|| waiting::measure(&bin, nodes, quick, &mut figures)).transpose()?;
-    if wanted("started") {
-        script_start::measure(&bin, quick, delivery, &mut figures)?;
-    }
-    if !wanted("agent") {
-        return Ok(figures);
-    }
-    if quick {
-        figures.note("the agent's figures take five minutes: run without QUICK=1");
-    } else {
-        agent::measure(&bin, &mut figures)?;
-    }
-    Ok(figures)
+    Ok(())
+}
+
+/// The table of BENCHMARKS.md.
+fn markdown_table(figures: &Figures) -> String {
+    let rows = figures.rows.iter().map(|row| {
+        let verdict = if row.meets_goal() { "" } else { "**miss**" };
+        let measured = format!("{} {}", row.rounded_value(), row.unit);
+        format!("| {} | {} | {} | {} | {verdict} |\n", row.group, row.name, measured.trim_end(), row.goal)
+    });
+    format!("| Group | Figure | Measured | Goal | |\n|---|---|---|---|---|\n{}", rows.collect::<String>())
 }

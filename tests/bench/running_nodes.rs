@@ -1,4 +1,4 @@
-//! Running nodes: each sends a heartbeat every 30 seconds with its own jitter, and backs off as the agent does,
+//! Running nodes: each sends a heartbeat at an interval with its own jitter, and backs off as the agent does,
 //! whatever happens to the controller.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use lucia_agent::client::retry::{Backoff, RetryPolicy};
-use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_tests::sim::{Failure, SimNode};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -32,12 +31,12 @@ pub(crate) struct RunningNodes {
 }
 
 impl RunningNodes {
-    /// Runs `nodes` for `time`.
-    pub(crate) fn start(nodes: Vec<SimNode>, time: Duration) -> Self {
+    /// Runs `nodes` for `time`, with a heartbeat every `interval`.
+    pub(crate) fn start(nodes: Vec<SimNode>, interval: Duration, time: Duration) -> Self {
         let (log, end) = (Arc::default(), Instant::now() + time);
         let mut living = JoinSet::new();
         for (number, node) in nodes.into_iter().enumerate() {
-            living.spawn(run_node(number, node, Arc::clone(&log), end));
+            living.spawn(run_node(number, node, Arc::clone(&log), interval, end));
         }
         Self { nodes: living, log, end }
     }
@@ -59,9 +58,15 @@ impl RunningNodes {
     }
 }
 
-async fn run_node(number: usize, mut node: SimNode, log: Arc<Mutex<Vec<Beat>>>, end: Instant) -> SimNode {
+async fn run_node(
+    number: usize,
+    mut node: SimNode,
+    log: Arc<Mutex<Vec<Beat>>>,
+    interval: Duration,
+    end: Instant,
+) -> SimNode {
     let mut backoff = Backoff::new(u64::try_from(number).unwrap_or_default());
-    let mut pause = backoff.random_up_to(HEARTBEAT_INTERVAL);
+    let mut pause = backoff.random_up_to(interval);
     while Instant::now() + pause < end {
         sleep(pause).await;
         let begun = Instant::now();
@@ -71,7 +76,7 @@ async fn run_node(number: usize, mut node: SimNode, log: Arc<Mutex<Vec<Beat>>>, 
         log.lock().unwrap_or_else(PoisonError::into_inner).push(beat);
         pause = if accepted {
             backoff.reset();
-            backoff.with_jitter(HEARTBEAT_INTERVAL)
+            backoff.with_jitter(interval)
         } else {
             backoff.next_delay(RetryPolicy::UNREACHABLE, None)
         };

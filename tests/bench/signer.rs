@@ -19,8 +19,8 @@ use lucia_tests::sim::{Dialer, Failure};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::fleet::Fleet;
 use crate::people::retry_until_ok;
-use crate::site::Fleet;
 
 pub(crate) struct Signer {
     owner: TestOwner,

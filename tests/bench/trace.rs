@@ -17,8 +17,9 @@ pub(crate) struct Trace {
     pub(crate) busy: f64,
 }
 
-/// The mark that the page leaves.
-pub(crate) const MARK: &str = "lucia-watched";
+/// The marks that the page leaves before and after it is watched.
+const MARK: &str = "lucia-watched";
+const END_MARK: &str = "lucia-watched-end";
 /// The event that spans one task, on any thread.
 const TASK: &str = "ThreadControllerImpl::RunTask";
 
@@ -51,13 +52,16 @@ impl Trace {
     /// Fails if there is no mark, or no task after it.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, Failure> {
         let TraceFile { events } = serde_json::from_slice(bytes)?;
-        let mark = events.iter().find(|event| event.name == MARK);
-        let mark = mark.ok_or_else(|| format!("the trace of {} events has no mark", events.len()))?;
+        let find = |name| {
+            let mark = events.iter().find(|event| event.name == name);
+            mark.ok_or_else(|| format!("the trace of {} events has no mark {name}", events.len()))
+        };
+        let (mark, end) = (find(MARK)?, find(END_MARK)?);
         let mut read = Self { longest: 0.0, costliest: 0.0, longest_of_load: 0.0, tasks: 0, busy: 0.0 };
         let mut last = mark.ts;
         // The mark was left by the page's own thread.
         let own = events.iter().filter(|event| (event.pid, event.tid) == (mark.pid, mark.tid));
-        for task in own.filter(|event| event.name == TASK && event.ph == "X") {
+        for task in own.filter(|event| event.name == TASK && event.ph == "X" && event.ts < end.ts) {
             let took = task.dur / 1e3;
             if task.ts < mark.ts {
                 read.longest_of_load = read.longest_of_load.max(took);

@@ -29,7 +29,7 @@ const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hi
 pub(crate) fn load_axe(test: &str) -> Option<String> {
     let script = std::fs::read_to_string(webdriver::target_dir().join(AXE)).ok();
     if script.is_none() {
-        webdriver::skip(test, "there is no axe-core in target/axe. Cure: make setup, with npm and its registry");
+        webdriver::skip(test, "there is no axe-core in target/axe. Run `make setup`, with npm and its registry");
     }
     script
 }

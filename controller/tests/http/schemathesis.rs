@@ -47,7 +47,7 @@ fn is_installed(test: &str) -> bool {
     }
     let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
     std::fs::create_dir_all(&notes).unwrap();
-    let note = format!("{test}: there is no schemathesis in target/. Cure: make setup, with python3-venv and PyPI\n");
+    let note = format!("{test}: there is no schemathesis in target/. Run `make setup`, with python3-venv and PyPI\n");
     std::fs::write(notes.join(test), note).unwrap();
     false
 }
@@ -309,10 +309,11 @@ fn schemathesis_finds_no_answer_that_is_not_described() {
     let dir = Scratch::new();
     let (status, output) = std::thread::scope(|scope| {
         scope.spawn(|| forwarder.run(&listener));
-        let ran = run(&dir, port);
+        // The forwarder must stop even if the run panics, or the scope never ends.
+        let ran = scope.spawn(|| run(&dir, port)).join();
         forwarder.finished.store(true, Ordering::SeqCst);
         drop(TcpStream::connect(("127.0.0.1", port)));
-        ran
+        ran.unwrap()
     });
     println!("{output}");
     assert_eq!(status, Some(0), "{output}");

@@ -15,10 +15,6 @@ use super::{DemoError, Options, RunningDemo, start_fleet};
 use crate::node::Node;
 use crate::skip::workspace;
 
-/// Heartbeats before the measurement is taken.
-const HEARTBEATS: usize = 10;
-/// CPU time counts from this heartbeat on, to exclude the one-time costs of the first.
-const FIRST: usize = 2;
 /// Scrapes of the exporter that are measured.
 const SCRAPES: u64 = 8;
 
@@ -28,9 +24,9 @@ const SCRAPES: u64 = 8;
 pub struct AgentFigures {
     /// The size of the agent's binary as given; a release build is stripped.
     pub binary_bytes: u64,
-    /// The agent's resident memory after ten heartbeats.
+    /// The agent's resident memory after the last heartbeat.
     pub resident_bytes: u64,
-    /// CPU time of all its threads from the second heartbeat to the tenth, divided by eight.
+    /// Mean CPU time of all its threads from one heartbeat to the next.
     pub cpu_micros_per_heartbeat: u64,
     /// The resident memory of prometheus-node-exporter at the same moment, or `None` if `make setup` could not get it.
     pub exporter_resident_bytes: Option<u64>,
@@ -38,26 +34,28 @@ pub struct AgentFigures {
     pub exporter_cpu_micros_per_scrape: Option<u64>,
 }
 
-/// Brings a node up and measures its agent, in about five minutes. The timeline goes to standard error.
-pub fn measure(options: &Options) -> Result<AgentFigures, DemoError> {
+/// Brings a node up and measures its agent until heartbeat number `last`, which must be at least 2. The timeline goes to standard error.
+pub fn measure(options: &Options, last: u8) -> Result<AgentFigures, DemoError> {
     let screen = Timeline::stderr();
     let mut demo = start_fleet(options, &screen)?;
-    let figures = take_measurements(&mut demo, &screen);
+    let figures = take_measurements(&mut demo, last, &screen);
     demo.shut_down()?;
     figures
 }
 
-fn take_measurements(demo: &mut RunningDemo, screen: &Timeline) -> Result<AgentFigures, DemoError> {
+fn take_measurements(demo: &mut RunningDemo, last: u8, screen: &Timeline) -> Result<AgentFigures, DemoError> {
+    // Starting at the second heartbeat excludes the one-time costs of the first.
+    let first = if last > 2 { 2 } else { 1 };
     let program = demo.site.place.program("lucia-node-agent");
     let size = fs::metadata(&program).map_err(|err| DemoError::Io { path: program, err })?;
     let exporter = start_exporter(&demo.node.node)?;
-    wait_for_heartbeats(demo, FIRST, screen)?;
+    wait_for_heartbeats(demo, first.into(), screen)?;
     let before = cpu_nanos(&demo.node.node, pid_of(&demo.node.node, "lucia-node-agent")?)?;
-    wait_for_heartbeats(demo, HEARTBEATS, screen)?;
+    wait_for_heartbeats(demo, last.into(), screen)?;
     let node = &demo.node.node;
     let agent = pid_of(node, "lucia-node-agent")?;
     let spent = cpu_nanos(node, agent)?.saturating_sub(before);
-    let beats = u64::try_from(HEARTBEATS - FIRST).unwrap_or(1);
+    let beats = u64::from(last - first);
     let resident_bytes = read_resident_bytes(node, agent)?;
     let exporter = if exporter { Some(pid_of(node, EXPORTER)?) } else { None };
     Ok(AgentFigures {
@@ -74,7 +72,7 @@ fn wait_for_heartbeats(demo: &mut RunningDemo, upto: usize, screen: &Timeline) -
     for number in demo.node.heartbeats + 1..=upto {
         wait_for_heartbeat(&mut demo.site, &demo.node.node_id, number)?;
         demo.node.heartbeats = number;
-        screen.print_entry(Actor::Node, &format!("heartbeat {number} of {HEARTBEATS}"));
+        screen.print_entry(Actor::Node, &format!("heartbeat {number}"));
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ const PROGRAMS: [&str; 2] = ["chromium", "chromedriver"];
 #[derive(Debug, thiserror::Error)]
 pub enum BrowserError {
     /// No browser is installed.
-    #[error("{program} is not installed. Cure: make setup as root")]
+    #[error("{program} is not installed. Run `make setup` as root")]
     NotInstalled {
         /// What is missing.
         program: &'static str,

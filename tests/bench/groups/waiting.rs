@@ -21,13 +21,16 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::scale;
+use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
+use crate::fleet::{Driver, Fleet, Layout, OWN_ADDRESSES};
 use crate::signer::Signer;
-use crate::site::{Driver, Fleet, Layout, OWN_ADDRESSES};
-use crate::{cost, scale};
+use crate::size::Size;
 
+const NODES: u32 = 5000;
 /// Orders for one node each, one after the other.
-const ORDERS: usize = 200;
+const ORDERS: u32 = 200;
 /// Nodes that one order wakes at once.
 const WOKEN: usize = 500;
 
@@ -48,27 +51,21 @@ struct OrderRun {
     failures: u32,
 }
 
-/// Returns the median and the 99th percentile from signature to delivery.
-pub(crate) fn measure(bin: &Path, count: u32, quick: bool, figures: &mut Figures) -> Result<[f64; 2], Failure> {
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     let cgroup = MemoryCgroup::new("waiting", unit_limit()?);
-    let cgroup =
-        Arc::new(cgroup.inspect_err(|err| figures.note(&format!("MemoryMax is not enforced here: {err}"))).ok());
-    let driver = Driver::generated(bin, count, Layout::OwnAddresses)?;
+    let cgroup = Arc::new(cgroup.inspect_err(|err| figures.skip("under `MemoryMax=`", err)).ok());
+    let driver = Driver::generated(bin, size.count(NODES), Layout::OwnAddresses)?;
     let (limit, mut table) = (Arc::clone(&cgroup), std::mem::take(figures));
-    let (delivery, table) = driver.drive(move |runtime, fleet| {
+    *figures = driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
             let signer = Signer::approved(fleet).await?;
             restart_limited(fleet, limit.as_ref().as_ref()).await?;
-            if quick {
-                table.note("memory is without an hour of samples: run without QUICK=1");
-            } else {
-                scale::fill_samples(fleet).await?;
-            }
-            Ok((measure_delivery(fleet, &signer, count, &mut table).await?, table))
+            scale::fill_samples(fleet, size).await?;
+            measure_delivery(fleet, &signer, size, &mut table).await?;
+            Ok(table)
         })
     })?;
-    *figures = table;
-    Ok(delivery)
+    Ok(())
 }
 
 async fn restart_limited(fleet: &mut Fleet, cgroup: Option<&MemoryCgroup>) -> Result<(), Failure> {
@@ -92,16 +89,17 @@ async fn restart_limited(fleet: &mut Fleet, cgroup: Option<&MemoryCgroup>) -> Re
 async fn measure_delivery(
     fleet: &mut Fleet,
     signer: &Signer,
-    count: u32,
+    size: Size,
     figures: &mut Figures,
-) -> Result<[f64; 2], Failure> {
+) -> Result<(), Failure> {
+    let (count, orders, observed) = (size.count(NODES), size.count(ORDERS), size.time(HEARTBEAT_INTERVAL));
     let pid = fleet.controller.pid();
     let ids: Vec<NodeId> = fleet.nodes.iter().map(|node| node.id.clone()).collect();
     let ((events, mut log), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
     let (before, begun) = (cost::resident_bytes(pid)?, Instant::now());
     for (number, node) in (0..).zip(std::mem::take(&mut fleet.nodes)) {
-        // Spread over one hold, as the calls of a real fleet are.
-        sleep_until(begun + REQUESTS_LONG_POLL * number / count).await;
+        // Spread over one long poll, as the calls of a real fleet are.
+        sleep_until(begun + size.time(REQUESTS_LONG_POLL) * number / count).await;
         let source = fleet.target.from_source(Ipv4Addr::from(OWN_ADDRESSES + number).into());
         let (mut waiter, events) = (SimNode::connect(&source, number).await?, events.clone());
         waiter.certificate_pem.clone_from(&node.certificate_pem);
@@ -112,33 +110,32 @@ async fn measure_delivery(
         });
     }
     let spent = cost::process_time(pid)?;
-    sleep(HEARTBEAT_INTERVAL).await;
-    let load = (cost::process_time(pid)? - spent).div_duration_f64(HEARTBEAT_INTERVAL) * 100.0;
+    sleep(observed).await;
+    let load = (cost::process_time(pid)? - spent).div_duration_f64(observed) * 100.0;
     let resident = cost::resident_bytes(pid)?;
     let each = |base: u64| resident.saturating_sub(base) as f64 / f64::from(count) / 1000.0;
-    figures.add("memory of a held call with its TLS", each(before), "kB", Goal::AtMost(20.0));
+    figures.add("memory of a long poll with its TLS", each(before), "kB", Goal::AtMost(20.0));
     figures.add(
-        &format!("memory a node of {count}, both connections"),
+        &format!("memory per node of {count}, with both connections"),
         each(fleet.resident_empty),
         "kB",
         Goal::AtMost(60.0),
     );
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.count();
     // The main thread, the runtime's, 16 that may block and 16 that sync files: none for a call.
-    figures.add(&format!("threads with {count} held calls"), threads as f64, "", Goal::AtMost(34.0));
+    figures.add(&format!("threads with {count} long polls"), threads as f64, "", Goal::AtMost(34.0));
     figures.note(&format!("the idle fleet takes {load:.1} % of a core"));
 
     let (mut delays, mut failures) = (Vec::new(), 0);
-    for id in ids.iter().rev().take(ORDERS) {
+    for id in ids.iter().rev().take(usize::try_from(orders)?) {
         let run = run_order(signer, vec![id.clone()], &mut log).await?;
         delays.push(run.last_delivery);
         failures += run.failures;
     }
     let slowest = delays.iter().max().copied().unwrap_or_default();
-    let delivery = percentiles(delays);
-    figures.add_latency(&format!("signature to delivery, {count} waiting"), delivery);
-    figures.note(&format!("the slowest of {ORDERS} took {slowest:.2?}"));
-    figures.add("calls that failed so far", f64::from(failures), "", Goal::Exactly(0.0));
+    figures.add_latency(&format!("signature to delivery, {count} waiting"), percentiles(delays));
+    figures.note(&format!("the slowest of {orders} took {slowest:.2?}"));
+    figures.add("calls that failed meanwhile", f64::from(failures), "", Goal::Exactly(0.0));
 
     let woken = ids.len().min(WOKEN);
     let run = run_order(signer, ids.into_iter().take(woken).collect(), &mut log).await?;
@@ -152,8 +149,13 @@ async fn measure_delivery(
         "all delivered after {:.2?}, all results stored after {:.2?}; slowest heartbeat {:.2?}",
         run.last_delivery, run.last_result, run.slowest_beat
     ));
-    figures.add("peak resident, of MemoryMax", peak_memory(pid)? as f64 / unit_limit()? as f64, "", Goal::AtMost(0.8));
-    Ok(delivery)
+    figures.add(
+        "peak memory, as a share of `MemoryMax=`",
+        peak_memory(pid)? as f64 / unit_limit()? as f64,
+        "",
+        Goal::AtMost(0.8),
+    );
+    Ok(())
 }
 
 /// Signs one order and follows it until each node's result is acknowledged.

@@ -1,4 +1,5 @@
-//! The cost of a restart with thousands of nodes, and of thousands of nodes in steady state.
+//! The cost of a restart with thousands of nodes, and of thousands of nodes in steady state. Each node has its own address,
+//! and the controller its default connection limits.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,8 +13,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cost::{self, Meter};
 use crate::figures::{Figures, Goal};
-use crate::running_nodes::{Beat, RunningNodes};
-use crate::site::{Driver, Fleet, Layout};
+use crate::fleet::{Driver, Fleet, Layout};
+use crate::running_nodes::{Beat, RunningNodes, send_heartbeat};
+use crate::size::Size;
 
 /// Nodes that reconnect all at once.
 const RETURNING: u32 = 2000;
@@ -28,28 +30,29 @@ const WARM: Duration = Duration::from_secs(35);
 /// How long they are watched.
 const WATCHED: Duration = Duration::from_secs(60);
 
-pub(crate) fn measure(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    measure_reconnect(bin, figures)?;
-    measure_steady_state(bin, quick, figures)
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    measure_reconnect(bin, size, figures)?;
+    measure_steady_state(bin, size, figures)
 }
 
 /// Measures all nodes reconnecting to a restarted controller: handshake, challenge, chain and heartbeat.
-fn measure_reconnect(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::generated(bin, RETURNING, Layout::OneAddress)?;
-    let meter = Meter::new()?;
+fn measure_reconnect(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let nodes = size.count(RETURNING);
+    let driver = Driver::generated(bin, nodes, Layout::OwnAddresses)?;
+    let meter = Meter::new(size)?;
     let mut costs = Vec::new();
     let mut failed = 0;
-    for _ in 0..5 {
+    for _ in 0..size.count(5) {
         let before = meter.verify_seconds()?;
         let (spent, failures) = driver.drive(|runtime, fleet| runtime.block_on(restart_and_reconnect(fleet)))?;
         let after = meter.verify_seconds()?;
-        costs.push(spent.as_secs_f64() / f64::from(RETURNING) / ((before + after) / 2.0));
+        costs.push(spent.as_secs_f64() / f64::from(nodes) / ((before + after) / 2.0));
         failed += failures;
     }
     costs.sort_by(f64::total_cmp);
     let median = costs.get(costs.len() / 2).copied().ok_or("no return")?;
-    figures.add("return of 2,000 nodes after a restart, a node", median, "V", Goal::AtMost(9.0));
-    figures.add("calls that failed in five such returns", f64::from(failed), "", Goal::Exactly(0.0));
+    figures.add(&format!("reconnection of {nodes} nodes after a restart, per node"), median, "V", Goal::AtMost(9.0));
+    figures.add("calls that failed during those reconnections", f64::from(failed), "", Goal::Exactly(0.0));
     Ok(())
 }
 
@@ -90,49 +93,53 @@ struct Observation {
     from: Instant,
 }
 
-fn measure_steady_state(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::generated(bin, LIVING, Layout::OneAddress)?;
-    let meter = Meter::new()?;
-    if quick {
-        figures.note("memory with an hour of samples takes minutes: run without QUICK=1");
-    } else {
-        driver.drive(|runtime, fleet| runtime.block_on(fill_samples(fleet)))?;
-    }
+fn measure_steady_state(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let nodes = size.count(LIVING);
+    let driver = Driver::generated(bin, nodes, Layout::OwnAddresses)?;
+    let meter = Meter::new(size)?;
+    driver.drive(move |runtime, fleet| runtime.block_on(fill_samples(fleet, size)))?;
 
     let before = meter.verify_seconds()?;
-    let watched = driver.drive(|runtime, fleet| runtime.block_on(observe_fleet(fleet, false)))?;
+    let watched = driver.drive(move |runtime, fleet| runtime.block_on(observe_fleet(fleet, size, false)))?;
     let v = f64::midpoint(before, meter.verify_seconds()?);
     let heard = u32::try_from(watched.beats.iter().filter(|beat| beat.accepted).count())?;
     let each = watched.spent.as_secs_f64() / f64::from(heard.max(1)) / v;
-    figures.add("heartbeat of 5,000 nodes, each every 30 s", each, "V", Goal::AtMost(4.5));
+    figures.add(&format!("heartbeat of {nodes} nodes at their own pace"), each, "V", Goal::AtMost(4.5));
     let mut took: Vec<f64> = watched.beats.iter().map(|beat| beat.took.as_secs_f64() * 1e3).collect();
     took.sort_by(f64::total_cmp);
     let p99 = took.get(took.len() * 99 / 100).copied().ok_or("no heartbeat")?;
-    figures.add("its answer, 99th percentile", p99, "ms", Goal::AtMost(10.0));
+    figures.add("its reply, 99th percentile", p99, "ms", Goal::AtMost(10.0));
     let unheard = watched.beats.len() - usize::try_from(heard)?;
-    figures.note(&format!("{heard} heartbeats in {} s, {unheard} failed; signing is in that time", WATCHED.as_secs()));
-    if !quick {
-        let resident = cost::resident_bytes(driver.controller)?.saturating_sub(driver.resident_empty);
-        #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
-        let each = resident as f64 / f64::from(LIVING) / 1000.0;
-        figures.add("memory a node of 5,000, connection and samples", each, "kB", Goal::AtMost(40.0));
-    }
+    figures.note(&format!(
+        "{heard} heartbeats in {} s, {unheard} failed; signing is in that time",
+        size.time(WATCHED).as_secs()
+    ));
+    let resident = cost::resident_bytes(driver.controller)?.saturating_sub(driver.resident_empty);
+    #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
+    let each = resident as f64 / f64::from(nodes) / 1000.0;
+    figures.add(
+        &format!("memory per node of {nodes}, with its connection and samples"),
+        each,
+        "kB",
+        Goal::AtMost(40.0),
+    );
 
-    let watched = driver.drive(|runtime, fleet| runtime.block_on(observe_fleet(fleet, true)))?;
-    let (last, busiest, unheard) = recovery_stats(&watched, usize::try_from(LIVING)?);
-    figures.add("after a restart, the last of 5,000 nodes fresh", last, "s", Goal::AtMost(60.0));
-    figures.add("busiest second of that minute, of the mean", busiest, "", Goal::AtMost(3.0));
+    let watched = driver.drive(move |runtime, fleet| runtime.block_on(observe_fleet(fleet, size, true)))?;
+    let (last, busiest, unheard) = recovery_stats(&watched, size);
+    figures.add(&format!("after a restart, until all {nodes} nodes are online"), last, "s", Goal::AtMost(60.0));
+    figures.add("busiest second after it, as a multiple of the mean", busiest, "", Goal::AtMost(3.0));
     figures.note(&format!("{unheard} calls failed while the controller was away"));
     Ok(())
 }
 
 /// Sends an hour of samples from every node, as fast as the rate limit allows.
-pub(crate) async fn fill_samples(fleet: &mut Fleet) -> Result<(), Failure> {
-    for _ in 0..HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs() {
+pub(crate) async fn fill_samples(fleet: &mut Fleet, size: Size) -> Result<(), Failure> {
+    for _ in 0..size.count(u32::try_from(HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs())?) {
+        fleet.rounds.tick().await;
         for node in &mut fleet.nodes {
-            let answer = node.heartbeat().await?;
-            if !answer.status.is_success() {
-                return Err(format!("a heartbeat was answered with {}", answer.status).into());
+            let status = send_heartbeat(node).await?;
+            if !status.is_success() {
+                return Err(format!("a heartbeat was answered with {status}").into());
             }
         }
     }
@@ -140,9 +147,13 @@ pub(crate) async fn fill_samples(fleet: &mut Fleet) -> Result<(), Failure> {
 }
 
 /// Runs all nodes for a minute. With `restart`, restarts the controller at the beginning.
-async fn observe_fleet(fleet: &mut Fleet, restart: bool) -> Result<Observation, Failure> {
-    let lives = RunningNodes::start(std::mem::take(&mut fleet.nodes), WARM + WATCHED + Duration::from_secs(5));
-    sleep(WARM).await;
+async fn observe_fleet(fleet: &mut Fleet, size: Size, restart: bool) -> Result<Observation, Failure> {
+    let lives = RunningNodes::start(
+        std::mem::take(&mut fleet.nodes),
+        size.time(HEARTBEAT_INTERVAL),
+        size.time(WARM + WATCHED + Duration::from_secs(5)),
+    );
+    sleep(size.time(WARM)).await;
     let from = Instant::now();
     let before = if restart {
         fleet.restart().await?;
@@ -150,7 +161,7 @@ async fn observe_fleet(fleet: &mut Fleet, restart: bool) -> Result<Observation, 
     } else {
         cost::process_time(fleet.controller.pid())?
     };
-    sleep_until(from + WATCHED).await;
+    sleep_until(from + size.time(WATCHED)).await;
     let until = Instant::now();
     let spent = cost::process_time(fleet.controller.pid())? - before;
     let (nodes, beats) = lives.join().await?;
@@ -161,8 +172,9 @@ async fn observe_fleet(fleet: &mut Fleet, restart: bool) -> Result<Observation, 
 
 /// Returns the seconds until the last node reported again, the ratio of the busiest second to the mean, and the failed
 /// calls.
-fn recovery_stats(watched: &Observation, nodes: usize) -> (f64, f64, usize) {
-    let mut first: Vec<Option<Duration>> = vec![None; nodes];
+fn recovery_stats(watched: &Observation, size: Size) -> (f64, f64, usize) {
+    let nodes = size.count(LIVING);
+    let mut first: Vec<Option<Duration>> = (0..nodes).map(|_| None).collect();
     let mut seconds = vec![0_u32; usize::try_from(WATCHED.as_secs()).unwrap_or_default() + 1];
     let mut unheard = 0;
     for beat in &watched.beats {
@@ -179,7 +191,7 @@ fn recovery_stats(watched: &Observation, nodes: usize) -> (f64, f64, usize) {
         }
     }
     let last = first.iter().map(|seen| seen.map_or(f64::INFINITY, |after| after.as_secs_f64())).fold(0.0, f64::max);
-    let mean = f64::from(LIVING) / HEARTBEAT_INTERVAL.as_secs_f64();
+    let mean = f64::from(nodes) / size.time(HEARTBEAT_INTERVAL).as_secs_f64();
     let busiest = f64::from(seconds.iter().copied().max().unwrap_or_default()) / mean;
     (last, busiest, unheard)
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use lucia_browser::{Browser, BrowserOptions};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::key::PrivateKey;
+use lucia_qualification::wait::wait_every;
 use lucia_tests::programs::Scratch;
 use lucia_tests::sim::{Dialer, Failure, SimNode, base64};
 use serde_json::{Value, json};
@@ -22,9 +23,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::cost;
 use crate::figures::{Figures, Goal};
+use crate::fleet::{Driver, Fleet, Layout};
 use crate::people::{Page, Person};
 use crate::running_nodes::send_heartbeat;
-use crate::site::{Driver, Fleet, Layout};
+use crate::size::Size;
 use crate::trace::Trace;
 
 /// Nodes on the page.
@@ -42,8 +44,6 @@ const WATCHED: Duration = Duration::from_secs(25);
 const READ: Duration = Duration::from_secs(15);
 /// The shortest delay that a user notices.
 const BLOCKED: f64 = 50.0;
-/// How long the browser traces: start-up, loading, the measurement, and some slack.
-const TRACED: Duration = Duration::from_secs(40);
 
 /// The browser's measurements.
 struct PageMetrics {
@@ -64,12 +64,12 @@ struct PageMetrics {
     interactive: f64,
 }
 
-pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     if let Err(missing) = lucia_browser::check_installed() {
-        figures.note(&format!("the page's figures: {missing}"));
+        figures.skip("the page", missing);
         return Ok(());
     }
-    let driver = Driver::generated(bin, NODES, Layout::WithPage)?;
+    let driver = Driver::generated(bin, size.count(NODES), Layout::WithPage)?;
     let (alice, bob) = driver.drive(|runtime, fleet| {
         let page = page(fleet)?;
         let both = async {
@@ -83,27 +83,33 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
     let cookies: Vec<String> =
         (0..PAGES).map(|number| if number % 2 == 0 { alice.cookie.clone() } else { bob.cookie.clone() }).collect();
 
-    let seen = driver.drive(move |runtime, fleet| runtime.block_on(measure_page(fleet, alice)))?;
-    figures.add("page of 300 nodes, transferred until complete", seen.loaded / 1024.0, "KiB", Goal::AtMost(150.0));
+    let seen = driver.drive(move |runtime, fleet| runtime.block_on(measure_page(fleet, size, alice)))?;
+    figures.add(
+        &format!("list of {} nodes, transferred", size.count(NODES)),
+        seen.loaded / 1024.0,
+        "KiB",
+        Goal::AtMost(150.0),
+    );
     figures.add("rows in view at 1280 x 800", seen.rows_in_view, "rows", Goal::AtLeast(24.0));
     figures.add("interactive at 20 Mbit/s and 50 ms, empty cache", seen.interactive, "ms", Goal::AtMost(1000.0));
     figures.add("sorts and filters while rows changed", seen.actions, "times", Goal::AtLeast(30.0));
-    figures.add("costliest task after that, its own CPU time", seen.trace.costliest, "ms", Goal::AtMost(BLOCKED));
-    figures.add("longest task after that, by the wall clock", seen.trace.longest, "ms", Goal::AtMost(BLOCKED));
+    figures.add("costliest task meanwhile, in CPU time", seen.trace.costliest, "ms", Goal::AtMost(BLOCKED));
+    figures.add("longest task meanwhile, by the wall clock", seen.trace.longest, "ms", Goal::AtMost(BLOCKED));
     figures.add("longest task over 50 ms, by the page's own observer", seen.observed, "ms", Goal::Exactly(0.0));
     figures.note(&format!(
         "in {} s {} tasks of the main thread, {:.0} rows changed, {:.1} % of it busy; while it loaded the longest took {:.0} ms",
-        WATCHED.as_secs(),
+        size.time(WATCHED).as_secs(),
         seen.trace.tasks,
         seen.changes,
         seen.trace.busy * 100.0,
         seen.trace.longest_of_load,
     ));
     figures.add("5,000 lines of a log, longest block of the main thread", seen.log.0, "ms", Goal::AtMost(BLOCKED));
-    figures.add("from the click until they are drawn, without node and network", seen.log.1, "ms", Goal::AtMost(500.0));
+    figures.add("from the click until they are drawn", seen.log.1, "ms", Goal::AtMost(500.0));
 
-    let (share, bytes) = driver.drive(move |runtime, fleet| runtime.block_on(measure_open_pages(fleet, &cookies)))?;
-    figures.add("ten open pages, of one core of the controller", share * 100.0, "%", Goal::AtMost(5.0));
+    let (share, bytes) =
+        driver.drive(move |runtime, fleet| runtime.block_on(measure_open_pages(fleet, size, &cookies)))?;
+    figures.add("ten open pages, as a share of one core of the controller", share * 100.0, "%", Goal::AtMost(5.0));
     figures.note(&format!("each of them was sent {:.1} KiB a second", bytes / 1024.0));
     Ok(())
 }
@@ -162,19 +168,19 @@ async fn run_node(
 }
 
 /// Measures one page in Chromium.
-async fn measure_page(fleet: &mut Fleet, person: Person) -> Result<PageMetrics, Failure> {
+async fn measure_page(fleet: &mut Fleet, size: Size, person: Person) -> Result<PageMetrics, Failure> {
     let page = page(fleet)?;
     let pin = spki_pin(fleet)?;
     with_running_nodes(fleet, async {
-        sleep(WARM).await;
+        sleep(size.time(WARM)).await;
         // Off the runtime, so that the nodes keep running while the browser blocks.
-        tokio::task::spawn_blocking(move || observe_in_browser(&page, &pin, &person)).await?
+        tokio::task::spawn_blocking(move || observe_in_browser(&page, &pin, size, &person)).await?
     })
     .await
 }
 
 /// Opens the list as `person`, and watches what the browser does with it.
-fn observe_in_browser(page: &Page, pin: &str, person: &Person) -> Result<PageMetrics, Failure> {
+fn observe_in_browser(page: &Page, pin: &str, size: Size, person: &Person) -> Result<PageMetrics, Failure> {
     // The controller has CPU 0 and the nodes CPU 1; a browser takes what is left of both.
     cost::unpin()?;
     let home = Scratch::new("bench-page")?;
@@ -184,7 +190,8 @@ fn observe_in_browser(page: &Page, pin: &str, person: &Person) -> Result<PageMet
         format!("--ignore-certificate-errors-spki-list={pin}"),
         "--trace-startup=toplevel,blink.user_timing".to_owned(),
         "--trace-startup-format=json".to_owned(),
-        format!("--trace-startup-duration={}", TRACED.as_secs()),
+        // Until the browser exits.
+        "--trace-startup-duration=0".to_owned(),
         format!("--trace-startup-file={}", file.display()),
     ];
     let origin = page.origin.as_str();
@@ -196,7 +203,7 @@ fn observe_in_browser(page: &Page, pin: &str, person: &Person) -> Result<PageMet
     browser.navigate("/")?;
     browser.wait_for_path("/")?;
     let rows = browser.run("return document.querySelectorAll('tr[data-node]').length")?;
-    if rows != NODES {
+    if rows != size.count(NODES) {
         return Err(format!("the page has {rows} rows: {}", browser.text()?).into());
     }
     browser.wait_for_text("live since")?;
@@ -205,21 +212,19 @@ fn observe_in_browser(page: &Page, pin: &str, person: &Person) -> Result<PageMet
     let rows_in_view = serde_json::from_value(browser.run(ROWS_IN_VIEW)?)?;
     browser.run(OBSERVE)?;
     browser.run(SORT_AND_FILTER)?;
-    std::thread::park_timeout(WATCHED);
+    std::thread::park_timeout(size.time(WATCHED));
     let result = browser.run("clearInterval(window.busy); return [window.longest, window.changes, window.actions]")?;
     let number = |at: usize| result.get(at).and_then(Value::as_f64).ok_or_else(|| Failure::from(format!("{result}")));
     let (observed, changes, actions) = (number(0)?, number(1)?, number(2)?);
-    browser.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/page-of-300.png"))?;
-    for _ in 0..TRACED.as_secs() {
-        // The file is renamed into place once it is complete.
-        if file.exists() {
-            break;
-        }
-        std::thread::park_timeout(Duration::from_secs(1));
-    }
+    browser.run("performance.mark('lucia-watched-end')")?;
     browser.navigate("/logs")?;
     let log = serde_json::from_value(browser.run_async(LOG)?)?;
-    let (interactive, trace) = (time_to_interactive(&browser)?, Trace::read(&std::fs::read(&file)?)?);
+    let interactive = time_to_interactive(&browser)?;
+    // The reply may be lost, since the browser exits.
+    let _ = browser.devtools("Browser.close", json!({}));
+    // The file is renamed into place once it is complete.
+    wait_every(Duration::from_millis(100), lucia_browser::TIMEOUT, || file.exists().then_some(())).ok_or("no trace")?;
+    let trace = Trace::read(&std::fs::read(&file)?)?;
     Ok(PageMetrics { log, loaded, observed, changes, rows_in_view, actions, interactive, trace })
 }
 
@@ -274,15 +279,15 @@ const LOG: &str = "const done = arguments[arguments.length - 1];
     setTimeout(() => done([longest, drawn]), 1000);";
 
 /// The share of a core that ten readers cost, and the bytes a second that each was sent.
-async fn measure_open_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f64, f64), Failure> {
+async fn measure_open_pages(fleet: &mut Fleet, size: Size, cookies: &[String]) -> Result<(f64, f64), Failure> {
     let page = page(fleet)?;
     let pid = fleet.controller.pid();
     with_running_nodes(fleet, async {
-        sleep(WARM).await;
+        sleep(size.time(WARM)).await;
         let (mut without, mut with, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
         for _ in 0..2 {
             let before = cost::process_time(pid)?;
-            sleep(READ).await;
+            sleep(size.time(READ)).await;
             without += cost::process_time(pid)? - before;
 
             let heard = Arc::new(AtomicU64::new(0));
@@ -291,9 +296,9 @@ async fn measure_open_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f6
                 readers.spawn(read_event_stream(page.target.clone(), cookie.clone(), Arc::clone(&heard)));
             }
             // A new reader first receives what it missed, so start measuring after that.
-            sleep(Duration::from_secs(4)).await;
+            sleep(size.time(Duration::from_secs(4))).await;
             let (before, heard_before) = (cost::process_time(pid)?, heard.load(Ordering::Relaxed));
-            sleep(READ).await;
+            sleep(size.time(READ)).await;
             with += cost::process_time(pid)? - before;
             bytes += heard.load(Ordering::Relaxed) - heard_before;
             if let Some(ended) = readers.try_join_next() {
@@ -301,7 +306,7 @@ async fn measure_open_pages(fleet: &mut Fleet, cookies: &[String]) -> Result<(f6
             }
             readers.shutdown().await;
         }
-        let watched = 2.0 * READ.as_secs_f64();
+        let watched = 2.0 * size.time(READ).as_secs_f64();
         let share = (with.as_secs_f64() - without.as_secs_f64()) / watched;
         #[expect(clippy::cast_precision_loss, reason = "bytes of a minute are far below 2^53")]
         let each = bytes as f64 / watched / cookies.len() as f64;

@@ -20,10 +20,11 @@ use lucia_tests::programs::Scratch;
 use lucia_tests::sim::{Failure, SimNode, base64};
 use serde_json::{from_value, json};
 
+use super::page::{page, spki_pin};
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
-use crate::page::{page, spki_pin};
-use crate::site::{Driver, Fleet, Layout};
+use crate::fleet::{Driver, Fleet, Layout};
+use crate::size::Size;
 
 const NODES: u32 = 300;
 /// With 5,000 nodes, each is written every 2,500 s, which gives this many means after this many heartbeats.
@@ -43,23 +44,34 @@ const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = do
     }).observe(log, { childList: true, subtree: true });
     document.querySelector('#logs-form').requestSubmit();";
 
-pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::generated(bin, NODES, Layout::WithPage)?;
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::generated(bin, size.count(NODES), Layout::WithPage)?;
     let round = |packages| driver.drive(move |runtime, fleet| runtime.block_on(heartbeat_cpu_seconds(fleet, packages)));
     // The first heartbeat builds the chain.
     round(0)?;
     let (plain, long) = (round(0)?, round(50)?);
     match lucia_browser::check_installed() {
         Ok(()) => {
-            let (bytes, first_line) = driver.drive(|runtime, fleet| runtime.block_on(measure_updates_page(fleet)))?;
-            figures.add("Updates page of 300 nodes, over the network", bytes / 1024.0, "KiB", Goal::AtMost(150.0));
+            let (bytes, first_line) =
+                driver.drive(move |runtime, fleet| runtime.block_on(measure_updates_page(fleet, size)))?;
+            figures.add(
+                &format!("Updates page of {} nodes, transferred", size.count(NODES)),
+                bytes / 1024.0,
+                "KiB",
+                Goal::AtMost(150.0),
+            );
             figures.add("first line of a log on the page, simulated node", first_line, "ms", Goal::AtMost(500.0));
         }
-        Err(missing) => figures.note(&format!("the page's figures: {missing}")),
+        Err(missing) => figures.skip("the page", missing),
     }
     let [append, rewrite, bytes] = driver.drive(|_, fleet| measure_history(fleet))?;
     let share = (append / BEATS + rewrite / BEATS_PER_REWRITE) / plain;
-    figures.add("history of 5,000 nodes, of their heartbeats' CPU time", share * 100.0, "%", Goal::AtMost(5.0));
+    figures.add(
+        "history of 5,000 nodes, as a share of their heartbeats' CPU time",
+        share * 100.0,
+        "%",
+        Goal::AtMost(5.0),
+    );
     figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::AtMost(2.0));
     figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::AtMost(12.0));
     let [append, rewrite, plain, long] = [append, rewrite, plain, long].map(|seconds| seconds * 1e6);
@@ -97,28 +109,28 @@ async fn heartbeat_cpu_seconds(fleet: &mut Fleet, packages: usize) -> Result<f64
             return Err(format!("a heartbeat was answered with {status}").into());
         }
     }
-    Ok((cost::process_time(fleet.controller.pid())? - before).as_secs_f64() / f64::from(NODES))
+    Ok((cost::process_time(fleet.controller.pid())? - before).as_secs_f64() / fleet.nodes.len() as f64)
 }
 
 /// Bytes of the Updates page, and the median milliseconds to the first of 200 log lines.
-async fn measure_updates_page(fleet: &mut Fleet) -> Result<(f64, f64), Failure> {
+async fn measure_updates_page(fleet: &mut Fleet, size: Size) -> Result<(f64, f64), Failure> {
     let (page, arguments) = (page(fleet)?, [format!("--ignore-certificate-errors-spki-list={}", spki_pin(fleet)?)]);
     let alice = page.enroll_and_sign_in(&fleet.site, "alice", 71).await?;
     let node = fleet.nodes.first_mut().ok_or("no node")?;
     let script = format!("document.querySelector('#node').value = '{}'; {FIRST_LINE}", node.id);
     let browsing = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
         cost::unpin()?;
-        let (home, origin) = (Scratch::new("bench-care")?, page.origin.as_str());
+        let (home, origin) = (Scratch::new("bench-updates")?, page.origin.as_str());
         let browser =
             Browser::new(&BrowserOptions { origin, home: home.path(), arguments: &arguments, network: true })?;
         browser.set_cookie(&alice.cookie)?;
         browser.take_transfer_sizes()?;
         browser.navigate("/updates")?;
-        browser.wait_for_text(lucia_tests::sim::hostname_of(NODES - 1)?.as_str())?;
+        browser.wait_for_text(lucia_tests::sim::hostname_of(size.count(NODES) - 1)?.as_str())?;
         // The page's modules load after the document.
         std::thread::park_timeout(Duration::from_secs(1));
         let (bytes, mut times) = (browser.take_transfer_sizes()?.iter().sum(), Vec::new());
-        for _ in 0..5 {
+        for _ in 0..size.count(5) {
             browser.navigate("/logs")?;
             std::thread::park_timeout(Duration::from_secs(1));
             times.push(Duration::from_secs_f64(browser.run_async(&script)?.as_f64().ok_or("no time")? / 1e3));
@@ -171,7 +183,7 @@ fn measure_history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
     round(&fleet.nodes, 1)?;
     let append = round(&fleet.nodes, MEANS)?;
     let file = |node: &SimNode| config.state_dir.join(format!("history/{}.v1.csv", node.id));
-    let some = fleet.nodes.get(..REWRITTEN).ok_or("too few nodes")?;
+    let some = fleet.nodes.get(..REWRITTEN.min(fleet.nodes.len())).ok_or("too few nodes")?;
     let first = file(some.first().ok_or("no node")?);
     let written = fs::read_to_string(&first)?;
     let (_, values) =

@@ -10,26 +10,27 @@ use tokio::task::JoinSet;
 
 use crate::cost::{self, Meter};
 use crate::figures::{Figures, Goal};
-use crate::site::{Driver, Fleet};
+use crate::fleet::{Driver, Fleet};
+use crate::size::Size;
 
 /// Nodes for the memory figure. The cost figures use the same ones.
 const NODES: u32 = 500;
 /// A node may send only ten proofs a second.
 const SECOND: Duration = Duration::from_millis(1050);
 
-pub(crate) fn measure(bin: &Path, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::enrolled(bin, NODES)?;
-    let meter = Meter::new()?;
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::enrolled(bin, size.count(NODES))?;
+    let meter = Meter::new(size)?;
 
     // The first heartbeat after a start builds the chain; later ones use the cached result.
     measure_round(&driver, Round::Beat)?;
     let operations = counters(&driver)?;
     let steady = meter.cost(|| measure_round(&driver, Round::Beat))?;
-    figures.add("heartbeat, challenge in the former answer", steady.v, "V", Goal::AtMost(1.8));
+    figures.add("heartbeat, challenge from the previous reply", steady.v, "V", Goal::AtMost(1.8));
     figures.note(&format!("stretch 1.6 V; {} samples dropped for uneven speed", steady.dropped));
     let after = counters(&driver)?;
     let each = (after.0 - operations.0) / (after.1 - operations.1).max(1.0);
-    figures.add("public-key operations a steady heartbeat", each, "", Goal::Exactly(1.0));
+    figures.add("public-key operations per steady heartbeat", each, "", Goal::Exactly(1.0));
 
     let lone = meter.cost(|| measure_sequential_heartbeats(&driver))?;
     figures.note(&format!("{:.2} V when each arrives alone: the rest is waking the program up", lone.v));
@@ -44,9 +45,9 @@ pub(crate) fn measure(bin: &Path, quick: bool, figures: &mut Figures) -> Result<
     let after = counters(&driver)?;
     // The proof that they replay was first spent on a heartbeat, whose operation must not count as a refusal's.
     let spent = (after.0 - operations.0) - (after.1 - operations.1);
-    figures.add("public-key operations in all those refusals", spent, "", Goal::Exactly(0.0));
+    figures.add("public-key operations in all refusals", spent, "", Goal::Exactly(0.0));
 
-    measure_memory(&driver, quick, figures)
+    measure_memory(&driver, size, figures)
 }
 
 /// What every node does in one sample.
@@ -68,11 +69,10 @@ fn measure_round(driver: &Driver, round: Round) -> Result<(u32, Duration), Failu
     let pid = driver.controller;
     driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
+            fleet.rounds.tick().await;
             let mut spent = Duration::ZERO;
             if matches!(round, Round::FreshChallenge) {
                 tokio::time::sleep(SECOND).await;
-            }
-            if matches!(round, Round::FreshChallenge) {
                 fleet.nodes.iter_mut().for_each(SimNode::forget_challenge);
                 spent +=
                     call_concurrently(pid, fleet, |mut node| async move { node.hold_challenge().await.map(|()| node) })
@@ -137,6 +137,7 @@ fn measure_sequential_heartbeats(driver: &Driver) -> Result<(u32, Duration), Fai
     let pid = driver.controller;
     driver.drive(move |runtime, fleet| {
         runtime.block_on(async {
+            fleet.rounds.tick().await;
             let before = cost::process_time(pid)?;
             for node in &mut fleet.nodes {
                 expect_status(&node.heartbeat().await?, 200)?;
@@ -162,18 +163,18 @@ fn counters(driver: &Driver) -> Result<(f64, f64), Failure> {
 }
 
 /// Measures the memory of a node with its connection and an hour of samples, then again five minutes later.
-fn measure_memory(driver: &Driver, quick: bool, figures: &mut Figures) -> Result<(), Failure> {
-    for _ in 0..200 {
+fn measure_memory(driver: &Driver, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    for _ in 0..size.count(200) {
         measure_round(driver, Round::Beat)?;
     }
     let full = cost::resident_bytes(driver.controller)?;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
-    let each = (full.saturating_sub(driver.resident_empty)) as f64 / f64::from(NODES) / 1000.0;
-    figures.add("memory a node, connection and an hour of samples", each, "kB", Goal::AtMost(40.0));
-    let rounds = if quick { 10 } else { 100 };
+    let each = (full.saturating_sub(driver.resident_empty)) as f64 / f64::from(size.count(NODES)) / 1000.0;
+    figures.add("memory per node, with its connection and samples", each, "kB", Goal::AtMost(40.0));
+    let (rounds, pause) = (size.count(100), size.time(Duration::from_secs(3)));
     for _ in 0..rounds {
-        driver.drive(|runtime, _| {
-            runtime.block_on(async { tokio::time::sleep(Duration::from_secs(3)).await });
+        driver.drive(move |runtime, _| {
+            runtime.block_on(async { tokio::time::sleep(pause).await });
             Ok(())
         })?;
         measure_round(driver, Round::Beat)?;
@@ -181,6 +182,11 @@ fn measure_memory(driver: &Driver, quick: bool, figures: &mut Figures) -> Result
     let later = cost::resident_bytes(driver.controller)?;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
     let growth = later.saturating_sub(full) as f64 / 1e6;
-    figures.add(&format!("growth in {} s of heartbeats after that", rounds * 3), growth, "MB", Goal::AtMost(0.5));
+    figures.add(
+        &format!("growth in {} s of further heartbeats", (pause * rounds).as_secs()),
+        growth,
+        "MB",
+        Goal::AtMost(0.5),
+    );
     Ok(())
 }

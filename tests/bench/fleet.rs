@@ -12,6 +12,7 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use nix::unistd::Pid;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::cost;
 
@@ -23,17 +24,17 @@ pub(crate) struct Fleet {
     pub(crate) nodes: Vec<SimNode>,
     /// The controller's resident bytes before it had any nodes.
     pub(crate) resident_empty: u64,
+    /// Ticks as often as every node may send a proof, which only a small fleet could exceed.
+    pub(crate) rounds: Interval,
     _worker: Running,
 }
 
 /// The source addresses of the generated nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// All from one address, with the limits raised to allow it.
-    OneAddress,
     /// Each from its own address, with the default connection limits.
     OwnAddresses,
-    /// All from one address, and the page at `localhost`.
+    /// All from one address with raised limits, and the page at `localhost`.
     WithPage,
 }
 
@@ -135,6 +136,7 @@ impl Fleet {
             let hostname = node.hostname.to_string();
             let code = found.verification_code.to_string();
             site.ctl(&[
+                "machines",
                 "approve",
                 &code,
                 "--fingerprint",
@@ -205,15 +207,13 @@ impl Fleet {
         let mut fleet = Self::start_controller(site, target, worker, resident_empty).await?;
         for (number, certificate) in (0..).zip(certificates) {
             let target = match layout {
-                Layout::OneAddress | Layout::WithPage => fleet.target.clone(),
+                Layout::WithPage => fleet.target.clone(),
                 Layout::OwnAddresses => fleet.target.from_source(IpAddr::V4(Ipv4Addr::from(OWN_ADDRESSES + number))),
             };
             let mut node = SimNode::connect(&target, number).await?;
             node.certificate_pem = Some(certificate);
-            if layout == Layout::OwnAddresses {
-                // Until its first proof a connection counts against the small share of strangers.
-                node.heartbeat().await?;
-            }
+            // Like the agent, prove the key at once: until then a connection counts against the share of strangers.
+            node.heartbeat().await?;
             fleet.nodes.push(node);
         }
         Ok(fleet)
@@ -227,7 +227,9 @@ impl Fleet {
         resident_empty: u64,
     ) -> Result<Self, Failure> {
         let controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
-        let mut fleet = Self { site, target, controller, nodes: Vec::new(), resident_empty, _worker: worker };
+        let mut rounds = interval(Duration::from_millis(125));
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut fleet = Self { site, target, controller, nodes: Vec::new(), resident_empty, rounds, _worker: worker };
         fleet.pin_and_await_controller().await?;
         Ok(fleet)
     }

@@ -14,16 +14,11 @@ use serde_json::Value;
 
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
+use crate::size::Size;
 
-/// `delivery` is what the group `waiting` measured, if it ran.
-pub(crate) fn measure(
-    bin: &Path,
-    quick: bool,
-    delivery: Option<[f64; 2]>,
-    figures: &mut Figures,
-) -> Result<(), Failure> {
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.note(&format!("cannot measure the start of a script: {missing}"));
+        figures.skip("the start of a script", missing);
         return Ok(());
     }
     cost::unpin()?;
@@ -31,17 +26,12 @@ pub(crate) fn measure(
     let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
     let fleet = Quickstart::run(&lab, Suite::Trixie, 1, None)?;
     let first = time_script_start(&fleet)?;
-    let delays = (0..if quick { 10 } else { 200 }).map(|_| time_script_start(&fleet)).collect::<Result<_, _>>()?;
-    let [median, p99] = percentiles(delays);
-    figures.add_latency("stored signature to script start, real agent", [median, p99]);
+    let delays = (0..size.count(200)).map(|_| time_script_start(&fleet)).collect::<Result<_, _>>()?;
+    figures.add_latency("stored signature to script start, real agent", percentiles(delays));
     figures.note(&format!("the first order after joining, which may wait for the worker's time, took {first:.2?}"));
-    if let Some([delivery_median, delivery_p99]) = delivery {
-        // Wake and heartbeat count twice in this sum.
-        figures.add_latency("signature to start, the sum of both", [delivery_median + median, delivery_p99 + p99]);
-    }
-    let [median, _] = percentiles((0..9).map(|_| time_log_read(&fleet)).collect::<Result<_, _>>()?);
+    let [median, _] = percentiles((0..size.count(9)).map(|_| time_log_read(&fleet)).collect::<Result<_, _>>()?);
     figures.add("200 lines of a log in luciactl, real agent, median", median, "ms", Goal::AtMost(500.0));
-    cost::pin(0)
+    Ok(())
 }
 
 /// Asks as the operator, who has no passphrase to stretch.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::cost;
 use crate::figures::{Figures, Goal};
+use crate::size::Size;
 
 /// Known nodes. Together with the strangers they use all the connections that the default settings allow.
 const NODES: u32 = 500;
@@ -28,15 +29,13 @@ const EVERY: Duration = Duration::from_millis(200);
 /// A slower answer counts as a failure.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     cost::unpin()?;
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let result = runtime.block_on(async {
-        measure_memory(bin, figures).await?;
-        measure_discovery(bin, figures).await
-    });
-    cost::pin(0)?;
-    result
+    runtime.block_on(async {
+        measure_memory(bin, size, figures).await?;
+        measure_discovery(bin, size, figures).await
+    })
 }
 
 /// Returns a site with the default connection limits, and its worker.
@@ -63,14 +62,14 @@ async fn await_controller(site: &Site) -> Result<Dialer, Failure> {
 
 /// Measures memory, as a share of the unit's limit, with every connection in use: first with the strangers' buffers
 /// full, then with bodies.
-async fn measure_memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+async fn measure_memory(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     let limit = unit_limit()?;
     let (site, _worker) = default_site(bin).await?;
-    let certificates = generated_fleet::generate(&site, NODES)?;
+    let certificates = generated_fleet::generate(&site, size.count(NODES))?;
     let cgroup = match MemoryCgroup::new("strangers", limit) {
         Ok(cgroup) => cgroup,
         Err(err) => {
-            figures.note(&format!("memory at the worst load: this machine limits no memory: {err}"));
+            figures.skip("memory at the worst load", err);
             return Ok(());
         }
     };
@@ -86,7 +85,7 @@ async fn measure_memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure
     }
     site.ctl(&["window", "open", "--minutes", "30"])?;
     for half in [PartialRequest::Buffers, PartialRequest::Discovery] {
-        let sent = flood_with_strangers(&target, half, Instant::now() + LOAD).await;
+        let sent = flood_with_strangers(&target, half, Instant::now() + size.time(LOAD)).await;
         let most = if controller.has_ended() { limit } else { peak_memory(controller.pid())? };
         figures.note(&format!("{half:?}: {sent} requests held, {} MiB at most so far", most >> 20));
     }
@@ -97,27 +96,27 @@ async fn measure_memory(bin: &Path, figures: &mut Figures) -> Result<(), Failure
     let most = if controller.has_ended() { limit } else { peak_memory(controller.pid())? };
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
     let share = most as f64 / limit as f64;
-    figures.add("memory at the worst permitted load, of the unit's limit", share, "", Goal::AtMost(0.8));
-    figures.note(&format!("{missed} of {NODES} nodes were cut meanwhile; killed {} times", cgroup.oom_kills()?));
+    figures.add("memory at the worst permitted load, as a share of `MemoryMax=`", share, "", Goal::AtMost(0.8));
+    figures.note(&format!("{missed} of {} nodes were disconnected; killed {} times", nodes.len(), cgroup.oom_kills()?));
     controller.terminate();
     Ok(())
 }
 
 /// Measures discovery from distinct addresses while one source floods discovery on every connection it can get.
-async fn measure_discovery(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
+async fn measure_discovery(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     let (site, _worker) = default_site(bin).await?;
     let _controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
     let target = await_controller(&site).await?;
     site.ctl(&["window", "open", "--minutes", "30"])?;
     let mut flood = JoinSet::new();
     let source = target.from_source(IpAddr::V4(Ipv4Addr::new(127, 4, 0, 1)));
-    for number in 0..FLOODING {
+    for number in 0..size.count(FLOODING) {
         flood.spawn(flood_discovery(source.clone(), 2_000_000 + number));
     }
     let mut honest = JoinSet::new();
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    for number in 0..HONEST {
+    for number in 0..size.count(HONEST) {
         ticks.tick().await;
         let own = target.from_source(IpAddr::V4(Ipv4Addr::from(0x7f05_0001 + number)));
         honest.spawn(async move {
@@ -130,7 +129,7 @@ async fn measure_discovery(bin: &Path, figures: &mut Figures) -> Result<(), Fail
         answered += u32::from(one?);
     }
     flood.shutdown().await;
-    let share = f64::from(answered) * 100.0 / f64::from(HONEST);
+    let share = f64::from(answered) * 100.0 / f64::from(size.count(HONEST));
     figures.add("discoveries within 2 s beside one source's flood", share, "%", Goal::AtLeast(95.0));
     Ok(())
 }

@@ -8,20 +8,18 @@ use lucia_tests::programs::run;
 use lucia_tests::sim::Failure;
 use tokio::time::Instant;
 
+use super::page::page;
 use crate::figures::{Figures, Goal, percentiles};
-use crate::page::page;
-use crate::running_nodes::send_heartbeat;
-use crate::site::{Driver, Layout};
+use crate::fleet::{Driver, Layout};
+use crate::size::Size;
 
 const NODES: u32 = 300;
-const RUNS: usize = 11;
+const RUNS: u32 = 11;
 
-pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let (with_session, with_key) = Driver::generated(bin, NODES, Layout::WithPage)?.drive(|runtime, fleet| {
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let nodes = size.count(NODES);
+    let (with_session, with_key) = Driver::generated(bin, nodes, Layout::WithPage)?.drive(move |runtime, fleet| {
         runtime.block_on(page(fleet)?.enroll_and_sign_in(&fleet.site, "alice", 71))?;
-        for node in &mut fleet.nodes {
-            runtime.block_on(send_heartbeat(node))?;
-        }
         let [runtime_dir, config, passphrase] =
             ["alice/run", "alice/luciactl.toml", "alice/passphrase"].map(|file| fleet.site.file(file));
         DirBuilder::new().mode(0o700).create(&runtime_dir)?;
@@ -31,7 +29,7 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
             |words: &[&str]| run(Path::new("env"), &[&[&*variable, &*program, "--config", &*config], words].concat());
         let median = |words: &[&str]| -> Result<f64, Failure> {
             let mut times = Vec::new();
-            for _ in 0..RUNS {
+            for _ in 0..size.count(RUNS) {
                 let start = Instant::now();
                 let listed = ctl(words)?.stdout;
                 times.push(start.elapsed());
@@ -46,7 +44,12 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
         ctl(&["session", "start", "--passphrase-file", &passphrase])?;
         Ok((median(&["nodes"])?, with_key))
     })?;
-    figures.add("luciactl nodes of 300, in a read-only session, median", with_session, "ms", Goal::AtMost(100.0));
+    figures.add(
+        &format!("`luciactl nodes` of {nodes} in a read-only session, median"),
+        with_session,
+        "ms",
+        Goal::AtMost(100.0),
+    );
     figures.note(&format!("{with_key:.0} ms without a session, where the owner key is unlocked each time"));
     Ok(())
 }

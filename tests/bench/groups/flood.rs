@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use lucia_proto::base::challenge::Challenge;
+use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::calls::Endpoint;
+use lucia_proto::base::challenge::Challenge;
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
@@ -15,8 +16,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout_at};
 
 use crate::cost;
 use crate::figures::{Figures, Goal};
+use crate::fleet::{Driver, Fleet, Layout};
 use crate::running_nodes::RunningNodes;
-use crate::site::{Driver, Fleet, Layout};
+use crate::size::Size;
 
 /// Known nodes during the flood.
 const NODES: u32 = 1000;
@@ -43,20 +45,26 @@ struct FloodCounters {
     opened: AtomicU32,
 }
 
-pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::generated(bin, NODES, Layout::OwnAddresses)?;
-    let once = || driver.drive(|runtime, fleet| runtime.block_on(flood(fleet)));
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let nodes = size.count(NODES);
+    let driver = Driver::generated(bin, nodes, Layout::OwnAddresses)?;
+    let once = || driver.drive(move |runtime, fleet| runtime.block_on(flood(fleet, size)));
     // The allocator keeps the first flood's peak memory, so a leak shows only in the second.
-    let (missed_before, _, taken, _) = once()?;
-    let (missed, heard, grown, counters) = once()?;
-    let missed = missed_before + missed;
-    figures.add("heartbeats that 1,000 nodes missed in two floods", f64::from(missed), "", Goal::Exactly(0.0));
-    figures.add("growth over the second flood", grown, "MiB", Goal::AtMost(1.0));
+    let first = once()?;
+    let FloodResult { missed, accepted, growth_mib, counters } = once()?;
+    let (missed, taken) = (first.missed + missed, first.growth_mib);
+    figures.add(
+        &format!("heartbeats that {nodes} nodes missed in two floods"),
+        f64::from(missed),
+        "",
+        Goal::Exactly(0.0),
+    );
+    figures.add("growth over the second flood", growth_mib, "MiB", Goal::AtMost(1.0));
     let of = |counter: &AtomicU32| counter.load(Ordering::Relaxed);
     figures.note(&format!(
         "the first flood's connections took {taken:.1} MiB, which the allocator keeps for the next; of the second: \
-         {heard} heartbeats; in {} s {} challenges were given and {} asked in vain, {} idle connections opened",
-        FLOOD.as_secs(),
+         {accepted} heartbeats; in {} s {} challenges were given and {} refused, {} idle connections opened",
+        size.time(FLOOD).as_secs(),
         of(&counters.answered),
         of(&counters.refused),
         of(&counters.opened)
@@ -64,20 +72,31 @@ pub(crate) fn measure(bin: &Path, figures: &mut Figures) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Returns the failed and the successful heartbeats, the controller's growth in MiB, and the flood's counters.
-async fn flood(fleet: &mut Fleet) -> Result<(u32, u32, f64, Arc<FloodCounters>), Failure> {
+/// The known nodes' heartbeats and the controller's memory during one flood.
+struct FloodResult {
+    missed: u32,
+    accepted: u32,
+    growth_mib: f64,
+    counters: Arc<FloodCounters>,
+}
+
+async fn flood(fleet: &mut Fleet, size: Size) -> Result<FloodResult, Failure> {
     let pid = fleet.controller.pid();
-    let lives = RunningNodes::start(std::mem::take(&mut fleet.nodes), WARM + FLOOD + AFTER);
-    sleep(WARM).await;
+    let lives = RunningNodes::start(
+        std::mem::take(&mut fleet.nodes),
+        size.time(HEARTBEAT_INTERVAL),
+        size.time(WARM + FLOOD + AFTER),
+    );
+    sleep(size.time(WARM)).await;
     let before = cost::resident_bytes(pid)?;
-    let (counters, end) = (Arc::new(FloodCounters::default()), Instant::now() + FLOOD);
+    let (counters, end) = (Arc::new(FloodCounters::default()), Instant::now() + size.time(FLOOD));
     let mut strangers = JoinSet::new();
     let source = |net: u8, host: u8| fleet.target.from_source(IpAddr::V4(Ipv4Addr::new(127, net, 0, host)));
-    for number in 0..CHALLENGE_CONNECTIONS {
+    for number in 0..size.count(CHALLENGE_CONNECTIONS) {
         strangers.spawn(request_challenges(source(2, 1), number, Arc::clone(&counters), end));
     }
     for host in 1..=IDLING {
-        for _ in 0..IDLE_EACH {
+        for _ in 0..size.count(IDLE_EACH) {
             strangers.spawn(hold_idle_connection(source(3, host), Arc::clone(&counters), end));
         }
     }
@@ -85,10 +104,10 @@ async fn flood(fleet: &mut Fleet) -> Result<(u32, u32, f64, Arc<FloodCounters>),
     let (nodes, beats) = lives.join().await?;
     fleet.nodes = nodes;
     let missed = u32::try_from(beats.iter().filter(|beat| !beat.accepted).count())?;
-    let heard = u32::try_from(beats.len())? - missed;
+    let accepted = u32::try_from(beats.len())? - missed;
     #[expect(clippy::cast_precision_loss, reason = "bytes of one process are far below 2^53")]
-    let grown = cost::resident_bytes(pid)?.saturating_sub(before) as f64 / 1_048_576.0;
-    Ok((missed, heard, grown, counters))
+    let growth_mib = cost::resident_bytes(pid)?.saturating_sub(before) as f64 / 1_048_576.0;
+    Ok(FloodResult { missed, accepted, growth_mib, counters })
 }
 
 /// Asks for challenges of a node that does not exist until `end`.

@@ -1,0 +1,51 @@
+//! The groups of figures, one file each.
+
+mod agent;
+mod controller;
+mod ctl;
+mod flood;
+mod page;
+mod scale;
+mod started;
+mod strangers;
+mod updates;
+mod waiting;
+mod worker;
+
+use std::path::Path;
+
+use lucia_tests::sim::Failure;
+
+use crate::cost;
+use crate::figures::Figures;
+use crate::size::Size;
+
+pub(crate) struct Group {
+    pub(crate) name: &'static str,
+    measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
+}
+
+pub(crate) const GROUPS: [Group; 11] = [
+    Group { name: "worker", measure: worker::measure },
+    Group { name: "controller", measure: controller::measure },
+    Group { name: "ctl", measure: ctl::measure },
+    Group { name: "page", measure: page::measure },
+    Group { name: "updates", measure: updates::measure },
+    Group { name: "scale", measure: scale::measure },
+    Group { name: "flood", measure: flood::measure },
+    Group { name: "strangers", measure: strangers::measure },
+    Group { name: "waiting", measure: waiting::measure },
+    Group { name: "started", measure: started::measure },
+    Group { name: "agent", measure: agent::measure },
+];
+
+impl Group {
+    /// Measures the programs in `bin`.
+    pub(crate) fn run(&self, bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+        // This thread shares CPU 0 with the program under test; the load runs on CPU 1.
+        cost::pin(0)?;
+        cost::raise_file_limit()?;
+        figures.group = self.name;
+        (self.measure)(bin, size, figures).map_err(|err| format!("group {}: {err}", self.name).into())
+    }
+}

@@ -1,0 +1,50 @@
+//! Runs every group of `make bench` at a tiny size on the debug programs, so that none can rot. No figure is judged.
+
+mod cost;
+mod figures;
+mod fleet;
+mod groups;
+mod people;
+mod running_nodes;
+mod signer;
+mod size;
+mod trace;
+
+use lucia_qualification::skip;
+use lucia_tests::sim::Failure;
+
+use crate::figures::Figures;
+use crate::groups::GROUPS;
+use crate::size::Size;
+
+fn run_group(name: &str) -> Result<(), Failure> {
+    // This test is in `deps`, and the programs are above it.
+    let bin = std::env::current_exe()?.ancestors().nth(2).ok_or("the test has no directory")?.to_owned();
+    let group = GROUPS.iter().find(|group| group.name == name).ok_or("no such group")?;
+    let mut figures = Figures::default();
+    group.run(&bin, Size::Tiny, &mut figures)?;
+    if let Some(reason) = figures.skipped.first() {
+        return Ok(skip::record(&format!("bench-{name}"), reason)?);
+    }
+    if figures.rows.is_empty() || figures.rows.iter().any(|row| row.value.is_nan()) {
+        return Err(format!("the group {name} has no figures, or one that is not a number").into());
+    }
+    Ok(())
+}
+
+macro_rules! test_groups {
+    ($($name:ident),+) => {
+        $(#[test]
+        fn $name() -> Result<(), Failure> {
+            run_group(stringify!($name))
+        })+
+
+        // spec: DE-90
+        #[test]
+        fn every_benchmark_group_has_a_test() {
+            assert_eq!(GROUPS.map(|group| group.name), [$(stringify!($name)),+]);
+        }
+    };
+}
+
+test_groups!(worker, controller, ctl, page, updates, scale, flood, strangers, waiting, started, agent);
