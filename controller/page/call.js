@@ -1,5 +1,5 @@
 // Calls to the controller.
-import { main } from './say.js';
+import { main } from './notice.js';
 
 // Background requests do not extend the session.
 export const QUIET = { 'Lucia-Background': '1' };

@@ -1,6 +1,6 @@
 // The script of a server's document: the value under the pointer, or at the arrow keys, in each chart.
 import './lucia.js';
-import { main } from './say.js';
+import { main } from './notice.js';
 
 // One marker for all charts. It lives outside them, so a refresh does not remove it.
 const marker = Object.assign(document.createElement('div'), { id: 'marker', hidden: true });

@@ -1,6 +1,6 @@
 // Saves a list as one CSV file. The controller sends it in small parts, each with a link to the next.
 import { signInAgain } from './call.js';
-import { say } from './say.js';
+import { showNotice } from './notice.js';
 
 async function save(button) {
   const parts = [];
@@ -14,13 +14,13 @@ async function save(button) {
     if (!answer?.ok) throw new Error(`The export failed (${answer?.status ?? 'no answer from the controller'}). Try again.`);
     parts.push(await answer.blob());
     path = answer.headers.get('Link')?.match(/<(.*)>/)[1];
-    say(`Exporting part ${parts.length}…`, false, button);
+    showNotice(`Exporting part ${parts.length}…`, false, button);
   }
   const download = `lucia-${location.pathname.slice(1)}.csv`;
   const href = URL.createObjectURL(new Blob(parts, { type: 'text/csv' }));
   Object.assign(document.createElement('a'), { href, download }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60000);
-  return say(`Saved ${download}.`, false, button);
+  return showNotice(`Saved ${download}.`, false, button);
 }
 
 export const ACTS = { export: save };

@@ -1,6 +1,6 @@
 // The script of the list of servers: live rows, sorting, filters, columns, selection and keys.
 import './lucia.js';
-import { by } from './say.js';
+import { by } from './notice.js';
 import { SLICE } from './servers.js';
 
 const table = document.querySelector('.nodes');

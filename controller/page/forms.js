@@ -1,5 +1,5 @@
 // Carries unsent input across a sign-in. It is stored only for this tab, and only until the page is back.
-import { main, say } from './say.js';
+import { main, showNotice } from './notice.js';
 import { isPrivateKey } from './text.js';
 
 // Confirmations are marked data-forget, so they must be given again.
@@ -26,6 +26,6 @@ export function restore() {
     field.dispatchEvent(new Event('input', { bubbles: true }));
     // On other fields, a change would load data over what was restored.
     if (property === 'checked') field.dispatchEvent(new Event('change', { bubbles: true }));
-    say('You are signed in again. Your input was restored and has not been sent.');
+    showNotice('You are signed in again. Your input was restored and has not been sent.');
   }
 }

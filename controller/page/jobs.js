@@ -1,9 +1,9 @@
 // Scripts, restarts and labels: their forms, and following a job on its order's page.
 import { QUIET, call } from './call.js';
-import { tellChosen } from './keys.js';
+import { showChosenCount } from './keys.js';
 import { draft, signHere } from './orders.js';
 import { refresh } from './refresh.js';
-import { by, say } from './say.js';
+import { by, showNotice } from './notice.js';
 import { base64, bytes, codeOf, utf8 } from './text.js';
 
 const all = (css) => [...document.querySelectorAll(css)];
@@ -52,14 +52,14 @@ function update() {
 
 // Fills in what the link asked for. A link can name a script, but never supply one.
 async function prefill() {
-  const asked = new URLSearchParams(location.hash.slice(1));
-  let nodes = asked.get('nodes')?.split(',') ?? [];
-  if (asked.has('script')) {
-    await loadScript(asked.get('script'));
-    by('saved').value = asked.get('script');
+  const params = new URLSearchParams(location.hash.slice(1));
+  let nodes = params.get('nodes')?.split(',') ?? [];
+  if (params.has('script')) {
+    await loadScript(params.get('script'));
+    by('saved').value = params.get('script');
   }
-  if (asked.has('again')) {
-    const { draft: former } = await call('GET', `/api/host/orders/${encodeURIComponent(asked.get('again'))}`);
+  if (params.has('again')) {
+    const { draft: former } = await call('GET', `/api/host/orders/${encodeURIComponent(params.get('again'))}`);
     const body = JSON.parse(former.body);
     showScript(body, body.script);
     by('user').value = body.account ?? 'root';
@@ -69,7 +69,7 @@ async function prefill() {
   for (const box of all('#choose input')) box.checked ||= nodes.includes(box.value);
   // In a long list, the chosen nodes must be in view.
   by('choose').prepend(...all('#choose :checked').map((box) => box.closest('li')));
-  tellChosen();
+  showChosenCount();
 }
 
 async function order(body) {
@@ -133,7 +133,7 @@ let editing = null;
 export const ACTS = {
   start: async () => {
     by('script')?.addEventListener('input', () => { by('interpreter').value = shebang() ?? by('interpreter').value; });
-    by('saved')?.addEventListener('change', ({ target }) => target.value && loadScript(target.value).catch((error) => say(error.message, true, target)));
+    by('saved')?.addEventListener('change', ({ target }) => target.value && loadScript(target.value).catch((error) => showNotice(error.message, true, target)));
     if (!by('choose')) return follow();
     // The count is rewritten whenever the choice changes, also by the buttons.
     new MutationObserver(update).observe(by('chosen'), { childList: true });
@@ -154,7 +154,7 @@ export const ACTS = {
     editing = null;
     form.reset();
     await refresh();
-    say(`Saved ${name}.`, false, form.querySelector('button'));
+    showNotice(`Saved ${name}.`, false, form.querySelector('button'));
   },
   'edit-script': async (button) => {
     await loadScript(keyOf(button));
@@ -172,6 +172,6 @@ export const ACTS = {
     await call('POST', `/api/host/nodes/${dataset.id}/labels`, { set: parseLabels(field.value), remove: Object.keys(parseLabels(field.defaultValue)) });
     field.defaultValue = field.value;
     await refresh();
-    say('Labels saved.', false, field);
+    showNotice('Labels saved.', false, field);
   },
 };

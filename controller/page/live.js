@@ -1,6 +1,6 @@
 // The stream of changes, and whether what is shown is live.
 import { hear, refresh } from './refresh.js';
-import { by, main } from './say.js';
+import { by, main } from './notice.js';
 
 const NOT_LIVE = ', not live: cannot reach the controller, retrying';
 function isLive(yes) {

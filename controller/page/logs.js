@@ -1,17 +1,17 @@
 // Reads and follows a log. The controller has already escaped each line.
-import { ask, element, pause } from './care.js';
-import { by } from './say.js';
+import { ask, element, pause } from './updates.js';
+import { by } from './notice.js';
 
 // The browser lays out only the blocks in view, so their size bounds its work.
 const BLOCK = { lines: 100, size: 8000 };
-const KEPT = { lines: 10000, size: 2000000 };
+const BUFFER_MAX = { lines: 10000, size: 2000000 };
 let blocks = [];
 let dropped = false;
 // Rises with each new request, which ends the loop of the one before.
 let reading = 0;
 
 const total = (of) => blocks.reduce((sum, block) => sum + of(block), 0);
-const tell = (id, text) => { if (by(id).textContent !== text) by(id).textContent = text; };
+const setText = (id, text) => { if (by(id).textContent !== text) by(id).textContent = text; };
 
 function draw(changed) {
   const wanted = by('search').value.toLowerCase();
@@ -26,7 +26,7 @@ function draw(changed) {
     block.box.hidden = found.length === 0;
   }
   const count = total((block) => block.lines.length);
-  tell('count', `${wanted ? `${total((block) => block.found)} of ` : ''}${count} line${count === 1 ? '' : 's'}${dropped ? ', older ones dropped' : ''}`);
+  setText('count', `${wanted ? `${total((block) => block.found)} of ` : ''}${count} line${count === 1 ? '' : 's'}${dropped ? ', older ones dropped' : ''}`);
 }
 
 function add(lines) {
@@ -41,7 +41,7 @@ function add(lines) {
     block.size += line.length;
     changed.add(block);
   }
-  while (total((block) => block.lines.length) > KEPT.lines || total((block) => block.size) > KEPT.size) {
+  while (total((block) => block.lines.length) > BUFFER_MAX.lines || total((block) => block.size) > BUFFER_MAX.size) {
     blocks.shift().box.remove();
     dropped = true;
   }
@@ -67,7 +67,7 @@ async function follow(mine, node, body) {
     const { logs, error } = await ask(node, 'logs', body).catch((failure) => ({ error: failure }));
     if (mine !== reading) return;
     // Node, container or controller may be restarting. The position outlives all three.
-    tell('log-state', error ? `Retrying. ${error.message}` : '');
+    setText('log-state', error ? `Retrying. ${error.message}` : '');
     if (error) {
       await pause(2000);
     } else {
@@ -87,7 +87,7 @@ async function read() {
   by('log').replaceChildren();
   by('output').hidden = false;
   const empty = logs.lines.length ? '' : `No lines for ${body.source}. Check the name and the times.`;
-  tell('log-state', logs.more ? 'Only the newest 96 KiB fit. Set Until to read earlier lines.' : empty);
+  setText('log-state', logs.more ? 'Only the newest 96 KiB fit. Set Until to read earlier lines.' : empty);
   show(logs);
   by('output').scrollIntoView({ block: 'nearest' });
   follow(mine, node, { ...body, lines: 5000, position: logs.position });
@@ -96,8 +96,8 @@ async function read() {
 export const ACTS = {
   start: () => {
     by('search').addEventListener('input', () => draw(blocks));
-    const asked = new URLSearchParams(location.hash.slice(1));
-    for (const id of ['node', 'source']) if (asked.has(id)) by(id).value = asked.get(id);
+    const params = new URLSearchParams(location.hash.slice(1));
+    for (const id of ['node', 'source']) if (params.has(id)) by(id).value = params.get(id);
     return by('logs-form').checkValidity() && read();
   },
   'logs-form': read,

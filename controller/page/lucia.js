@@ -3,13 +3,13 @@ import { call } from './call.js';
 import './live.js';
 import * as machines from './machines.js';
 import * as orders from './orders.js';
-import { main, said, say } from './say.js';
+import { main, notice, showNotice } from './notice.js';
 import { choose, index } from './servers.js';
 
 const copy = async (button) => {
   const copied = button.parentElement.querySelector('code, textarea');
   await navigator.clipboard.writeText(copied.value ?? copied.textContent);
-  say('Copied.', false, button);
+  showNotice('Copied.', false, button);
 };
 
 async function signOut() {
@@ -28,14 +28,14 @@ for (const part of document.querySelectorAll('[data-jobs], [data-module]')) run(
 export async function run(act, element, button) {
   if (!act || button?.disabled) return;
   if (button) button.disabled = true;
-  say('');
+  showNotice('');
   try {
     await act(element);
   } catch (error) {
     const words = error.name === 'NotAllowedError' ? 'Canceled, or not allowed by this browser. Nothing was changed.' : error.message;
-    say(words, true, button ?? element.querySelector?.('[type="submit"]'));
+    showNotice(words, true, button ?? element.querySelector?.('[type="submit"]'));
     // Do not take the focus from a field that is being edited.
-    if (button) said.focus();
+    if (button) notice.focus();
   }
   if (button) button.disabled = false;
 }

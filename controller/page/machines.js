@@ -2,10 +2,10 @@
 import { call } from './call.js';
 import { draft } from './orders.js';
 import { refresh } from './refresh.js';
-import { by, main, say } from './say.js';
+import { by, main, showNotice } from './notice.js';
 
 async function approve(form) {
-  const { device, code, fingerprint } = form.dataset;
+  const { machine, code, fingerprint } = form.dataset;
   const hostname = form.elements.hostname.value;
   // A running machine has no disk to choose.
   const { disk, erase } = form.elements;
@@ -15,19 +15,19 @@ async function approve(form) {
     await isKnown(form);
     if (!form.reportValidity()) return;
   }
-  await call('POST', `/api/host/devices/${device}/approve-install`, { hostname, ...erased });
+  await call('POST', `/api/host/devices/${machine}/approve-install`, { hostname, ...erased });
   form.closest('section').hidden = true;
   // The page never fills in the fingerprint: it must be typed from the machine's own screen.
   const atWorker = `admit it on the worker's host: lucia-enrollment-worker admit ${code} --fingerprint HEX, where HEX is the fingerprint on the machine's own screen.`;
   if (!main.dataset.fleet) {
-    say(`Approved as ${hostname}. Now ${atWorker}`);
+    showNotice(`Approved as ${hostname}. Now ${atWorker}`);
     return;
   }
-  say(`Approved as ${hostname}.${disk ? ' The installation can start.' : ''}`);
+  showNotice(`Approved as ${hostname}.${disk ? ' The installation can start.' : ''}`);
   try {
-    await draft('admit', [device], JSON.stringify({ fingerprint, hostname }));
+    await draft('admit', [machine], JSON.stringify({ fingerprint, hostname }));
   } catch (error) {
-    say(`Approved as ${hostname}, but its admission could not be drafted (${error.message}). Draft it below, or ${atWorker}`, true);
+    showNotice(`Approved as ${hostname}, but its admission could not be drafted (${error.message}). Draft it below, or ${atWorker}`, true);
   }
   refresh();
 }
@@ -36,7 +36,7 @@ async function approve(form) {
 export async function isKnown(form) {
   const input = form.elements.hostname;
   const view = await call('GET', '/api/host/nodes');
-  const node = view.nodes.find((node) => node.hostname === input.value && node.nodeId !== form.dataset.device);
+  const node = view.nodes.find((node) => node.hostname === input.value && node.nodeId !== form.dataset.machine);
   const taken = Boolean(node) || (input.value !== '' && form.dataset.removed.split(' ').includes(input.value));
   by('replaces').hidden = !taken;
   input.setCustomValidity(taken ? 'This name is in use. See below.' : '');
@@ -51,12 +51,12 @@ export async function isKnown(form) {
   by('replaces-seen').textContent = node.lastSeenAt ? ` (last seen ${node.lastSeenAt})` : ' (never seen)';
 }
 
-const device = (verb, done, question) => async ({ dataset }) => {
+const machineAction = (verb, done, question) => async ({ dataset }) => {
   if (question && !confirm(question)) return;
-  await call('POST', `/api/host/devices/${dataset.device}/${verb}`);
+  await call('POST', `/api/host/devices/${dataset.machine}/${verb}`);
   if (location.pathname === '/') {
     await refresh();
-    say(done);
+    showNotice(done);
     main.focus();
   } else {
     location.assign('/');
@@ -67,17 +67,17 @@ export const ACTS = {
   'close-window': async () => {
     await call('DELETE', '/api/host/onboarding/window');
     await refresh();
-    say('The window is closed.');
+    showNotice('The window is closed.');
     main.focus();
   },
-  reject: device('reject', 'Rejected.', 'Reject this machine? It stays on the list until it is dismissed or restored.'),
-  restore: device('restore', 'Machine restored.'),
-  dismiss: device('dismiss', 'Machine dismissed.', 'Dismiss this machine? It can ask to join again while the discovery window is open.'),
+  reject: machineAction('reject', 'Rejected.', 'Reject this machine? It stays on the list until it is dismissed or restored.'),
+  restore: machineAction('restore', 'Machine restored.'),
+  dismiss: machineAction('dismiss', 'Machine dismissed.', 'Dismiss this machine? It can ask to join again while the discovery window is open.'),
   rename: async ({ dataset: { node, to } }) => {
     await call('POST', `/api/host/nodes/${node}/rename`, { hostname: to });
     // The same button undoes it once the document is fresh.
     await refresh();
-    say(`Renaming to ${to}. This takes effect after the worker confirms it and the node reconnects.`);
+    showNotice(`Renaming to ${to}. This takes effect after the worker confirms it and the node reconnects.`);
     main.focus();
   },
 };
@@ -87,6 +87,6 @@ export const FORMS = {
   'window-form': async (form) => {
     await call('POST', '/api/host/onboarding/window', { minutes: Number(form.elements.minutes.value) });
     await refresh();
-    say('The window is open. Machines that ask to join appear on Servers.');
+    showNotice('The window is open. Machines that ask to join appear on Servers.');
   },
 };

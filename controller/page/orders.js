@@ -1,7 +1,7 @@
 // Drafting orders, and signing those that the roster allows on this page.
 import { call, look } from './call.js';
 import { refresh } from './refresh.js';
-import { by, main, say } from './say.js';
+import { by, main, showNotice } from './notice.js';
 import { agree, followOnly, isFollowed, standing } from './standing.js';
 import { asserted, base64, bytes, codeOf, sha256, utf8 } from './text.js';
 
@@ -25,13 +25,13 @@ export async function draft(kind, nodes, body, state) {
 async function follow(code) {
   followOnly(code);
   const shown = by('draft-state');
-  let told = '';
+  let shownWords = '';
   while (isFollowed(code)) {
     const state = await look(`/orders/${code}`).then((next) => next?.querySelector('[data-order-state]'), () => null);
     if (!isFollowed(code)) return;
     const words = state ? state.dataset.words : 'State unknown: the controller is unreachable, or the draft was discarded.';
-    if (told !== words) {
-      told = words;
+    if (shownWords !== words) {
+      shownWords = words;
       // If the document shows the state elsewhere too, refresh it and use that for both.
       if (state && standing()) await refresh();
       if (!isFollowed(code)) return;
@@ -68,7 +68,7 @@ export async function signHere({ dataset }) {
     assertion: asserted(made),
   });
   await refresh();
-  say('Order signed.');
+  showNotice('Order signed.');
   main.focus();
 }
 

@@ -1,7 +1,7 @@
 // Signing in, and Account: passkeys, sessions and tokens.
 import { call, look } from './call.js';
 import { refresh } from './refresh.js';
-import { by, main, say } from './say.js';
+import { by, main, showNotice } from './notice.js';
 import { asserted, base64, codeOf, sha256, utf8 } from './text.js';
 
 async function signIn(button) {
@@ -44,8 +44,8 @@ async function makePasskey(form) {
   // Compute the code here instead of trusting the controller's.
   const head = utf8('lucia-sign-in-passkey-v1\n');
   const code = await codeOf(new Uint8Array([...head, ...new Uint8Array(key), ...new Uint8Array(id)]));
-  const asked = await call('POST', '/api/host/passkeys', { label, credentialId: base64(id), publicKey: base64(key) });
-  if (asked.code !== code) throw new Error('The controller returned the code of a different passkey and may be compromised. Do not confirm it.');
+  const request = await call('POST', '/api/host/passkeys', { label, credentialId: base64(id), publicKey: base64(key) });
+  if (request.code !== code) throw new Error('The controller returned the code of a different passkey and may be compromised. Do not confirm it.');
   by('passkey-code').textContent = code;
   by('passkey-made').hidden = false;
   by('passkey-head').focus();
@@ -84,7 +84,7 @@ async function makeOrdersPasskey(form) {
 async function remove(path, done) {
   await call('DELETE', `/api/host/${path}`);
   await refresh();
-  say(done);
+  showNotice(done);
   main.focus();
 }
 

@@ -1,6 +1,6 @@
 // Fetches the document again and applies what changed. Times keep counting between refreshes.
 import { look } from './call.js';
-import { by, main, said } from './say.js';
+import { by, main, notice } from './notice.js';
 import { SLICE, index } from './servers.js';
 import { agree, standing } from './standing.js';
 
@@ -18,7 +18,7 @@ function* morph(old, fresh) {
   const keyed = new Map();
   for (const child of old.children) if (keyOf(child)) keyed.set(keyOf(child), child);
   // A message next to a button stays there.
-  const past = (node) => (node === said ? node.nextSibling : node);
+  const past = (node) => (node === notice ? node.nextSibling : node);
   let at = past(old.firstChild);
   for (const want of [...fresh.childNodes]) {
     const key = keyOf(want);

@@ -1,5 +1,5 @@
 // Filters for lists of nodes.
-import { by } from './say.js';
+import { by } from './notice.js';
 
 // Milliseconds of work before yielding to input.
 export const SLICE = 8;

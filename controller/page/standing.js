@@ -1,5 +1,5 @@
 // The state of the latest draft, as this document shows it.
-import { by } from './say.js';
+import { by } from './notice.js';
 
 let followed = null;
 export const isFollowed = (code) => followed === code;

@@ -38,6 +38,9 @@ const ALLOWED: &[&str] = &["block device", "block devices", "device path", "held
 /// Identifiers that stand for apt's hold without a second word to say so.
 const APT_HOLD: &str = "Held";
 
+/// Members of the API's answers that the page's scripts read.
+const PAGE_WIRE_NAMES: &[&str] = &["intentJson"];
+
 const NAME_WORDS_MAX: usize = 10;
 
 /// Type names that a crate may define twice. `Change` is each test table's alias for an edit to a valid value.
@@ -119,6 +122,39 @@ fn identifiers_and_file_names_use_standard_terms() {
         found.extend(of_path.chain(check_source(&tree::read(&path))).map(|problem| format!("{path}: {problem}")));
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// Returns the names in a script, a stylesheet or a template: identifiers, selectors, ids, classes and data attributes.
+fn page_names(path: &str, source: &str) -> Vec<String> {
+    let code = if path.ends_with(".html") {
+        let values = |attribute| source.split(attribute).skip(1).filter_map(|rest| rest.split('"').next());
+        let named =
+            [" id=\"", " class=\"", " name=\"", " data-live=\"", " data-module=\""].into_iter().flat_map(values);
+        let data = source.split(" data-").skip(1).filter_map(|rest| rest.split(['=', ' ', '>']).next());
+        named.chain(data).collect::<Vec<_>>().join(" ")
+    } else {
+        // Strings hold prose and the API's paths.
+        let outside_strings = |line: &str| line.split(['\'', '`']).step_by(2).collect::<Vec<_>>().join(" ");
+        let lines = source.lines().filter(|line| !line.trim_start().starts_with('/'));
+        lines.map(outside_strings).collect::<Vec<_>>().join(" ")
+    };
+    let names = code.split(|letter: char| !letter.is_alphanumeric() && !"_-".contains(letter));
+    names.filter(|name| !PAGE_WIRE_NAMES.contains(name)).map(str::to_owned).collect()
+}
+
+// spec: WD-4
+#[test]
+fn the_page_uses_standard_terms() {
+    let is_page = |path: &String| path.starts_with("controller/page/") || path.starts_with("controller/templates/");
+    let mut found = Vec::new();
+    for path in tree::files().into_iter().filter(is_page) {
+        let names = page_names(&path, &tree::read(&path)).into_iter().chain([path.clone()]);
+        found.extend(names.filter_map(|name| check_name(&name)).map(|problem| format!("{path}: {problem}")));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+    for (path, source) in [("a.js", "const said = 'told';"), ("a.html", "<p data-device=\"a\">It was kept.</p>")] {
+        assert_eq!(page_names(path, source).iter().filter_map(|name| check_name(name)).count(), 1, "{source}");
+    }
 }
 
 // spec: WD-4

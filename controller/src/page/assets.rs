@@ -42,8 +42,6 @@ assets! {
     Style "lucia.css";
     Lucia "lucia.js";
     Call "call.js";
-    Care "care.js";
-    CareStyle "care.css";
     Export "export.js";
     Forms "forms.js";
     Charts "charts.js";
@@ -54,20 +52,22 @@ assets! {
     Live "live.js";
     Logs "logs.js";
     Machines "machines.js";
+    Notice "notice.js";
     Orders "orders.js";
     Passkeys "passkeys.js";
     Refresh "refresh.js";
-    Say "say.js";
     Servers "servers.js";
     ServersStyle "servers.css";
     Standing "standing.js";
     Text "text.js";
+    Updates "updates.js";
+    UpdatesStyle "updates.css";
 }
 
 impl Asset {
     pub(crate) const fn content_type(self) -> &'static str {
         match self {
-            Self::Style | Self::CareStyle | Self::ServersStyle | Self::ListStyle => "text/css; charset=utf-8",
+            Self::Style | Self::UpdatesStyle | Self::ServersStyle | Self::ListStyle => "text/css; charset=utf-8",
             _ => "text/javascript; charset=utf-8",
         }
     }

@@ -287,7 +287,7 @@ fn documents() -> Vec<(&'static str, String)> {
     vec![
         ("servers", text(render(&ServersPage::new(frame("/"), &onboarding(vec![waiting_machine()]), &[server_row()])))),
         ("server", text(render(&ServerPage::new(frame("/servers/{id}"), &facts)))),
-        ("device", text(render(&MachinePage::new(frame("/devices/{id}"), &waiting_machine(), None)))),
+        ("machine", text(render(&MachinePage::new(frame("/devices/{id}"), &waiting_machine(), None)))),
         ("approved", text(render(&MachinePage::new(frame("/devices/{id}"), &approved_machine(), None)))),
         ("orders", lists::orders(&lines)),
         ("order", render_order(DraftState::Drafted, &roster())),
@@ -318,7 +318,7 @@ fn text_from_a_node_is_never_markup() {
         }
     }
     // Text from a machine, a drafter or a label is always shown verbatim.
-    for name in ["servers", "server", "device", "orders", "order", "keys", "account", "removed", "trouble"] {
+    for name in ["servers", "server", "machine", "orders", "order", "keys", "account", "removed", "trouble"] {
         let (_, text) = documents().into_iter().find(|(other, _)| *other == name).unwrap();
         assert!(text.contains("&#60;script&#62;alert(1)"), "{name}");
     }
@@ -367,8 +367,8 @@ fn the_page_of_300_nodes_stays_under_150_kib() {
     // Only the documents that use these load them.
     let lazy = [
         Asset::Jobs,
-        Asset::Care,
-        Asset::CareStyle,
+        Asset::Updates,
+        Asset::UpdatesStyle,
         Asset::Logs,
         Asset::Export,
         Asset::Forms,
@@ -390,7 +390,8 @@ fn the_page_of_300_nodes_stays_under_150_kib() {
         assert!(files + text.len() < 60 * 1024, "{name}: {files} + {}", text.len());
     }
     for (name, text) in updates::documents(&frame("")) {
-        let more: usize = [Asset::Care, Asset::CareStyle, Asset::Logs].iter().map(|asset| gzipped_size(*asset)).sum();
+        let more: usize =
+            [Asset::Updates, Asset::UpdatesStyle, Asset::Logs].iter().map(|asset| gzipped_size(*asset)).sum();
         assert!(files - gzipped_size(Asset::Keys) + more + text.len() < 72 * 1024, "{name}: {}", text.len());
     }
     for (name, text) in jobs::documents(&frame("")) {
@@ -517,7 +518,7 @@ fn server_page_explains_problems_and_offers_valid_orders() {
         assert_eq!(draftable_orders(&render(&ServerPage::new(plain, &facts)).unwrap()), []);
     }
     // A waiting machine is approved first. The order that admits it then names the node it replaces.
-    assert_eq!(draftable_orders(text("device")), []);
+    assert_eq!(draftable_orders(text("machine")), []);
     let admitted = draftable_orders(text("approved"));
     let [(Admit, Body::Admit(admit))] = admitted.as_slice() else { panic!("{admitted:?}") };
     // Once it is drafted it is not drafted again.

@@ -268,7 +268,7 @@ fn passkey_sign_in_approval_and_sign_out_work() {
     browser.click("[name='disk']");
     browser.click("[name='same']");
     browser.type_in("#erase", "erase");
-    let script = "const erase = document.getElementById('erase'); const said = erase.validationMessage; erase.value = ''; return said";
+    let script = "const erase = document.getElementById('erase'); const message = erase.validationMessage; erase.value = ''; return message";
     assert!(browser.run(script).as_str().is_some_and(|message| message.contains("ERASE")));
     browser.type_in("#erase", "ERASE");
     browser.click("#approve-form button[type='submit']");

@@ -66,7 +66,7 @@ pub(crate) fn wait_for_state(browser: &Browser, css: &str, state: DraftState) {
 #[track_caller]
 fn wait_for_key_error(browser: &Browser, why: &str) {
     let words = format!("document.getElementById('key-text').dataset.{why}");
-    let script = format!("{words} && document.getElementById('said').textContent === {words}");
+    let script = format!("{words} && document.getElementById('notice').textContent === {words}");
     browser.until(why, |browser| browser.is_true(&script));
 }
 
@@ -222,7 +222,7 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     browser.go("/keys");
     browser.click("[data-act='take-key']");
     browser.until("the key to take", |browser| {
-        browser.run("return document.getElementById('key-held').value") == print.as_str()
+        browser.run("return document.getElementById('key-current').value") == print.as_str()
     });
     assert_eq!(element_text(&browser, "chosen"), "1 selected");
     set_reload_marker(&browser);
@@ -371,9 +371,9 @@ fn errors_appear_beside_the_button_and_block_submission() {
     let browser = signed_in(&site, &world);
     let is_beside = |browser: &Browser, css: &str| {
         let seen = format!(
-            "const said = document.getElementById('said'), box = said.getBoundingClientRect(); \
-             return said.role === 'alert' && document.activeElement === said && box.top >= 0 && box.bottom <= innerHeight \
-             && document.querySelector({css}).compareDocumentPosition(said) === Node.DOCUMENT_POSITION_FOLLOWING",
+            "const notice = document.getElementById('notice'), box = notice.getBoundingClientRect(); \
+             return notice.role === 'alert' && document.activeElement === notice && box.top >= 0 && box.bottom <= innerHeight \
+             && document.querySelector({css}).compareDocumentPosition(notice) === Node.DOCUMENT_POSITION_FOLLOWING",
             css = value!(css)
         );
         browser.until("what is wrong, beside what was pressed", |browser| browser.run(&seen) == true);
@@ -570,14 +570,14 @@ fn open_page_follows_its_subject_through_changes() {
     browser.screenshot("removed-open");
     // A machine that becomes a node is shown as one, with its name as the heading.
     assert_eq!(comes.discover(&site).status, 200);
-    open(&format!("/devices/{}", comes.id()), "device");
+    open(&format!("/devices/{}", comes.id()), "machine-state");
     let comes = Machine::managed(&site, 7);
     browser.until("the document of the node", |_| has("server"));
     assert_eq!(browser.run("return document.querySelector('h1').textContent"), comes.node.hostname.as_str());
     // A dismissed machine is shown as gone.
     assert_eq!(goes.discover(&site).status, 200);
     assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(goes.id()), "").status, 200);
-    open(&format!("/devices/{}", goes.id()), "device");
+    open(&format!("/devices/{}", goes.id()), "machine-state");
     assert_eq!(site.operator_call("POST", &PeopleCall::Dismiss.path_for(goes.id()), "").status, 200);
-    browser.until("the end of its document", |_| !has("device"));
+    browser.until("the end of its document", |_| !has("machine-state"));
 }

@@ -121,6 +121,6 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     assert_eq!(beat(&site, &world, &node, Vec::new()), Some(order.id()));
     browser.wait_for_element("[data-handed-out]");
     browser.screenshot("order-handed-out");
-    assert_eq!(element_text(&browser, "said"), message);
+    assert_eq!(element_text(&browser, "notice"), message);
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

@@ -105,8 +105,10 @@ impl UpdatesSite {
 // spec: CP-12, WV-50, WV-51
 #[test]
 fn updates_are_checked_and_installed_in_waves_until_one_fails() {
-    let Some(care) = UpdatesSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else { return };
-    let UpdatesSite { site, browser, .. } = &care;
+    let Some(updates_site) = UpdatesSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else {
+        return;
+    };
+    let UpdatesSite { site, browser, .. } = &updates_site;
     let [other, third, second, first] = [0, 1, 2, 3].map(|security: u8| {
         let node = Machine::managed(site, security + 1);
         let labels = json!({"set": {"role": if security > 0 { "web" } else { "db" }}});
@@ -114,7 +116,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
             site.operator_call("POST", &PeopleCall::SetLabels.path_for(node.id()), &labels.to_string()).status,
             200
         );
-        care.beat(&node, security.into(), &[]);
+        updates_site.beat(&node, security.into(), &[]);
         node
     });
     browser.go("/updates");
@@ -122,7 +124,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     let check = |nodes: &[&Machine], started: bool| {
         browser.click("[data-act=check-chosen]");
         for node in nodes {
-            care.answer_query(node, "check-updates", json!({"started": started}));
+            updates_site.answer_query(node, "check-updates", json!({"started": started}));
         }
         browser.wait_for_element("[data-act=check-chosen]:enabled");
         let names: Vec<_> = nodes.iter().map(|node| node.node.hostname.as_str()).collect();
@@ -133,7 +135,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     check(&[&second], true);
     browser.click("[data-act=choose-shown]");
     browser.wait_for_text("3 selected");
-    care.beat(&first, 4711, &[]);
+    updates_site.beat(&first, 4711, &[]);
     browser.wait_for_text("4711");
     browser.click("[data-act=plan]");
     assert!(
@@ -141,16 +143,16 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     );
     browser.click("#held-too");
     browser.click("#scope [value=security]");
-    care.assert_page_is_clean("updates");
+    updates_site.assert_page_is_clean("updates");
 
-    let waves = care.roll_out();
+    let waves = updates_site.roll_out();
     let install = |node: &Machine, order: OrderId, exit: u8| {
         wait_until("its wave", || {
             // The next wave waits for a later heartbeat from the first.
             site.advance_clock(Duration::from_secs(1));
-            care.beat(&first, 0, &[]).or_else(|| care.beat(node, 0, &[])) == Some(order)
+            updates_site.beat(&first, 0, &[]).or_else(|| updates_site.beat(node, 0, &[])) == Some(order)
         });
-        care.beat(node, 0, &[order]);
+        updates_site.beat(node, 0, &[order]);
         let none = json!({"count": 0, "first": []});
         let updates = json!({"upgraded": {"count": 1, "first": [{"name": "openssl", "from": "3.5.1-1", "to": "3.5.4-1"}]}, "added": none,
             "keptBack": none, "configFiles": {"count": 1, "first": ["/etc/ssl/openssl.cnf.dpkg-dist"]}, "restartRequired": true});
@@ -171,7 +173,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
         browser.is_true("document.querySelectorAll('.jobs pre').length === 1"),
         "apt's output, of the failure only"
     );
-    care.assert_page_is_clean("waves");
+    updates_site.assert_page_is_clean("waves");
 
     browser.click("[data-key=retry] a");
     browser.wait_for_text("2 selected");
@@ -180,7 +182,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     };
     assert_eq!([&first, &second, &third, &other].map(is_chosen), [false, true, true, false]);
     browser.wait_for_text("wave 2 of 3");
-    care.roll_out();
+    updates_site.roll_out();
     browser.wait_for_text("Wave 2: ");
     browser.run("window.confirm = () => true");
     browser.click("[data-act=cancel-rollout]");
@@ -191,8 +193,10 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
 // spec: UP-50, LC-780, PG-571
 #[test]
 fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
-    let Some(care) = UpdatesSite::new("a_failed_update_check_needs_attention_until_a_check_succeeds") else { return };
-    let (browser, site, node) = (&care.browser, &care.site, &Machine::managed(&care.site, 1));
+    let Some(updates_site) = UpdatesSite::new("a_failed_update_check_needs_attention_until_a_check_succeeds") else {
+        return;
+    };
+    let (browser, site, node) = (&updates_site.browser, &updates_site.site, &Machine::managed(&updates_site.site, 1));
     let mut beat = json!(node.heartbeat_report());
     beat["updates"] = json!({"state": "Failed", "count": 0, "securityCount": 0, "restartRequired": false,
         "message": "dpkg was interrupted; run `dpkg --configure -a` on the node"});
@@ -207,7 +211,7 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
     assert!(listed.nodes[0].attention.as_ref().unwrap().as_str().contains("update check failed"), "{listed:?}");
     browser.go("/");
     browser.wait_for_text("update check failed");
-    care.beat(node, 0, &[]);
+    updates_site.beat(node, 0, &[]);
     browser
         .until("no attention", |browser| browser.is_true("!document.body.innerText.includes('update check failed')"));
 }
@@ -215,32 +219,32 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
 // spec: CP-13
 #[test]
 fn container_log_is_followed_escaped_ordered_and_bounded() {
-    let Some(care) = UpdatesSite::new("container_log_is_followed_escaped_ordered_and_bounded") else { return };
-    let (browser, node) = (&care.browser, &Machine::managed(&care.site, 1));
-    care.beat(node, 1, &[]);
+    let Some(updates_site) = UpdatesSite::new("container_log_is_followed_escaped_ordered_and_bounded") else { return };
+    let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
+    updates_site.beat(node, 1, &[]);
     browser.go(&format!("/servers/{}?days=30", node.id()));
     let units = json!([{"name": "backup.service", "active": "failed", "sub": "failed"}, {"name": "ssh.service", "active": "active", "sub": "running"}]);
-    care.answer_query(node, "services", json!({"units": {"count": 2, "first": units}}));
+    updates_site.answer_query(node, "services", json!({"units": {"count": 2, "first": units}}));
     let web = json!({"name": "web", "image": "<img src=x>", "state": "running", "health": "healthy", "restarts": 2});
-    care.answer_query(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
+    updates_site.answer_query(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
     browser.wait_for_text("backup.service");
     browser.run("document.getElementById('updates').scrollIntoView()");
-    care.assert_page_is_clean("services");
+    updates_site.assert_page_is_clean("services");
 
     let log = |text: &[u8], position: &str, restarted| {
         let page =
             LogPage { text: Base64::truncated(text), position: position.parse().unwrap(), more: false, restarted };
-        care.answer_query(node, "logs", json!(page))
+        updates_site.answer_query(node, "logs", json!(page))
     };
     browser.click("#running a[href$=web]");
     let text = [b"60 {\"a\":1}\n \xff\0\n ", HOSTILE.replace('\n', "").as_bytes(), b"\n"].concat();
     assert_eq!(log(&text, "a", false), json!({"source": "container:web", "lines": 200}));
     browser.wait_for_text(r"1970-01-01 00:01:00  \xff\u{0}");
     browser.wait_for_text(r"\u{1b}[2J\u{202e}<script>");
-    care.assert_page_is_clean("logs");
+    updates_site.assert_page_is_clean("logs");
     browser.click("#follow");
     assert_eq!(log(b"61 one\n", "b", false)["position"], "a");
-    care.answer_query(node, "logs", Value::Null);
+    updates_site.answer_query(node, "logs", Value::Null);
     browser.wait_for_text("no such container");
     assert_eq!(log(b"62 two\n", "c", true)["position"], "b");
     browser.wait_for_text("6 lines");

@@ -148,10 +148,11 @@ impl Browser {
     #[track_caller]
     pub(crate) fn wait_for_message(&self, is_bad: bool) -> String {
         let role = if is_bad { "alert" } else { "status" };
-        let script =
-            format!("const said = document.getElementById('said'); return said.role === '{role}' && said.textContent");
+        let script = format!(
+            "const notice = document.getElementById('notice'); return notice.role === '{role}' && notice.textContent"
+        );
         self.until(role, |browser| browser.run(&script).as_str().is_some_and(|text| !text.is_empty()));
-        self.run("return document.getElementById('said').textContent").as_str().unwrap_or_default().to_owned()
+        self.run("return document.getElementById('notice').textContent").as_str().unwrap_or_default().to_owned()
     }
 
     /// Waits until the document of this path is shown.

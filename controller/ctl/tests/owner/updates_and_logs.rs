@@ -103,7 +103,7 @@ fn updates_services_and_usage_are_shown() {
         server.finish();
         text += &format!("$ luciactl {}\n{}\n", args.join(" "), output_text(&run));
     }
-    expect_test::expect_file!["snapshots/care.txt"].assert_eq(&normalize_output(&world, &text, &[]));
+    expect_test::expect_file!["snapshots/updates-and-logs.txt"].assert_eq(&normalize_output(&world, &text, &[]));
     serve(&world, &site, vec![serve_nodes(&world), view()]);
     assert_exit(&site.run(&["node", name]), 0, "/var: 75 %");
 }

@@ -108,7 +108,7 @@ fn machine_page() {
     installs.task.as_mut().unwrap().progress_expires_at = Some(time(NOW + 900));
     let asks = MachineView { phase: MachinePhase::AwaitingEnrollment, ..approved_machine() };
     expect_file!["snapshots/machine.txt"].assert_eq(&join_states(&[
-        full_document("device"),
+        full_document("machine"),
         of("running", &runs, None),
         of("joining", &joins, None),
         rendered("for a viewer", MachinePage::new(viewer("/devices/{id}"), &waiting_machine(), None)),

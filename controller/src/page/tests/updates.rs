@@ -69,7 +69,7 @@ fn viewers_see_updates_and_usage_but_cannot_query() {
     }
     let owners = documents(&frame(""));
     assert!(!owners[2].1.contains("container"), "this node has no engine");
-    expect_test::expect_file!["snapshots/care.txt"].assert_eq(&snapshot::join_states(&owners));
+    expect_test::expect_file!["snapshots/updates.txt"].assert_eq(&snapshot::join_states(&owners));
 }
 
 // spec: CP-10

@@ -22,7 +22,7 @@ fn fingerprint_is_shown_in_rows_never_in_commands() {
     let print = "0123456789abcdef".repeat(4);
     let half = "<span>0123 4567 89ab cdef</span>";
     let documents = documents();
-    for name in ["servers", "server", "device", "approved", "owners"] {
+    for name in ["servers", "server", "machine", "approved", "owners"] {
         let (_, text) = documents.iter().find(|(other, _)| *other == name).unwrap();
         assert!(text.contains(&format!("<code>{half} {half}</code><code>{half} {half}</code>")), "{name}");
     }

@@ -1,7 +1,7 @@
 // Checking and installing updates, and a server's services and containers.
 import { call } from './call.js';
 import { refresh } from './refresh.js';
-import { by, say } from './say.js';
+import { by, showNotice } from './notice.js';
 
 export const pause = (ms) => new Promise((go) => setTimeout(go, ms));
 export const ask = (node, kind, body = {}) => call('POST', `/api/host/nodes/${node}/asks`, { kind, body: JSON.stringify(body) });
@@ -13,11 +13,11 @@ export function element(name, properties, ...children) {
 
 const rows = (css = '') => [...document.querySelectorAll(`tr[data-node]${css}`)];
 const idOf = (row) => row.dataset.node;
-const tellChosen = () => { by('chosen').textContent = `${rows(':has(:checked)').length || 'none'} selected`; };
+const showChosenCount = () => { by('chosen').textContent = `${rows(':has(:checked)').length || 'none'} selected`; };
 
 function choose(isChosen) {
   for (const row of rows()) row.querySelector('input').checked = isChosen(row);
-  tellChosen();
+  showChosenCount();
 }
 
 function chosen(otherwise = []) {
@@ -39,7 +39,7 @@ async function check(nodes, button) {
     // The pause keeps a large fleet under the controller's rate limit.
     const [text] = await Promise.all([ask(id, 'check-updates').then(words, (error) => error.message.replace(id, 'NODE')), pause(50)]);
     news.set(text, [...news.get(text) ?? [], name]);
-    say([...news].map(([what, names]) => `${names.length > 3 ? `${names.length} nodes` : names.join(', ')}: ${what}`).join(' · '), false, button);
+    showNotice([...news].map(([what, names]) => `${names.length > 3 ? `${names.length} nodes` : names.join(', ')}: ${what}`).join(' · '), false, button);
   }
   await refresh();
 }
@@ -85,7 +85,7 @@ export const ACTS = {
   start: async (part) => {
     if ('auto' in part.dataset) await services(part);
     if (!by('install-form')) return;
-    part.addEventListener('change', tellChosen);
+    part.addEventListener('change', showChosenCount);
     const given = new URLSearchParams(location.hash.slice(1));
     const nodes = given.get('nodes')?.split(',');
     for (const field of by('install-form').elements) {
