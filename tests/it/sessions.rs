@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::second::{built_programs_dir, skip};
 
 const PASSPHRASE: &str = "correct horse battery";
+const CONFIRM: &str = "Type yes to continue: ";
 const STARTED: &str = "Started a read-only session";
 
 /// A site, and alice's computer.
@@ -92,7 +93,7 @@ impl Workstation {
         self.json(words).err().inspect(|code| assert_eq!(code, "needs the key", "{words}")).is_some()
     }
 
-    /// A command on a terminal, where every prompt is answered with the passphrase.
+    /// A command on a terminal, where every prompt is answered with the passphrase or `yes`.
     fn run_on_terminal(&self, words: &str) -> TerminalRun {
         let mut script = self.command("script");
         script.args(["-qec", &self.command_line(words), "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -104,6 +105,8 @@ impl Workstation {
             if screen.ends_with("owner.key: ") {
                 prompts += 1;
                 input.write_all(format!("{PASSPHRASE}\r").as_bytes()).unwrap();
+            } else if screen.ends_with(CONFIRM) {
+                input.write_all(b"yes\r").unwrap();
             }
         }
         TerminalRun { succeeded: child.wait().unwrap().success(), prompts, screen }
@@ -151,7 +154,7 @@ impl Workstation {
     }
 }
 
-// spec: LC-750, LC-751, LC-752, LC-753
+// spec: LC-750, LC-751, LC-752, LC-753, LC-795
 #[tokio::test]
 async fn session_covers_reads_not_changes_and_ends_at_logout() {
     let Some(mut desk) = Workstation::new("sessions") else { return };
@@ -205,6 +208,21 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
         desk.variables.pop();
     }
     assert_eq!(desk.sessions(), 0);
+
+    // The passphrase follows yes. Only signing in comes before it, and its prompt says so.
+    let prompts_of_a_change = |desk: &Workstation| {
+        let screen = desk.run_on_terminal("account passkey remove 1a2b-3c4d-5e6f").screen;
+        let prompts = [("To sign in", "sign in"), (CONFIRM, "yes"), ("Passphrase of", "passphrase")];
+        let name = |line: &str| prompts.iter().find(|(start, _)| line.contains(start)).map(|(_, name)| *name);
+        screen.lines().filter_map(name).collect::<Vec<_>>()
+    };
+    desk.variables.push(("LUCIACTL_NO_SESSION", "1".to_owned()));
+    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes"]);
+    desk.variables.pop();
+    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes", "passphrase"]);
+    desk.assert_prompts("nodes", 1, true);
+    assert_eq!(prompts_of_a_change(&desk), ["yes", "passphrase"]);
+    desk.assert_prompts("logout", 0, false);
 
     desk.assert_prompts(&desk.login_line(), 1, true);
     drop(running);

@@ -21,9 +21,12 @@ On the controller's host, luciactl uses the local socket and must run as root
 or as the controller's user. On any other computer, run luciactl login first.
 
 Choose several nodes by name (web-1,web-2), or with --node, --label or --all.
-For shell completion and man pages, see luciactl help completions and luciactl help man.
-
 Where the help says so, the first 4 or more digits of an id or code are enough.
+
+Shell completion and man pages:
+  The Debian package installs both. Without it (zsh and fish work too):
+  luciactl completions bash > ~/.local/share/bash-completion/completions/luciactl
+  luciactl man | man -l -
 
 Files:
   $XDG_CONFIG_HOME/lucia/luciactl.toml or ~/.config/lucia/luciactl.toml
@@ -50,7 +53,7 @@ Exit codes:
 /// The commands that `--help` lists, by heading.
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Daily work", &["nodes", "why", "logs", "services", "exec", "restart", "updates"]),
-    ("Orders", &["sign", "orders", "script"]),
+    ("Orders", &["sign", "orders"]),
     ("Fleet", &["machines", "keys", "audit", "status"]),
     ("Your account", &["login", "account"]),
 ];
@@ -143,6 +146,17 @@ mod tests {
         assert!(names.len() <= 20);
         let help = command.render_help().to_string();
         assert!(names.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
+    }
+
+    // spec: CT-8
+    #[test]
+    fn help_and_man_page_name_the_hidden_commands() {
+        let page = lucia_manual::render_main_page(command(), lucia_manual::Section::Commands).unwrap();
+        for text in [command().render_help().to_string(), String::from_utf8(page).unwrap()] {
+            for hidden in command().get_subcommands().filter(|verb| verb.is_hide_set()) {
+                assert!(text.contains(&format!("luciactl {} ", hidden.get_name())), "{text}");
+            }
+        }
     }
 
     // spec: LC-96

@@ -11,6 +11,14 @@ use lucia_proto::pki::key::VerificationCode;
 use crate::files::display_path;
 use crate::problem::{CONFIG, FAILED, NOT_FOUND, REFUSED, SigningOutcome, UNAVAILABLE, problems};
 
+/// The fix for an answer that this version cannot read.
+pub(crate) const VERSION_HINT: &str = concat!(
+    "This luciactl (",
+    env!("CARGO_PKG_VERSION"),
+    ") may be too old for the controller. Compare it with lucia-controller --version on the site's host, and upgrade \
+     the older one."
+);
+
 problems! {
     pub(crate) enum CallError {
         NoSocket(path: PathBuf, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller on {} ({err})", display_path(path)],
@@ -30,7 +38,7 @@ problems! {
         OldController = "controller_too_old", FAILED, ["the controller is too old for this command"], ["upgrade lucia-controller"];
         Silent = "", UNAVAILABLE, ["the controller did not respond in time"], ["check its log: journalctl -u lucia-controller"];
         Strange(why: String) = "answer_invalid", FAILED, ["invalid response from the controller ({})", escape(why)],
-            ["check that luciactl and the controller have the same version"];
+            ["{VERSION_HINT}"];
         Refused(body: ErrorBody) = body.error.code.as_str(), exit_status(body.error.code),
             ["{} ({})", escape(&body.error.message), body.error.code.as_str()], ["{}", refusal_hint(body.error.code)];
     }

@@ -36,8 +36,8 @@ use lucia_proto::orders::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, O
 use lucia_proto::orders::roster::VerifiedRoster;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::{Signer, VerificationCode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
@@ -55,6 +55,7 @@ const APPLIED_MARKER: &str = "asked";
 /// The extension of the note beside the key that holds the owner's id.
 const OWNER_NOTE: &str = "id";
 const OWNER_NOTE_MAX: usize = 64;
+const UNKNOWN_REFUSAL_MAX: usize = 4096;
 /// How long a response may take beyond the requested wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -443,7 +444,22 @@ impl HttpReply {
             return Ok(());
         }
         let refused = json::from_slice(&self.body, HOST_ANSWER_MAX, JSON_DEPTH_MAX);
-        Err(refused.map_or_else(|_| CallError::Strange(format!("status {}", self.status)), CallError::Refused))
+        Err(refused.map_or_else(|_| self.unknown_refusal(), CallError::Refused))
+    }
+
+    /// Keeps the message of a refusal whose code or members only a newer version knows.
+    fn unknown_refusal(&self) -> CallError {
+        #[derive(Deserialize)]
+        struct UnknownRefusal {
+            error: RefusalMessage,
+        }
+        #[derive(Deserialize)]
+        struct RefusalMessage {
+            message: String,
+        }
+        let refusal = json::from_slice::<UnknownRefusal>(&self.body, UNKNOWN_REFUSAL_MAX, JSON_DEPTH_MAX);
+        let message = refusal.map(|refusal| format!(": {}", refusal.error.message)).unwrap_or_default();
+        malformed_response(format!("status {}{message}", self.status))
     }
 
     fn is_refused(&self, code: Code) -> bool {

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Command;
 
 /// Each former command, and the words that replace it.
-const MOVED: [(&str, &str); 27] = [
+const MOVED: [(&str, &str); 28] = [
     ("context", "account context"),
     ("logout", "account logout"),
     ("owners", "account owners"),
@@ -33,6 +33,7 @@ const MOVED: [(&str, &str); 27] = [
     ("drafts", "orders"),
     ("drop", "orders drop"),
     ("result", "orders result"),
+    ("script", "orders script"),
     ("stop", "orders stop"),
 ];
 
@@ -120,6 +121,7 @@ drafts => orders
 result CODE --wait => orders result CODE --wait
 stop CODE --node stop => orders stop CODE --node stop
 drop CODE => orders drop CODE
+script show script => orders script show script
 whoami => account whoami
 logout => account logout
 context use context => account context use context

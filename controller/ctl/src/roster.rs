@@ -18,6 +18,7 @@ use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::call_error::VERSION_HINT;
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
 use crate::problem::{FAILED, Failure, REFUSED, problems};
@@ -46,7 +47,7 @@ problems! {
         Roster(why: RosterError) = roster_error_code(why), FAILED,
             ["cannot verify the roster: {}. It was modified, or a newer one is being withheld", escape(&error_chain(why))];
         Mark(error: FileError) = "", FAILED, ["cannot record the latest version seen: {error}"], ["{}", error.hint()];
-        Strange(why: String) = "", FAILED, ["cannot parse the roster ({why})"], ["check that luciactl and the controller have the same version"];
+        Strange(why: String) = "", FAILED, ["cannot parse the roster ({why})"], ["{VERSION_HINT}"];
         List(why: ListError) = "", FAILED, ["{}", escape(&error_chain(why))];
         NotIn = "not_in_roster", REFUSED, ["nothing was done: this context's key is not in the roster."],
             ["Run luciactl login again and approve the key on the worker's host, or use another context (see \

@@ -6,7 +6,7 @@ pub(crate) mod prefix;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::Args;
+use clap::{Arg, ArgAction, Args};
 use lucia_people::host_api::NodeLine;
 use lucia_people::labels::{BadLabels, LabelSelector, Labels};
 use lucia_proto::base::ids::NodeId;
@@ -27,6 +27,8 @@ problems! {
             ["see luciactl nodes, or set it with luciactl nodes label NODE {labels}"];
         NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl machines approve"];
         Misplaced = "", USAGE, ["nodes were chosen before the command"], ["put their names, --node, --label and --all after it"];
+        Arguments(usage: &'static str) = "", USAGE, ["wrong number of arguments"],
+            ["use luciactl {usage}"];
         Invalid(why: BadLabels) = "", USAGE, ["invalid labels: {why}"];
         TooMany(count: usize) = "", USAGE, ["{count} nodes were chosen, and one order can name at most {ORDER_NODES_MAX}"],
             ["choose fewer with --label"];
@@ -59,9 +61,43 @@ impl NodeChoice {
         self.nodes.is_empty() && self.node.is_empty() && self.label.is_empty() && !self.all
     }
 
+    /// Takes the last argument if it cannot name nodes: it follows their list, or options choose them.
+    pub(crate) fn take_trailing_argument(&mut self) -> Option<String> {
+        if self.has_surplus() { self.nodes.pop() } else { None }
+    }
+
+    /// Returns whether there is an argument beside one list of nodes, or beside the options that choose them.
+    pub(crate) fn has_surplus(&self) -> bool {
+        let has_options = self.all || !self.node.is_empty() || !self.label.is_empty();
+        self.nodes.len() > usize::from(!has_options)
+    }
+
     /// Selects nodes for reading. An empty choice selects every node.
     pub(crate) async fn select_for_reading(&self, client: &Client) -> Result<Vec<NodeLine>, Failure> {
         select_for_reading(client, &if self.all { Vec::new() } else { self.names() }, &self.label).await
+    }
+}
+
+/// Makes the arguments of a [`NodeChoice`] one list that excludes the options, so that a stray word cannot add a node.
+pub(crate) fn single_list(nodes: Arg) -> Arg {
+    nodes.num_args(1).action(ArgAction::Set).conflicts_with_all(["node", "label", "all"])
+}
+
+// The arguments of a command that takes exactly one node.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct OneNode {
+    /// The node's hostname, or a unique prefix of its id or code.
+    #[arg(id = "nodes", value_name = "NODE")]
+    argument: Option<String>,
+    /// The same as NODE.
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+}
+
+impl OneNode {
+    pub(crate) fn name(&self) -> &str {
+        self.argument.as_deref().or(self.node.as_deref()).unwrap_or_default()
     }
 }
 
@@ -156,15 +192,21 @@ pub(crate) async fn select_for_reading(
     let named = names.iter().map(|text| resolve_for_reading(&fleet, text));
     let mut chosen = named.collect::<Result<BTreeSet<_>, _>>()?;
     if !wanted.is_empty() {
-        let mut matching = client.labels().await?;
-        matching.retain(|_, labels| has_all_labels(labels, &wanted));
-        if matching.is_empty() {
-            return Err(SelectionError::NoMatch(wanted).into());
-        }
-        chosen.extend(matching.into_keys());
+        chosen.extend(labeled_nodes(client, selectors).await?);
     }
     fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
     Ok(fleet)
+}
+
+/// Returns the nodes that have all of these labels, for reading. There is at least one.
+pub(crate) async fn labeled_nodes(client: &Client, selectors: &[LabelSelector]) -> Result<BTreeSet<NodeId>, Failure> {
+    let wanted = merge_selectors(selectors)?;
+    let mut matching = client.labels().await?;
+    matching.retain(|_, labels| has_all_labels(labels, &wanted));
+    if matching.is_empty() {
+        return Err(SelectionError::NoMatch(wanted).into());
+    }
+    Ok(matching.into_keys().collect())
 }
 
 /// Returns the node that the controller lists under this hostname, id or code.

@@ -10,7 +10,7 @@ use lucia_proto::pki::chain::Root;
 use crate::client::{Client, OwnerIdentity};
 use crate::context::{self, Context, ContextArgs, ContextName};
 use crate::files::{self, FileError, Secret};
-use crate::keys::passphrase::PassphraseSource;
+use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::output::Output;
@@ -58,10 +58,16 @@ impl Session {
                 let source = PassphraseSource(place.passphrase_file.as_deref());
                 let read_only =
                     ReadOnlyState::load(SessionFile::new(&owner.controller, root.sha256(), &owner.key), !out.json);
-                let key = match &read_only.key {
+                let mut key = match &read_only.key {
                     Some(session) => OwnerSigner::locked(session.owner_key.clone(), &owner.key, source),
-                    None => OwnerSigner::unlocked(KeyBackend::open(&owner.key, source)?, &owner.key, source),
+                    None => OwnerSigner::unlocked(
+                        KeyBackend::open(&owner.key, source, KeyPurpose::SignIn)?,
+                        &owner.key,
+                        source,
+                    ),
                 };
+                // Without sessions every command signs in, and asking again would double the prompts of every order.
+                key.asks_after_yes = read_only.is_enabled();
                 Client::Owner(Box::new(OwnerIdentity::new(&owner.controller, root, key, &owner.key, read_only)?))
             }
         };

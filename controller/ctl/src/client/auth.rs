@@ -12,6 +12,7 @@ use lucia_proto::orders::owner::OwnerId;
 use super::{Call, HttpReply, OwnerIdentity};
 use crate::call_error::CallError;
 use crate::keys::owner_key;
+use crate::keys::passphrase::KeyPurpose;
 use crate::keys::session_file::{SessionFileError, SessionKey, is_opted_out};
 use crate::keys::signer::key_call_error;
 use crate::output::note;
@@ -46,7 +47,8 @@ impl OwnerIdentity {
 
     async fn send_with_owner_key(&self, call: &Call) -> Result<HttpReply, CallError> {
         // Unlock before fetching the challenge, which would expire during the prompt.
-        self.key.unlock()?;
+        let is_read = call.row == PeopleCall::StartReadOnly || call.row.read_scope(call.body.as_bytes()).is_some();
+        self.key.unlock(if is_read { KeyPurpose::SignIn } else { KeyPurpose::Change })?;
         self.send_signed(call, self.id(), &self.key).await
     }
 

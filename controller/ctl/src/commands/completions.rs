@@ -94,12 +94,13 @@ fn expects_node(command: &Command, matches: &ArgMatches) -> bool {
     }
     let values = |id: &str| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
     let has_cursor = |id: &str| values(id).any(|value| value.to_string_lossy().ends_with(CURSOR));
-    // Where a command or a script's file may stand as well, the shell completes those.
-    let is_file = || {
+    // Where a command, a script's file or a unit may stand as well, leave it to the shell.
+    let ends_in_other = ["exec", "logs", "services"].contains(&command.get_name());
+    let is_past_nodes = || {
         values("nodes").chain(values("node")).chain(values("label")).count() > 1
             || values("all").any(|all| all == "true")
     };
-    if has_cursor("nodes") && (command.has_subcommands() || (command.get_name() == "exec" && is_file())) {
+    if has_cursor("nodes") && (command.has_subcommands() || (ends_in_other && is_past_nodes())) {
         return false;
     }
     NODE_ARGUMENTS.into_iter().any(has_cursor)

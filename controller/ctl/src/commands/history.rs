@@ -10,7 +10,7 @@ use lucia_proto::base::text::format_duration;
 
 use super::sparklines::block_char;
 use crate::problem::Failure;
-use crate::select::resolve_for_reading;
+use crate::select::{OneNode, resolve_for_reading};
 use crate::session::Session;
 
 /// Columns beside a chart, for its name and numbers.
@@ -21,8 +21,8 @@ const COLUMNS_MAX: usize = 90;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  luciactl nodes history web-1\n  luciactl nodes history web-1 --days 30")]
 pub(crate) struct HistoryArgs {
-    /// The node's hostname, or a unique prefix of its id or code.
-    node: String,
+    #[command(flatten)]
+    node: OneNode,
     /// How far to look back. By default, the controller keeps 30 days.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=366))]
     days: u64,
@@ -30,7 +30,7 @@ pub(crate) struct HistoryArgs {
 
 pub(super) async fn history(session: &Session, args: HistoryArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let node = resolve_for_reading(&client.nodes().await?.nodes, &args.node)?;
+    let node = resolve_for_reading(&client.nodes().await?.nodes, args.node.name())?;
     let columns = out.screen.width.map_or(60, |width| width.saturating_sub(MARGIN_COLUMNS).clamp(12, COLUMNS_MAX));
     let from = now().minus(Duration::from_secs(args.days * 86_400));
     let view = client.history(&node, from, if out.json { POINTS_MAX } else { columns }).await?;

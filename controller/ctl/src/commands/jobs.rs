@@ -1,9 +1,10 @@
 //! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, Args};
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::DraftView;
 use lucia_people::scripts::{ScriptName, ScriptView};
@@ -29,7 +30,7 @@ use crate::output::{note, reattach_terminal};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
 use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, resolve_by_name};
+use crate::select::{NodeChoice, Selection, labeled_nodes, single_list};
 use crate::session::{Invocation, Session};
 
 /// Short, because a node that returns the next day should not restart then.
@@ -134,9 +135,7 @@ impl ExecArgs {
             self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
         }
         // A further word is more likely a second script, or part of an unquoted command, than another node.
-        let has_options = choice.all || !choice.node.is_empty() || !choice.label.is_empty();
-        let has_surplus = choice.nodes.len() > usize::from(!has_options);
-        if choice.is_empty() || has_surplus { Err(JobOrderError::Incomplete) } else { Ok(self) }
+        if choice.is_empty() || choice.has_surplus() { Err(JobOrderError::Incomplete) } else { Ok(self) }
     }
 }
 
@@ -185,7 +184,7 @@ pub(super) async fn exec(at: &Invocation, args: ExecArgs) -> Result<(), Failure>
 #[command(after_help = "Examples:\n  luciactl restart web-1\n  luciactl restart --label role=web --service nginx")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 // A further word is more likely a service without --service than another node to reboot.
-#[command(mut_arg("nodes", |nodes| nodes.num_args(1).action(clap::ArgAction::Set).conflicts_with_all(["node", "label"])))]
+#[command(mut_arg("nodes", single_list))]
 pub(crate) struct RestartArgs {
     #[command(flatten)]
     options: JobOptions,
@@ -262,6 +261,10 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
     Follower::new(session, code, WaitMode::Reachable).run(&[]).await
 }
 
+fn all_of_order(all: Arg) -> Arg {
+    all.conflicts_with("node").help("Choose every node of the order. This is the default")
+}
+
 /// Show how a script, restart or update ended on each node, with its output.
 ///
 /// For a script that is still running, show its output so far. The exit codes are those of exec, so 2 also means that the
@@ -272,15 +275,12 @@ Examples:
   luciactl orders result 1a2b-3c4d-5e6f
   luciactl orders result 1a2b-3c4d-5e6f --wait
   luciactl orders result 1a2b-3c4d-5e6f --node web-1 --raw > output.txt")]
+#[command(mut_arg("nodes", single_list), mut_arg("all", all_of_order))]
 pub(crate) struct ResultArgs {
     /// The order's code or a unique prefix of it. Any wave stands for its whole rollout.
     code: IdPrefix,
-    /// Show only these nodes, separated by commas.
-    #[arg(value_delimiter = ',')]
-    nodes: Vec<String>,
-    /// The same as NODES. Can be repeated.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    node: Vec<String>,
+    #[command(flatten)]
+    nodes: NodeChoice,
     /// Write only the output of one node, without escaping control characters. Meant for files and pipes.
     #[arg(long)]
     raw: bool,
@@ -292,7 +292,11 @@ pub(crate) struct ResultArgs {
 pub(super) async fn result(session: &Session, args: ResultArgs) -> Result<(), Failure> {
     let wait = if args.wait { WaitMode::All } else { WaitMode::Never };
     let code = sign::order_code(&session.client, &args.code, false).await?;
-    Follower::new(session, code, wait).raw(args.raw).run(&[args.nodes, args.node].concat()).await
+    let labeled = match args.nodes.label.as_slice() {
+        [] => BTreeSet::new(),
+        selectors => labeled_nodes(&session.client, selectors).await?,
+    };
+    Follower::new(session, code, wait).raw(args.raw).labeled(labeled).run(&args.nodes.names()).await
 }
 
 /// Stop a running script, or keep it from starting.
@@ -302,15 +306,12 @@ pub(super) async fn result(session: &Session, args: ResultArgs) -> Result<(), Fa
 #[command(
     after_help = "Examples:\n  luciactl orders stop 1a2b-3c4d-5e6f\n  luciactl orders stop 1a2b-3c4d-5e6f --node web-1"
 )]
+#[command(mut_arg("nodes", single_list), mut_arg("all", all_of_order))]
 pub(crate) struct StopArgs {
     /// The code of the script's order. Without --yes, a unique prefix is enough.
     code: IdPrefix,
-    /// Stop it only on these nodes, separated by commas.
-    #[arg(value_delimiter = ',')]
-    nodes: Vec<String>,
-    /// The same as NODES. Can be repeated.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    node: Vec<String>,
+    #[command(flatten)]
+    nodes: NodeChoice,
     /// Sign without asking.
     #[arg(long)]
     yes: bool,
@@ -336,13 +337,19 @@ pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failur
         return Err(JobOrderError::Unsigned(code).into());
     }
     let (fleet, mut nodes) = (client.nodes().await?.nodes, read.head().nodes.clone());
-    let resolved =
-        args.nodes.iter().chain(&args.node).map(|text| resolve_by_name(&fleet, text)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(other) = resolved.iter().find(|resolved| !nodes.contains(&resolved.node)) {
+    let mut selection = Selection::new(client, me, &fleet, &args.nodes.names(), &args.nodes.label).await?;
+    // A label may also be on nodes outside the order; a name may not.
+    selection.resolved.retain(|resolved| !resolved.new_under_label || nodes.contains(&resolved.node));
+    if let Some(other) = selection.resolved.iter().find(|resolved| !nodes.contains(&resolved.node)) {
         return Err(JobOrderError::NotNamed(code, other.typed.clone()).into());
     }
+    if !args.nodes.is_empty() && !args.nodes.all {
+        nodes.retain(|id| selection.nodes.contains(id));
+        if nodes.is_empty() {
+            return Err(JobOrderError::NotNamed(code, "any node with that label".to_owned()).into());
+        }
+    }
     nodes.retain(|id| fleet.iter().any(|node| node.node_id == *id));
-    nodes.retain(|id| resolved.is_empty() || resolved.iter().any(|resolved| resolved.node == *id));
     if nodes.is_empty() {
         return Err(JobOrderError::NoNodes(code).into());
     }
@@ -357,8 +364,9 @@ pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failur
     // The longest lifetime, so that the stop outlasts the order that it stops.
     let draft =
         order::draft_once_within(me, nodes, &Body::ExecStop(ExecStop { order: signed.id() }), ORDER_LIFETIME_MAX)?;
-    let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
+    let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
     note(&sign::next_steps(&draft, &signature));
+    selection.remember(me);
     watch_job(session, &draft, args.no_wait).await
 }
 
@@ -373,9 +381,22 @@ mod tests {
     #[test]
     fn nodes_are_chosen_alike_and_exec_finds_its_file() {
         let parse = |line: &str| Args::try_parse_from(format!("luciactl {line}").split(' ')).ok();
-        for command in ["restart", "updates check", "updates install", "keys add bob file", "keys remove bob key"] {
+        let ordering = ["restart", "updates install", "keys add bob file", "keys remove bob key", "orders stop 1a2b"];
+        for command in
+            ordering.into_iter().chain(["nodes", "nodes list", "services", "updates check", "orders result 1a2b"])
+        {
             for choice in ["a,b", "--node a --node b", "--label a=b", "--all"] {
                 assert!(parse(&format!("{command} {choice}")).is_some(), "{command} {choice}");
+            }
+        }
+        for command in ordering {
+            for stray in ["a b", "--node a b", "--label a=b c", "--all a"] {
+                assert!(parse(&format!("{command} {stray}")).is_none(), "{command} {stray}");
+            }
+        }
+        for command in ["why", "nodes show", "nodes history", "nodes remove", "nodes release-lapse"] {
+            for (choice, is_valid) in [(" a", true), (" --node a", true), ("", false), (" --node a b", false)] {
+                assert_eq!(parse(&format!("{command}{choice}")).is_some(), is_valid, "{command}{choice}");
             }
         }
         for line in ["restart", "restart a --all", "updates check", "updates install", "keys add bob file a --all"] {

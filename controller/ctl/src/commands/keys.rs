@@ -32,7 +32,7 @@ use crate::output::table::{listing, plain};
 use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
-use crate::select::{NodeChoice, Selection};
+use crate::select::{NodeChoice, Selection, single_list};
 use crate::session::Session;
 
 problems! {
@@ -99,7 +99,7 @@ pub(crate) enum Keys {
 
 /// Where an account's keys are set, and how often they were before. For owners.
 #[derive(Debug, Args)]
-#[command(mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
+#[command(mut_arg("nodes", single_list), mut_arg("all", |all| all.conflicts_with("node")))]
 pub(crate) struct KeyOrderOptions {
     #[command(flatten)]
     nodes: NodeChoice,

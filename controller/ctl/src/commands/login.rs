@@ -28,7 +28,7 @@ use crate::client::{Client, OwnerIdentity};
 use crate::context::{Config, ContextArgs, ContextEntry, ContextError, ContextName};
 use crate::files;
 use crate::keys::owner_key::{self, OwnerKeyError};
-use crate::keys::passphrase::PassphraseSource;
+use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::orders::fingerprint;
@@ -193,7 +193,7 @@ fn import_agent_key(path: &Path, given: &Path) -> Result<KeyBackend, Failure> {
     let line = files::read(given, SSH_KEY_LINE_MAX, files::Secret::No)?;
     let backend =
         KeyBackend::from_agent_key(&line).ok_or_else(|| LoginError::NotAgentKey(files::display_path(given)))?;
-    match KeyBackend::open(path, PassphraseSource(None)) {
+    match KeyBackend::open(path, PassphraseSource(None), KeyPurpose::SignIn) {
         Ok(former) if former.public() == backend.public() => (),
         Ok(_) => return Err(LoginError::OtherAgentKey(files::display_path(path)).into()),
         Err(OwnerKeyError::Missing(_)) => files::create(path, &line)?,
@@ -231,7 +231,7 @@ fn store_root(path: &Path, root: &Root) -> Result<(), Failure> {
 /// Opens the existing key, or creates one.
 fn open_or_create_key(path: &Path, place: &ContextArgs, no_passphrase: bool) -> Result<PrivateKey, OwnerKeyError> {
     let source = PassphraseSource(place.passphrase_file.as_deref());
-    match owner_key::open(path, source) {
+    match owner_key::open(path, source, KeyPurpose::SignIn) {
         Err(OwnerKeyError::Missing(_)) => (),
         known => return known,
     }

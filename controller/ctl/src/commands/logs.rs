@@ -19,11 +19,19 @@ use crate::orders::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::output::spinner;
 use crate::output::text::parse_duration;
 use crate::output::{note, to_json, write};
-use crate::problem::Failure;
-use crate::select::resolve_for_reading;
-use crate::session::Session;
+use crate::problem::{Failure, USAGE, problems};
+use crate::select::{SelectionError, resolve_for_reading};
+use crate::session::{Invocation, Session};
 
 const FOLLOW_GAP: Duration = Duration::from_secs(1);
+
+problems! {
+    /// Why no log was requested.
+    enum LogsError {
+        Source(text: String, why: BadLogSource) = "", USAGE, ["invalid source \"{}\": expected {why}", escape(text)],
+            ["see luciactl services NODE"];
+    }
+}
 
 /// Show the log of a service or container.
 ///
@@ -33,14 +41,18 @@ const FOLLOW_GAP: Duration = Duration::from_secs(1);
 #[command(after_help = "\
 Examples:
   luciactl logs web-1 nginx
-  luciactl logs web-1 container:shop --follow
+  luciactl logs --node web-1 container:shop --follow
   luciactl logs web-1 ssh -n 5000 --since 2h --grep failed")]
+#[command(override_usage = "luciactl logs [OPTIONS] <NODE|--node NODE> <SOURCE>")]
 pub(crate) struct LogsArgs {
     /// The node's hostname, or a unique prefix of its id or code.
-    node: String,
+    #[arg(id = "nodes", value_name = "NODE")]
+    first: Option<String>,
     /// A service such as nginx, another unit such as apt-daily.timer, or container:NAME. See luciactl services NODE.
-    #[arg(value_parser = parse_source)]
-    source: LogSource,
+    source: Option<String>,
+    /// The same as NODE.
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
     /// Fetch the last N lines, at most 5000.
     #[arg(long, short = 'n', value_name = "N", default_value = "200", value_parser = parse_line_count)]
     lines: LineCount,
@@ -58,8 +70,17 @@ pub(crate) struct LogsArgs {
     grep: Option<String>,
 }
 
-fn parse_source(text: &str) -> Result<LogSource, BadLogSource> {
-    text.parse().or_else(|_| format!("{text}.service").parse())
+impl LogsArgs {
+    /// With `--node`, the first argument is the source.
+    fn node_and_source(&self) -> Result<(&str, LogSource), Failure> {
+        let ((Some(node), Some(source), None) | (None, Some(node), Some(source))) =
+            (&self.node, &self.first, &self.source)
+        else {
+            return Err(SelectionError::Arguments("logs NODE SOURCE, or luciactl logs --node NODE SOURCE").into());
+        };
+        let parsed = source.parse().or_else(|_| format!("{source}.service").parse());
+        Ok((node, parsed.map_err(|why| LogsError::Source(source.clone(), why))?))
+    }
 }
 
 fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
@@ -75,17 +96,17 @@ pub(super) fn parse_time(text: &str, now: UnixTime) -> Result<UnixTime, &'static
         .ok_or("expected an age such as 2h, or UTC such as \"2026-12-25 14:30\"")
 }
 
-pub(super) async fn logs(session: &Session, args: LogsArgs) -> Result<(), Failure> {
-    let (client, LogsArgs { source, lines, since, until, .. }) = (&session.client, &args);
-    let node = resolve_for_reading(&client.nodes().await?.nodes, &args.node)?;
+pub(super) async fn logs(at: &Invocation, args: LogsArgs) -> Result<(), Failure> {
+    let (name, source) = args.node_and_source()?;
+    let session = Session::open(at).await?;
+    let (client, LogsArgs { lines, since, until, .. }) = (&session.client, &args);
+    let node = resolve_for_reading(&client.nodes().await?.nodes, name)?;
     let mut body = Logs { source: source.clone(), lines: *lines, since: *since, until: *until, position: None };
     let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
     let mut page = client.query(&node, QueryKind::Logs, &body, |view| view.logs).await?;
     let printed = print_page(&page, &wanted, session.out.json)?;
     match page.lines.first() {
-        None => {
-            note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(&args.node)))
-        }
+        None => note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name))),
         Some(first) if page.more => {
             note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
         }

@@ -57,14 +57,13 @@ verbs! {
     Commands:
     Nodes(NodesCommand) = at run_nodes;
     Why(why::Why) = session why::why;
-    Logs(logs::LogsArgs) = session logs::logs;
-    Services(services::ServicesArgs) = session services::services;
+    Logs(logs::LogsArgs) = at logs::logs;
+    Services(services::ServicesArgs) = at services::services;
     Exec(jobs::ExecArgs) = at jobs::exec;
     Restart(jobs::RestartArgs) = session jobs::restart;
     Updates(updates::UpdatesArgs) = session updates::updates;
     Sign(orders::Sign) = session orders::sign;
     Orders(OrdersCommand) = at run_orders;
-    #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::script;
     Machines(MachinesCommand) = at run_machines;
     #[command(subcommand)] Keys(keys::Keys) = session keys::keys;
     Audit(audit::Audit) = at audit::audit;
@@ -74,6 +73,9 @@ verbs! {
     #[command(hide = true)] Completions(completions::Completions) = at completions::completions;
     #[command(hide = true)] Man(manual::Man) = at manual::man;
 }
+
+#[derive(Debug, Args)]
+pub(crate) struct NoArguments;
 
 /// List the nodes, or show, label, rename or remove one.
 ///
@@ -95,6 +97,9 @@ pub(crate) struct NodesCommand {
 
 verbs! {
     NodeVerbs:
+    /// List the nodes. This is the default.
+    #[command(after_help = "Example:\n  luciactl nodes list --label role=db")]
+    List(NodeChoice) = session node_list::list;
     Show(nodes::Node) = session nodes::show;
     History(history::HistoryArgs) = session history::history;
     Events(events::Events) = session events::events;
@@ -108,13 +113,13 @@ verbs! {
 
 async fn run_nodes(at: &Invocation, command: NodesCommand) -> Result<(), Failure> {
     match command.verb {
-        None => node_list::list(&Session::open(at).await?, &command.nodes).await,
+        None => node_list::list(&Session::open(at).await?, command.nodes).await,
         Some(_) if !command.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
         Some(verb) => verb.run(at).await,
     }
 }
 
-/// List the orders, or follow, stop or drop one.
+/// List, follow, stop or drop orders, and save scripts for them.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  luciactl orders\n  luciactl orders -o wide\n  luciactl orders result 1a2b-3c4d-5e6f"
@@ -126,9 +131,17 @@ pub(crate) struct OrdersCommand {
 
 verbs! {
     OrderVerbs:
+    /// List the orders. This is the default.
+    #[command(after_help = "Example:\n  luciactl orders list")]
+    List(NoArguments) = session list_orders;
     Result(jobs::ResultArgs) = session jobs::result;
     Stop(jobs::StopArgs) = session jobs::stop;
     Drop(orders::Drop) = session orders::discard;
+    #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::script;
+}
+
+async fn list_orders(session: &Session, _: NoArguments) -> Result<(), Failure> {
+    orders::list_all(session).await
 }
 
 async fn run_orders(at: &Invocation, command: OrdersCommand) -> Result<(), Failure> {
@@ -148,12 +161,19 @@ pub(crate) struct MachinesCommand {
 
 verbs! {
     MachineVerbs:
+    /// List the machines that ask to join. This is the default.
+    #[command(after_help = "Example:\n  luciactl machines list")]
+    List(NoArguments) = session list_machines;
     Approve(admissions::ApproveArgs) = session admissions::approve;
     Admit(approve::Admit) = session approve::admit;
     Reject(onboarding::Reject) = session onboarding::reject;
     Dismiss(onboarding::Dismiss) = session onboarding::dismiss;
     Restore(onboarding::Restore) = session onboarding::restore;
     #[command(subcommand)] Window(onboarding::Window) = session onboarding::window;
+}
+
+async fn list_machines(session: &Session, _: NoArguments) -> Result<(), Failure> {
+    onboarding::list(session).await
 }
 
 async fn run_machines(at: &Invocation, command: MachinesCommand) -> Result<(), Failure> {

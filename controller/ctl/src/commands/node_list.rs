@@ -31,7 +31,7 @@ struct NodeDetails {
     online: Option<BTreeMap<NodeId, NodeView>>,
 }
 
-pub(super) async fn list(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
+pub(super) async fn list(session: &Session, choice: NodeChoice) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let (mut view, mut labels) = (client.nodes().await?, client.labels().await?);
     let named =

@@ -30,6 +30,7 @@ use crate::output::text::{push_field, push_fingerprint, push_optional_field, tim
 use crate::output::{Output, confirm, note, write};
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::roster;
+use crate::select::OneNode;
 use crate::select::find::{FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, lookup};
 use crate::session::Session;
 
@@ -67,8 +68,8 @@ pub(super) struct Labelled<'a, T, L> {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  luciactl nodes show web-1\n  luciactl nodes show web-1 --watch")]
 pub(crate) struct Node {
-    /// The node's hostname, or a unique prefix of its id or code.
-    node: String,
+    #[command(flatten)]
+    node: OneNode,
     /// Keep the view updated.
     #[arg(long, short)]
     watch: bool,
@@ -79,7 +80,7 @@ pub(crate) struct Node {
 
 pub(super) async fn show(session: &Session, args: Node) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    match lookup(client, &args.node).await? {
+    match lookup(client, args.node.name()).await? {
         NodeLookup::Machine(machine, now) => {
             out.print(&machine, || onboarding::format_pending_machine(&machine, now, out.screen))
         }
@@ -165,16 +166,17 @@ fn supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
+#[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
 pub(crate) struct Remove {
-    /// The node's hostname, id or verification code.
-    node: String,
+    #[command(flatten)]
+    node: OneNode,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) async fn remove(session: &Session, args: Remove) -> Result<(), Failure> {
-    let (client, node) = (&session.client, args.node.as_str());
+    let (client, node) = (&session.client, args.node.name());
     let sentence =
         |name: &str, id: &NodeId| format!("This permanently removes {name} ({id}). Its key will be refused.");
     // A machine that is not a node yet has nothing to wipe, so it needs no order.
@@ -203,9 +205,10 @@ pub(super) async fn remove(session: &Session, args: Remove) -> Result<(), Failur
 /// Allow a node to renew a certificate that expired too long ago.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes release-lapse web-1")]
+#[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
 pub(crate) struct ReleaseLapse {
-    /// The node's hostname, id or verification code.
-    node: String,
+    #[command(flatten)]
+    node: OneNode,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
@@ -214,14 +217,17 @@ pub(crate) struct ReleaseLapse {
 pub(super) async fn release(session: &Session, args: ReleaseLapse) -> Result<(), Failure> {
     let (client, me) = (&session.client, session.owner("releasing a lapsed node")?);
     roster::require_signer(client, me, &[OrderKind::ReleaseLapse]).await?;
-    let id = find_node(client, &args.node).await?.ok_or_else(|| LapseError::NoNode(args.node.clone()))?.node_id;
+    let id = find_node(client, args.node.name())
+        .await?
+        .ok_or_else(|| LapseError::NoNode(args.node.name().to_owned()))?
+        .node_id;
     let view = fetch_node(client, &id).await?;
     let draft = order::draft_once(me, id.clone(), &Body::ReleaseLapse(lapse_release_body(&view)?))?;
     sign::confirm_submit_and_print(
         session,
         me,
         &draft,
-        &[ResolvedNode::new(&args.node, &id)],
+        &[ResolvedNode::new(args.node.name(), &id)],
         &describe_release(&view),
         args.yes,
     )

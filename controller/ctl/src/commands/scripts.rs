@@ -1,4 +1,4 @@
-//! `script`: scripts saved by name, and reading a script from a file.
+//! `orders script`: scripts saved by name, and reading a script from a file.
 
 use std::path::{Path, PathBuf};
 
@@ -32,10 +32,12 @@ problems! {
 
 /// Save scripts by name, to run them with exec --script or from the page.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  luciactl script save disk-usage disk-usage.sh\n  luciactl script list")]
+#[command(
+    after_help = "Examples:\n  luciactl orders script save disk-usage disk-usage.sh\n  luciactl orders script list"
+)]
 pub(crate) enum ScriptVerb {
     /// Save a script, replacing one of the same name. Every run still needs a signature.
-    #[command(after_help = "Example:\n  luciactl script save disk-usage disk-usage.sh")]
+    #[command(after_help = "Example:\n  luciactl orders script save disk-usage disk-usage.sh")]
     Save {
         /// The name to save it under.
         name: ScriptName,
@@ -46,11 +48,11 @@ pub(crate) enum ScriptVerb {
         interpreter: Option<Interpreter>,
     },
     /// List the saved scripts.
-    #[command(after_help = "Example:\n  luciactl script list")]
+    #[command(after_help = "Example:\n  luciactl orders script list")]
     List,
     /// Show a saved script.
     #[command(
-        after_help = "Examples:\n  luciactl script show disk-usage\n  luciactl script show disk-usage --raw > copy.sh"
+        after_help = "Examples:\n  luciactl orders script show disk-usage\n  luciactl orders script show disk-usage --raw > copy.sh"
     )]
     Show {
         /// The script's name.
@@ -60,7 +62,7 @@ pub(crate) enum ScriptVerb {
         raw: bool,
     },
     /// Remove a saved script. Orders that were made from it stay.
-    #[command(after_help = "Example:\n  luciactl script remove disk-usage")]
+    #[command(after_help = "Example:\n  luciactl orders script remove disk-usage")]
     Remove {
         /// The script's name.
         name: ScriptName,
@@ -116,7 +118,7 @@ fn script_table(view: &ScriptsView, screen: Screen) -> String {
             plain(line.sha256),
         ]
     });
-    let empty = "No saved scripts. Save one with luciactl script save NAME FILE.";
+    let empty = "No saved scripts. Save one with luciactl orders script save NAME FILE.";
     listing(&["NAME", "INTERPRETER", "SIZE", "SAVED", "BY", "SHA-256"], rows, empty, screen)
 }
 

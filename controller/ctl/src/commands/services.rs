@@ -3,11 +3,10 @@
 use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::host_api::NodeLine;
-use lucia_people::labels::LabelSelector;
 use lucia_people::update_text::describe_remainder;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
-use lucia_proto::base::text::{format_bytes, format_duration, pluralize};
+use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::services::{ContainerList, ContainerState, Containers, Services, UnitList, UnitState};
 use serde::Serialize;
@@ -18,18 +17,19 @@ use crate::orders::follow::NOT_DONE;
 use crate::output::note;
 use crate::output::table::{PrintedRow, Screen, Tone, listing, plain, plain_or};
 use crate::output::text::abbreviated_list;
-use crate::problem::{Failure, problems};
+use crate::problem::{Failure, USAGE, problems};
 use crate::retry::Progress;
 use crate::select::find::fetch_node;
-use crate::select::select_for_reading;
-use crate::session::Session;
+use crate::select::{NodeChoice, SelectionError};
+use crate::session::{Invocation, Session};
 
 const UNIT_COLUMNS: [&str; 5] = ["UNIT", "STATE", "SINCE", "RESTARTS", "MEMORY"];
 
 problems! {
-    /// Why the list is not complete.
+    /// Why the list is missing or incomplete.
     enum ServicesError {
         Incomplete(nodes: String) = "ask_failed", NOT_DONE, ["the list is incomplete for {nodes}"];
+        Unit(text: String, why: BadUnitName) = "", USAGE, ["invalid unit \"{}\": expected {why}", escape(text)], ["see luciactl services NODE"];
     }
 }
 
@@ -38,38 +38,40 @@ problems! {
 /// It exits with 2 if the list is incomplete. A failed unit does not change the exit code.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  luciactl services web-1\n  luciactl services web-1 nginx\n  luciactl services --all"
+    after_help = "Examples:\n  luciactl services web-1\n  luciactl services web-1 nginx\n  luciactl services --label role=web nginx\n  luciactl services --all"
+)]
+#[command(
+    override_usage = "luciactl services [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> [UNIT]",
+    mut_group("NodeChoice", |nodes| nodes.required(true)),
+    mut_arg("all", |all| all.conflicts_with("node")),
+    mut_arg("nodes", |nodes| nodes.value_name("NODES UNIT").help(
+        "The nodes, separated by commas. Then a unit, to show only that one, even if it is not running"
+    ))
 )]
 pub(crate) struct ServicesArgs {
-    /// The node's hostname, or a unique prefix of its id or code. For several, separated by commas, show their failed units.
-    #[arg(required_unless_present_any = ["node", "label", "all"], conflicts_with_all = ["node", "label", "all"])]
-    nodes: Option<String>,
-    /// Show only this unit, even if it is not running.
-    #[arg(value_parser = parse_unit_name)]
+    #[command(flatten)]
+    nodes: NodeChoice,
+    /// Taken from the end of the positional arguments.
+    #[arg(skip)]
     unit: Option<UnitName>,
-    /// The same as NODES. Can be repeated.
-    #[arg(long, value_name = "NODE", value_delimiter = ',', conflicts_with_all = ["label", "all"])]
-    node: Vec<String>,
-    /// Show the failed units of the nodes that have this label. Repeat it to require several labels.
-    #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<LabelSelector>,
-    /// Show the failed units of every node.
-    #[arg(long, conflicts_with = "label")]
-    all: bool,
 }
 
 impl ServicesArgs {
-    fn names(&self) -> Vec<String> {
-        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+    fn with_unit(mut self) -> Result<Self, Failure> {
+        let unit = self.nodes.take_trailing_argument();
+        if self.nodes.has_surplus() {
+            return Err(SelectionError::Arguments("services NODES [UNIT], with commas between the nodes").into());
+        }
+        let parse = |text: String| {
+            text.parse().or_else(|_| format!("{text}.service").parse()).map_err(|why| ServicesError::Unit(text, why))
+        };
+        self.unit = unit.map(parse).transpose()?;
+        Ok(self)
     }
 
     fn is_for_one_node(&self) -> bool {
-        self.names().len() == 1
+        self.nodes.names().len() == 1 && self.nodes.label.is_empty()
     }
-}
-
-fn parse_unit_name(text: &str) -> Result<UnitName, BadUnitName> {
-    text.parse().or_else(|_| format!("{text}.service").parse())
 }
 
 #[derive(Serialize)]
@@ -98,7 +100,13 @@ impl NodeServices {
             client.query(id, QueryKind::Services, &Services { unit: args.unit.clone() }, |view| view.services).await;
         if !args.is_for_one_node() {
             found.units = found.unless_refused(units)?.map(|list| UnitList {
-                units: list.units.first.iter().filter(|unit| is_failing(unit)).cloned().collect(),
+                units: list
+                    .units
+                    .first
+                    .iter()
+                    .filter(|unit| args.unit.is_some() || is_failing(unit))
+                    .cloned()
+                    .collect(),
             });
             return Ok(found);
         }
@@ -141,9 +149,11 @@ impl NodeServices {
     }
 }
 
-pub(super) async fn services(session: &Session, args: ServicesArgs) -> Result<(), Failure> {
+pub(super) async fn services(at: &Invocation, args: ServicesArgs) -> Result<(), Failure> {
+    let args = args.with_unit()?;
+    let session = Session::open(at).await?;
     let (client, out) = (&session.client, session.out);
-    let chosen = select_for_reading(client, &args.names(), &args.label).await?;
+    let chosen = args.nodes.select_for_reading(client).await?;
     let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
     for node in chosen {
         nodes.push(NodeServices::fetch(client, node, &args).await?);
@@ -157,7 +167,8 @@ pub(super) async fn services(session: &Session, args: ServicesArgs) -> Result<()
         }
         let rows =
             nodes.iter().flat_map(|node| node.unit_rows().map(|row| [vec![plain(&node.hostname)], row].concat()));
-        let empty = format!("No failed units on {}.", pluralize((nodes.len() - errors.len()) as u64, "node"));
+        let wanted = args.unit.as_ref().map_or_else(|| "failed units".to_owned(), ToString::to_string);
+        let empty = format!("No {wanted} on {}.", pluralize((nodes.len() - errors.len()) as u64, "node"));
         listing(&[&["HOSTNAME"][..], &UNIT_COLUMNS].concat(), rows, &empty, out.screen)
     })?;
     errors.iter().for_each(|(name, error)| note(&format!("{name}: {error}")));

@@ -34,7 +34,7 @@ use crate::problem::{Failure, USAGE, problems};
 use crate::roster;
 use crate::select::find::fetch_node;
 use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, SelectionError};
+use crate::select::{NodeChoice, Selection, SelectionError, single_list};
 use crate::session::Session;
 
 const CHECK_POLL_GAP: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ Exit codes:
   1  it failed on a node, the rollout stopped, or you did not confirm
   2  a node has not run it, or its result is unknown
   See luciactl --help for the others.")]
-    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Install(InstallArgs),
     /// Cancel the waves of a rollout that have not started. Running installations finish.
     #[command(after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]

@@ -19,6 +19,7 @@ use super::onboarding::format_pending_machine;
 use crate::output::table::{Screen, paint};
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
+use crate::select::OneNode;
 use crate::select::find::{NodeLookup, fetch_node, lookup};
 use crate::session::Session;
 
@@ -26,13 +27,13 @@ use crate::session::Session;
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl why web-1")]
 pub(crate) struct Why {
-    /// The node's hostname, or a unique prefix of its id or code.
-    node: String,
+    #[command(flatten)]
+    node: OneNode,
 }
 
 pub(super) async fn why(session: &Session, args: Why) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let id = match lookup(client, &args.node).await? {
+    let id = match lookup(client, args.node.name()).await? {
         NodeLookup::Node(id) => id,
         NodeLookup::Machine(machine, now) => {
             return out.print(&machine, || format_pending_machine(&machine, now, out.screen));

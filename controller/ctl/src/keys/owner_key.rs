@@ -11,7 +11,7 @@ use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef};
 use zeroize::Zeroizing;
 
 use crate::files::{self, FileError, Secret};
-use crate::keys::passphrase::{PassphraseError, PassphraseSource};
+use crate::keys::passphrase::{KeyPurpose, PassphraseError, PassphraseSource};
 use crate::problem::{CONFIG, FAILED, problems};
 
 const PLAIN: &str = "PRIVATE KEY";
@@ -51,12 +51,16 @@ pub(crate) fn create(path: &Path, passphrase: Option<&str>) -> Result<PrivateKey
 }
 
 /// Reads the key, and asks for its passphrase if it has one.
-pub(crate) fn open(path: &Path, source: PassphraseSource<'_>) -> Result<PrivateKey, OwnerKeyError> {
+pub(crate) fn open(
+    path: &Path,
+    source: PassphraseSource<'_>,
+    purpose: KeyPurpose,
+) -> Result<PrivateKey, OwnerKeyError> {
     let name = path.to_string_lossy();
     let text = read_text(path)?;
     if is_sealed(&text) {
         let attempt =
-            || unseal(&text, &source.read_existing(&escape(&name)).map_err(OwnerKeyError::Passphrase)?, &name);
+            || unseal(&text, &source.read_existing(&escape(&name), purpose).map_err(OwnerKeyError::Passphrase)?, &name);
         source.with_retries(attempt, |error| {
             matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.")
         })

@@ -33,12 +33,26 @@ problems! {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PassphraseSource<'a>(pub(crate) Option<&'a Path>);
 
+/// What the key is unlocked for, which the prompt says.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum KeyPurpose {
+    /// To read from the controller, before the user has confirmed anything.
+    SignIn,
+    /// To sign an order or make a change.
+    Change,
+}
+
 impl PassphraseSource<'_> {
     /// Reads the passphrase of an existing key.
-    pub(crate) fn read_existing(self, key_name: &str) -> Result<Zeroizing<String>, PassphraseError> {
-        match self.0 {
-            None => prompt_hidden(&format!("Passphrase of {key_name}: ")),
-            Some(file) => files::read_first_line(file, BYTES_MAX).map_err(PassphraseError::File),
+    pub(crate) fn read_existing(
+        self,
+        key_name: &str,
+        purpose: KeyPurpose,
+    ) -> Result<Zeroizing<String>, PassphraseError> {
+        match (self.0, purpose) {
+            (None, KeyPurpose::SignIn) => prompt_hidden(&format!("To sign in, enter the passphrase of {key_name}: ")),
+            (None, KeyPurpose::Change) => prompt_hidden(&format!("Passphrase of {key_name}: ")),
+            (Some(file), _) => files::read_first_line(file, BYTES_MAX).map_err(PassphraseError::File),
         }
     }
 
@@ -61,7 +75,8 @@ impl PassphraseSource<'_> {
     /// Reads the passphrase for a new key, which must be typed twice.
     pub(crate) fn read_new(self, key_name: &str) -> Result<Zeroizing<String>, PassphraseError> {
         let attempt = || {
-            let passphrase = self.read_existing(&format!("the new {key_name} ({CHARS_MIN} characters or more)"))?;
+            let name = format!("the new {key_name} ({CHARS_MIN} characters or more)");
+            let passphrase = self.read_existing(&name, KeyPurpose::Change)?;
             if passphrase.chars().count() < CHARS_MIN { Err(PassphraseError::TooShort) } else { Ok(passphrase) }
         };
         let passphrase =

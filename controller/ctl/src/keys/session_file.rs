@@ -165,4 +165,9 @@ impl ReadOnlyState {
         let key = stored.and_then(|(session, is_current)| is_current.then(|| session.into()));
         Self { file, key, may_start }
     }
+
+    /// Returns whether this run has a session, or could start one.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.key.is_some() || (self.may_start && !is_opted_out() && self.file.path().is_ok())
+    }
 }

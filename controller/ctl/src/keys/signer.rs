@@ -2,14 +2,16 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
 use lucia_proto::orders::ssh_key::SshKey;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
 
 use crate::call_error::CallError;
 use crate::keys::owner_key::{self, OwnerKeyError};
-use crate::keys::passphrase::PassphraseSource;
+use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::ssh_agent;
+use crate::output::AWAITS_PASSPHRASE;
 use crate::problem::Problem;
 
 /// Where the private key is.
@@ -21,10 +23,10 @@ pub(crate) enum KeyBackend {
 
 impl KeyBackend {
     /// Reads a key's file, and asks for its passphrase if it has one.
-    pub(crate) fn open(file: &Path, source: PassphraseSource<'_>) -> Result<Self, OwnerKeyError> {
+    pub(crate) fn open(file: &Path, source: PassphraseSource<'_>, purpose: KeyPurpose) -> Result<Self, OwnerKeyError> {
         match Self::from_agent_key(&owner_key::read_text(file)?) {
             Some(backend) => Ok(backend),
-            None => owner_key::open(file, source).map(Self::Memory),
+            None => owner_key::open(file, source, purpose).map(Self::Memory),
         }
     }
 
@@ -48,12 +50,21 @@ pub(crate) struct OwnerSigner {
     file: PathBuf,
     passphrase_file: Option<PathBuf>,
     backend: OnceLock<KeyBackend>,
+    /// Whether to ask for the passphrase after every `yes`, even if signing in has unlocked the key. A user who expects
+    /// the prompt there would otherwise type it into the shell.
+    pub(crate) asks_after_yes: bool,
 }
 
 impl OwnerSigner {
     /// Creates a signer for this public key. The private key is read from `file` on first use.
     pub(crate) fn locked(public: NodePublicKey, file: &Path, source: PassphraseSource<'_>) -> Self {
-        Self { public, file: file.to_owned(), passphrase_file: source.0.map(Path::to_owned), backend: OnceLock::new() }
+        Self {
+            public,
+            file: file.to_owned(),
+            passphrase_file: source.0.map(Path::to_owned),
+            backend: OnceLock::new(),
+            asks_after_yes: false,
+        }
     }
 
     pub(crate) fn unlocked(backend: KeyBackend, file: &Path, source: PassphraseSource<'_>) -> Self {
@@ -79,12 +90,15 @@ impl OwnerSigner {
         (is_sealed && self.passphrase_file.is_none()) || self.is_in_agent()
     }
 
-    pub(crate) fn unlock(&self) -> Result<&KeyBackend, CallError> {
-        if let Some(backend) = self.backend.get() {
+    pub(crate) fn unlock(&self, purpose: KeyPurpose) -> Result<&KeyBackend, CallError> {
+        let follows_yes = self.asks_after_yes && AWAITS_PASSPHRASE.load(Ordering::Relaxed);
+        if let Some(backend) = self.backend.get().filter(|_| !(follows_yes && self.is_interactive())) {
             return Ok(backend);
         }
-        let backend = KeyBackend::open(&self.file, PassphraseSource(self.passphrase_file.as_deref()));
+        let purpose = if follows_yes { KeyPurpose::Change } else { purpose };
+        let backend = KeyBackend::open(&self.file, PassphraseSource(self.passphrase_file.as_deref()), purpose);
         let backend = backend.map_err(|error| key_call_error(&error))?;
+        AWAITS_PASSPHRASE.store(false, Ordering::Relaxed);
         Ok(self.backend.get_or_init(|| backend))
     }
 }
@@ -97,7 +111,7 @@ impl Signer for OwnerSigner {
     }
 
     fn try_sign(&self, text: &[u8]) -> Result<Signature, CallError> {
-        match self.unlock()? {
+        match self.unlock(KeyPurpose::Change)? {
             KeyBackend::Memory(key) => Ok(key.sign(text)),
             KeyBackend::SshAgent(key, _) => ssh_agent::sign(key, text).map_err(|error| key_call_error(&error)),
         }

@@ -1,6 +1,6 @@
 //! Follows an order on its nodes. Results go to standard output as they arrive, and progress to standard error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_people::calls::PeopleCall;
@@ -111,6 +111,8 @@ pub(crate) struct Follower<'a> {
     code: VerificationCode,
     wait: WaitMode,
     raw: bool,
+    /// The nodes that a label chose; empty without a label.
+    labeled: BTreeSet<NodeId>,
     /// The last progress line about each node.
     announced: BTreeMap<NodeId, String>,
     reports: BTreeMap<NodeId, JobNodeReport>,
@@ -129,6 +131,7 @@ impl<'a> Follower<'a> {
             code,
             wait,
             raw: false,
+            labeled: BTreeSet::new(),
             announced: BTreeMap::new(),
             reports: BTreeMap::new(),
             waves: BTreeMap::new(),
@@ -142,7 +145,15 @@ impl<'a> Follower<'a> {
         Self { raw, ..self }
     }
 
-    /// Reports on the nodes in `only`, or on all if it is empty. Fails unless the job succeeded on each.
+    pub(crate) fn labeled(self, labeled: BTreeSet<NodeId>) -> Self {
+        Self { labeled, ..self }
+    }
+
+    fn follows_all(&self, only: &[String]) -> bool {
+        only.is_empty() && self.labeled.is_empty()
+    }
+
+    /// Reports on the labeled nodes and those in `only`, or on all if there are neither. Fails unless the job succeeded on each.
     pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
         let mut last_online = BTreeMap::new();
         loop {
@@ -172,7 +183,7 @@ impl<'a> Follower<'a> {
             }
             self.announce_wave(&view);
             if is_last {
-                let retry = if only.is_empty() { self.retry_command().await } else { None };
+                let retry = if self.follows_all(only) { self.retry_command().await } else { None };
                 return self.finish(&view, retry.unwrap_or_default());
             }
             self.announce(&view);
@@ -252,8 +263,13 @@ impl<'a> Follower<'a> {
         if let Some(text) = only.iter().find(|text| !view.nodes.iter().any(|node| is(node, text))) {
             return Err(FollowError::NotNamed(self.code.clone(), text.clone()).into());
         }
-        view.nodes.retain(|node| only.is_empty() || only.iter().any(|text| is(node, text)));
+        view.nodes.retain(|node| {
+            self.follows_all(only) || self.labeled.contains(&node.node_id) || only.iter().any(|text| is(node, text))
+        });
         match view.nodes.len() {
+            0 if !self.labeled.is_empty() => {
+                Err(FollowError::NotNamed(self.code.clone(), "any node with that label".to_owned()).into())
+            }
             0 => Err(FollowError::NoNodes(self.code.clone()).into()),
             2.. if self.raw => Err(FollowError::RawNeedsOne.into()),
             _ => Ok(view),

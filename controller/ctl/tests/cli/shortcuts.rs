@@ -92,6 +92,52 @@ fn not_found_and_refused_have_their_own_exit_codes() {
     }
 }
 
+// spec: VE-411
+#[test]
+fn answer_of_a_newer_controller_suggests_an_upgrade() {
+    let unknown_code = r#"{"error":{"code":"client_too_old","message":"needs 9.0\u202e","later":1}}"#;
+    for (status, body, shown) in
+        [(409, unknown_code, r"needs 9.0\u{202e}"), (200, r#"{"later":[]}"#, "invalid response")]
+    {
+        let output = FakeController::new(vec![(status, body.to_owned())]).run(&["nodes"]);
+        let text = output_text(&output);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!([shown, env!("CARGO_PKG_VERSION"), "upgrade"].iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+// spec: LC-794
+#[test]
+fn list_does_what_its_noun_does_alone() {
+    for noun in ["nodes", "orders", "machines"] {
+        let [alone, listed] = [&[noun][..], &[noun, "list"]].map(|args| {
+            let fake = FakeController::new(vec![two_nodes("db")]);
+            (fake.run(args), fake.requests())
+        });
+        assert!(!alone.1.is_empty() && alone == listed, "{alone:?} {listed:?}");
+    }
+}
+
+// spec: LC-792
+#[test]
+fn unit_follows_the_node_however_it_is_chosen() {
+    for command in ["logs", "services"] {
+        let run = |rest: &str| {
+            let fake = FakeController::new(vec![two_nodes("db"), (200, "{}".to_owned())]);
+            let args: Vec<_> = [command].into_iter().chain(rest.split(' ')).collect();
+            (fake.run(&args).status.code(), fake.requests())
+        };
+        let expected = run("web-1 nginx");
+        assert!(expected.1[1].contains("nginx.service"), "{expected:?}");
+        for rest in ["--node web-1 nginx", "nginx --node web-1", "web-1 --json nginx"] {
+            assert_eq!(run(rest), expected, "{command} {rest}");
+        }
+        for rest in ["--node web-1 db nginx", "web-1 db nginx", "web-1 a/b"] {
+            assert_eq!(run(rest), (Some(64), Vec::new()), "{command} {rest}");
+        }
+    }
+}
+
 // spec: LC-702
 #[test]
 fn bash_completes_node_names_where_a_node_belongs() {
@@ -102,6 +148,9 @@ fn bash_completes_node_names_where_a_node_belongs() {
         ("exec --label a=b --node=w", "web-1"),
         ("keys add alice file --nodes db,w", "db,web-1"),
         ("logs web-1 w", ""),
+        ("logs --node w", "web-1"),
+        ("logs --node web-1 w", ""),
+        ("services db w", ""),
         ("restart db,w", "db,web-1"),
         ("exec w", "web-1"),
         ("exec db w", ""),

@@ -436,3 +436,35 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     assert!(done && text.contains("\n+ Order") && text.contains(&format!("luciactl orders result {code}")), "{text}");
     assert!(text.split_once("| uptime").unwrap().1.contains("(502 lines, 594 bytes) as root"), "{text}");
 }
+
+// spec: LC-792
+#[test]
+fn label_narrows_result_and_stop_to_nodes_of_the_order() {
+    let world = world();
+    let (site, done) = (Workstation::alice(&world, 1), exited_stage(0, false));
+    let result = ["orders", "result", CODE, "--label", "role=db"];
+    serve(&world, &site, vec![serve_labels(&[&world.other]), serve_progress(FIRST, &[RUNNING, &done])]);
+    assert_exit(&site.run(&result), 0, world.other.hostname.as_str());
+    serve(&world, &site, vec![serve_labels(&[&world.other]), serve_progress(FIRST, &[&done])]);
+    site.assert_refused(&result, 66, "not_found");
+
+    let (mut head, third) = (world.head(OrderKind::Exec), TestNode::new(9));
+    head.nodes = vec![world.node.node_id.clone(), world.other.node_id.clone()];
+    head.nodes.sort();
+    let draft = Draft::new(head, &world.body(OrderKind::Exec)).unwrap();
+    let code = draft.parse().unwrap().code();
+    let view = DraftView { signatures: vec![world.bob.sign(&draft)], draft };
+    let with = |labeled: &[&TestNode]| {
+        let order = respond_with("GET /api/host/orders/*", &view);
+        let reads = [serve_roster(&world), order, serve_nodes(&world), serve_labels(labeled)];
+        serve(&world, &site, reads.into_iter().chain([accept_draft(), accept_signature()]).collect())
+    };
+    let stop = ["orders", "stop", code.as_str(), "--label", "role=db", "--no-wait"];
+    with(&[&third]);
+    site.assert_refused(&stop, 66, "not_found");
+    let server = with(&[&world.node, &third]);
+    let (is_done, text) = site.on_terminal(&stop, &["yes"]);
+    assert!(is_done, "{text}");
+    let (_, nodes, ..) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::ExecStop);
+    assert_eq!(nodes, std::slice::from_ref(&world.node.node_id));
+}
