@@ -43,9 +43,11 @@ impl Refusal {
         Self { log: log.into(), ..self }
     }
 
-    /// All unknown paths get the same refusal.
+    /// All unknown paths get the same refusal. Every version of luciactl prints its message.
     pub(crate) fn not_found() -> Self {
-        Self::new(Code::NotFound, "nothing was found at this path")
+        let message = "nothing was found at this path; if luciactl asked for it, its version differs from the \
+                       controller's: upgrade the older of the two";
+        Self::new(Code::NotFound, message)
     }
 
     /// All identity failures get the same code and message.

@@ -1,11 +1,13 @@
 //! A site that the baseline made is upgraded in place: the built programs, over TLS, in real time.
 //! `qualification/before.sh` builds those of the baseline.
 //!
-//! | phase | controller, worker, luciactl | agent |
+//! | phase | controller, worker | agent, the owner's luciactl |
 //! |---|---|---|
 //! | 1 | baseline | baseline |
 //! | 2 | this version | baseline |
 //! | 3 | this version | this version |
+//!
+//! Then both versions of the site find state of a later format, as they would after a downgrade.
 //!
 //! Commands have the baseline's spellings, which both versions accept.
 
@@ -55,6 +57,7 @@ struct MixedFleet {
 /// The programs of one phase, running.
 struct Phase<'a> {
     story: &'a MixedFleet,
+    luciactl: PathBuf,
     controller: Running,
     worker: Running,
 }
@@ -64,12 +67,30 @@ impl MixedFleet {
         self.site.dir.path().join(name)
     }
 
-    /// Starts the site from the programs in `site_bin`. The node runs the agent in `agent_bin`.
-    async fn phase(&mut self, site_bin: &Path, agent_bin: &Path) -> Phase<'_> {
+    /// Starts the site from the programs in `site_bin`. The node and the owner run those in `client_bin`.
+    async fn phase(&mut self, site_bin: &Path, client_bin: &Path) -> Phase<'_> {
         self.site.bin = site_bin.to_owned();
-        self.jail.program = agent_bin.join("lucia-node-agent");
+        self.jail.program = client_bin.join("lucia-node-agent");
         let (worker, controller) = self.site.up().await.unwrap();
-        Phase { story: self, controller, worker }
+        Phase { story: self, luciactl: client_bin.join("luciactl"), controller, worker }
+    }
+
+    /// The site's programs in `bin` name a file of a later format and the fix, and leave the file as it is.
+    fn assert_later_format_is_refused(&self, bin: &Path) {
+        for (program, config, file, member) in [
+            ("lucia-controller", "controller.toml", "controller/onboarding/state.json", "version"),
+            ("lucia-enrollment-worker", "worker.toml", "worker/ledger.head", "schemaVersion"),
+        ] {
+            let original = fs::read(self.path(file)).unwrap();
+            let later = format!(r#"{{"{member}":99,"later":{{}}}}"#);
+            fs::write(self.path(file), &later).unwrap();
+            let refusal =
+                run(&bin.join(program), &["run", "--config", &self.site.file(config)]).unwrap_err().to_string();
+            let parts = ["exit status", file, "reinstall the newer version"];
+            assert!(parts.iter().all(|part| refusal.contains(part)), "{refusal}");
+            assert_eq!(fs::read_to_string(self.path(file)).unwrap(), later);
+            fs::write(self.path(file), original).unwrap();
+        }
     }
 }
 
@@ -83,7 +104,7 @@ impl Phase<'_> {
     fn try_owner(&self, args: &[&str]) -> Result<String, String> {
         let config = self.story.owner.join("luciactl.toml");
         let args = [&["--config", config.to_str().unwrap()], args].concat();
-        let output = run(&self.story.site.bin.join("luciactl"), &args).map_err(|error| error.to_string())?;
+        let output = run(&self.luciactl, &args).map_err(|error| error.to_string())?;
         Ok(String::from_utf8(output.stdout).unwrap())
     }
 
@@ -203,7 +224,7 @@ impl Phase<'_> {
     }
 }
 
-// spec: VE-409, VE-410
+// spec: VE-407, VE-409, VE-410, VE-411
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
     let Some(ours) = built_programs_dir() else {
@@ -285,10 +306,21 @@ async fn two_versions_interoperate_on_the_same_state() {
     phase.owner(&["label", &name, "rack=b"]);
     drop(phase);
 
-    for (number, agent_bin) in [(2, &before), (3, &ours)] {
-        let phase = story.phase(&ours, agent_bin).await;
+    for (number, client_bin) in [(2, &before), (3, &ours)] {
+        let phase = story.phase(&ours, client_bin).await;
         phase.a_key_reaches_the_node(number, &name);
         phase.a_script_reaches_the_node(number, &name);
         assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
+        for read in ["status", "agents", "updates", "onboarding", "whoami", "owners", "audit"] {
+            phase.owner(&[read]);
+        }
+        phase.owner(&["why", &name]);
     }
+
+    story.assert_later_format_is_refused(&before);
+    story.assert_later_format_is_refused(&ours);
+    // Nothing was lost.
+    let phase = story.phase(&ours, &ours).await;
+    assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
+    phase.owner(&["audit", "verify"]);
 }

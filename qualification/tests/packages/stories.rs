@@ -35,7 +35,11 @@ pub(crate) fn check_lifecycle(versions: &Versions, suites: [Suite; 2]) {
     assert_eq!(running_version(server), NEWER);
 
     for package in SITE_UNITS.split(' ') {
-        sh(site, &format!("! dpkg -i /srv/lucia/{package}_*_amd64.deb"));
+        let refusal = sh(site, &format!("! dpkg -i /srv/lucia/{package}_*_amd64.deb"));
+        assert!(
+            refusal.contains(&format!("LUCIA_ALLOW_DOWNGRADE=1 apt install {package}={first_version}")),
+            "{refusal}"
+        );
         let state = sh(site, &format!("dpkg-query -Wf '${{db:Status-Status}} ${{Version}}' {package}"));
         assert_eq!(state, format!("installed {NEWER}"));
     }
