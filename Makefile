@@ -18,16 +18,20 @@ help: ## list the commands
 setup: ## for developers: install the test tools and create the test nodes' file systems; safe to repeat
 	@tests/setup.sh
 
-demo: ## run the README's first block on real nodes, then updates, a log, scripts and a restart, then a new server and the page; ONCE=1 drives the page in a headless browser and exits
+demo: ## run the README's first block on real nodes, then a fleet with its page; SHOW=list names the scenes; ONCE=1 drives the page in a headless browser and exits
+ifeq ($(SHOW),list)
+	@qualification/scenes.sh
+else
+	@$(if $(SHOW),qualification/scenes.sh "$(SHOW)")
 	@tests/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(BUILD_DEBUG)
-	@$(QUALIFICATION) quickstart --servers 2
-	@$(QUALIFICATION) demo $(if $(filter-out 0,$(ONCE)),--once)
+	@$(QUALIFICATION) demo $(if $(SHOW),--show "$(SHOW)") $(if $(filter-out 0,$(ONCE)),--once)
+endif
 
 pictures: ## renew the screenshots in docs/pictures, light and dark, from the demo and a simulated fleet
 	@tests/setup.sh demo once
 	$(BUILD_DEBUG)
-	@$(QUALIFICATION) demo --once
+	@$(QUALIFICATION) demo --no-quickstart --once
 	install -m 0644 -t docs/pictures $(foreach name,server waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
 	$(CARGO) test --quiet --workspace --test http a_laptop_screen
 	install -m 0644 -t docs/pictures target/page/fleet.png target/page/fleet-dark.png

@@ -3,7 +3,8 @@
 //!
 //! | part | what |
 //! |---|---|
-//! | `place` | the demo's own directory, its user ids, its settings |
+//! | `scenes` | one feature each, for `make demo SHOW=NAME` |
+//! | `demo_dir` | the demo's own directory, its user ids, its settings |
 //! | `site` | worker, controller and directory, each under its user, and their network |
 //! | `daemon` | a long-running program |
 //! | `step_ca` | a real step-ca instead of the worker's own CA, on request |
@@ -11,11 +12,11 @@
 //! | `owner` | the first owner, who signs the orders |
 //! | `machine` | the machine: installer, approval, staging, reboot, enrollment, heartbeats |
 //! | `login` | a directory user logs in by SSH until her key is revoked |
-//! | `second` | a second machine that waits for its approval, so that there is something to do on the page |
-//! | `door` | a port of this machine's loopback that leads to the page |
+//! | `second_machine` | a machine that waits for its approval, so that there is something to do on the page |
+//! | `port_forward` | a port of this machine's loopback that leads to the page |
 //! | `page` | how a person sees the page, and the headless browser that does the same |
-//! | `screen` | the timeline |
-//! | `left` | programs that a person started with its commands, which end with it |
+//! | `timeline` | what the demo prints |
+//! | `cleanup` | programs that a person started with its commands, which end with it |
 //! | `measure` | what the agent of that node costs, for `make bench` |
 
 use std::io;
@@ -50,6 +51,7 @@ pub mod measure;
 mod owner;
 mod page;
 mod port_forward;
+pub mod scenes;
 mod second_machine;
 mod site;
 mod step_ca;
@@ -63,6 +65,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Options {
     /// Drive the page in a headless browser, and end after the last line instead of staying up.
     pub once: bool,
+    /// Play the scene `ssh`. The headless browser always does, since it drafts the key.
+    pub login: bool,
+    /// The seconds between the node's heartbeats, for tests. Only a debug build of the agent follows this.
+    pub heartbeat_seconds: Option<u8>,
     /// The working directory. Defaults to `target/demo`.
     pub dir: Option<PathBuf>,
     /// Where the built programs are. Defaults to this program's directory.
@@ -233,7 +239,7 @@ pub fn start_fleet(options: &Options, screen: &Timeline) -> Result<RunningDemo, 
     let mut site = Site::start(place, forward, screen)?;
     owner::add_first_owner(&mut site, screen)?;
     let order = machine::install(&mut site, screen)?;
-    let node = machine::boot_managed(&mut site, order, options.late_directory, screen)?;
+    let node = machine::boot_managed(&mut site, order, options, screen)?;
     Ok(RunningDemo { node, second: None, site })
 }
 
@@ -245,14 +251,16 @@ pub fn demo(options: &Options) -> Result<(), DemoError> {
     }
     let mut demo = start_fleet(options, &screen)?;
     let page = if options.once { Some(Page::open(&demo.site, &screen)?) } else { None };
-    login::run_scenario(&mut demo, page.as_ref(), &screen)?;
+    if options.login || options.once {
+        login::run_scenario(&mut demo, page.as_ref(), &screen)?;
+    }
     match page {
         Some(page) => page.admit_second(&mut demo, &screen)?,
         None => demo.second = Some(SecondMachine::boot(&demo.site, &screen)?),
     }
     screen.print_plain(&demo.node.last_line());
     if !options.once {
-        screen.print_plain(&suggestions(&demo.site, demo.second.as_ref())?);
+        screen.print_plain(&suggestions(&demo.site, demo.second.as_ref(), options)?);
         wait_for_ctrl_c(demo.second.as_ref(), &screen);
         screen.print_entry(Actor::Demo, "stopping");
     }
@@ -274,7 +282,7 @@ impl RunningDemo {
     }
 }
 
-fn suggestions(site: &Site, second: Option<&SecondMachine>) -> Result<String, DemoError> {
+fn suggestions(site: &Site, second: Option<&SecondMachine>, options: &Options) -> Result<String, DemoError> {
     let place = &site.place;
     let dir = demo_dir::shell_word(&place.dir);
     Ok(format!(
@@ -282,10 +290,10 @@ fn suggestions(site: &Site, second: Option<&SecondMachine>) -> Result<String, De
          {dir}/luciactl nodes\n\x20 {dir}/luciactl nodes show {host}\n\x20 {dir}/luciactl nodes events --follow\n\x20 \
          {dir}/luciactl status\n\x20 {dir}/worker status\n\x20 {dir}/node lucia-node-agent why\n\x20 {dir}/node \
          systemctl status lucia-node-agent\n\x20 {dir}/node                    a shell on the node\n{login}\x20 \
-         {dir}/{owner} remove {host}    order the node to wipe its identity and the fleet's access\nLogs: {dir}/log; \
+         {dir}/{owner} remove {host}    order the node to wipe its identity and the fleet's access\nFor one feature at a time, see make demo SHOW=list.\nLogs: {dir}/log; \
          settings: {dir}/etc",
         host = demo_dir::HOSTNAME,
-        login = login::suggestions(place),
+        login = if options.login { login::suggestions(place) } else { String::new() },
         owner = owner::OWNER,
         page = page::instructions(site, second)?,
     ))

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use lucia_qualification::demo::scenes::{self, Play, Stage};
 use lucia_qualification::demo::timeline::{Actor, Timeline};
 use lucia_qualification::demo::{self, Options};
 use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
@@ -37,8 +38,17 @@ enum Verb {
         #[arg(trailing_var_arg = true)]
         command: Vec<String>,
     },
-    /// Take a machine from discovery to Managed, showing each step
+    /// Run the quick start and then a fleet with its page, or one scene
     Demo {
+        /// Play this scene instead; make demo SHOW=list names them
+        #[arg(long, value_name = "SCENE")]
+        show: Option<String>,
+        /// Leave out the quick start
+        #[arg(long, conflicts_with = "show")]
+        no_quickstart: bool,
+        /// The seconds between the node's heartbeats, with a debug build of the agent
+        #[arg(long, value_name = "SECONDS")]
+        heartbeat: Option<u8>,
         /// Drive the page in a headless browser and exit, instead of running until Ctrl-C
         #[arg(long)]
         once: bool,
@@ -96,6 +106,9 @@ enum Verb {
     },
 }
 
+/// Two, so that a scene can address several.
+const DEMO_SERVERS: u8 = 2;
+
 type Failure = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
@@ -113,11 +126,20 @@ fn main() -> ExitCode {
 fn run(verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
         Verb::NodeShell { upper, lower, bind, command } => return shell(upper, lower, bind, &command),
-        Verb::Demo { once, dir, bin, late_directory, step_ca } => {
-            demo::demo(&Options { once, dir, bin, late_directory, step_ca })?;
+        Verb::Demo { show, no_quickstart, heartbeat: heartbeat_seconds, once, dir, bin, late_directory, step_ca } => {
+            let options = Options { once, login: false, heartbeat_seconds, dir, bin, late_directory, step_ca };
+            match show.as_deref().map(scenes::find).transpose()?.map(|scene| scene.stage) {
+                Some(Stage::Quickstart(play)) => quickstart(None, Suite::Trixie, DEMO_SERVERS, Some(play))?,
+                Some(Stage::Directory) => demo::demo(&Options { login: true, ..options })?,
+                None if no_quickstart => demo::demo(&options)?,
+                None => {
+                    quickstart(None, Suite::Trixie, DEMO_SERVERS, None)?;
+                    demo::demo(&options)?;
+                }
+            }
         }
         Verb::Quickstart { repository, bookworm, servers } => {
-            quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers)?;
+            quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers, None)?;
         }
         Verb::MeasureAgent { json, dir, bin } => measure_agent(json, dir, bin)?,
         Verb::NodePossible => {
@@ -134,7 +156,7 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<(), Failure> {
+fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Option<Play>) -> Result<(), Failure> {
     check_node_support()?;
     let (helper, screen) = (std::env::current_exe()?, Timeline::stdout());
     screen.print_entry(
@@ -143,10 +165,8 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8) -> Result<
     );
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
-    let figures =
-        Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen)).and_then(|mut fleet| {
-            fleet.show_updates(&screen).and_then(|_| fleet.show_jobs(&screen)).map(|_| fleet.figures)
-        });
+    let figures = Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen))
+        .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&mut fleet, &screen)).map(|()| fleet.figures));
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
     screen.print_plain(&format!(

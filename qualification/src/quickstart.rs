@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use lucia_proto::pki::key::VerificationCode;
-
 use crate::demo::timeline::{Actor, Timeline, now};
 use crate::network::Network;
 use crate::node::{Node, NodeSpec};
@@ -24,9 +22,10 @@ const OWNER: &str = "alice";
 pub const PASSPHRASE: &str = "correct horse battery";
 /// Shell functions that make an apt repository on a node.
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
-const PASSPHRASE_PROMPT: &str = "Passphrase of ";
+const PASSPHRASE_PROMPTS: [&str; 2] = ["enter the passphrase of ", "Passphrase of "];
 const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
 const CONFIRM_PROMPT: &str = "Type yes to ";
+const APPROVE_SPELLINGS: [&str; 2] = [" machines approve", " onboarding --approve"];
 
 /// Boots bare machines on one network.
 #[derive(Debug)]
@@ -158,7 +157,9 @@ impl Quickstart {
                     terminal.answer(PASSPHRASE)?;
                     login = Some((terminal.read_fingerprint("fingerprint ")?, terminal));
                 }
-                Actor::Person if line.contains(" machines approve") => approval = Some(self.as_owner(&line)?),
+                Actor::Person if APPROVE_SPELLINGS.iter().any(|words| line.contains(words)) => {
+                    approval = Some(self.as_owner(&line)?)
+                }
                 Actor::Person => show(who, self.as_owner(&line)?)?,
                 Actor::Node if line.contains(" join ") => {
                     let (mut joins, mut screens) = (Vec::new(), BTreeMap::new());
@@ -194,52 +195,8 @@ impl Quickstart {
         Ok(())
     }
 
-    /// Runs a script on all servers, stops another, and restarts `web-1`. Returns the time from signature to results.
-    pub fn show_jobs(&mut self, screen: &Timeline) -> io::Result<Duration> {
-        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.print_entry(Actor::Person, text));
-        let nodes: String = self.servers.keys().map(|name| format!(" --node {name}")).collect();
-        let long = show(self.sign(&format!("luciactl exec{nodes} --no-wait -c 'echo started; exec sleep 600'"))?)?;
-        let code = long.split_whitespace().find(|word| word.parse::<VerificationCode>().is_ok()).unwrap_or_default();
-        for server in self.servers.values() {
-            Terminal::open(server, "root", "until pgrep -fx 'sleep 600'; do sleep 0.1; done")?.finish()?;
-        }
-
-        let (terminal, signed) = (self.sign(&format!("luciactl exec{nodes} -c 'hostname; uptime'"))?, now());
-        show(terminal)?;
-        let took = signed.elapsed();
-        screen.print_entry(Actor::Demo, &format!("All results arrived {took:.2?} after the signature."));
-
-        show(self.sign(&format!("luciactl orders stop {code}"))?)?;
-        show(self.as_owner(&format!("luciactl orders result {code} --wait; test $? = 1"))?)?;
-
-        let restart = self.sign("luciactl restart web-1")?;
-        self.servers.get_mut("web-1").map(Node::follow_reboot).transpose().map_err(io::Error::other)?;
-        show(restart).map(|_| took)
-    }
-
-    /// Checks `web-1` for updates, installs two, and follows a unit's log. Returns what the owner saw.
-    pub fn show_updates(&self, screen: &Timeline) -> io::Result<String> {
-        let show = |terminal: Terminal| terminal.finish().inspect(|text| screen.print_entry(Actor::Person, text));
-        let server = self.servers.get("web-1").ok_or(io::ErrorKind::NotFound)?;
-        let prepare = "have shop libcart; echo 'port 8080' >>/etc/shop.conf; sample shop 2; SUITE=stable-security sample libcart 1.1; \
-            publish; mkfifo /run/shop; systemd-run -u shop sh -c 'echo listening on port 8080; exec cat <>/run/shop'";
-        Terminal::open(server, "root", &format!("{SAMPLE_PACKAGES}{prepare}"))?.finish()?;
-        screen.print_entry(Actor::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
-        let check = show(self.as_owner("luciactl updates check web-1")?)?;
-        let install = show(self.sign("luciactl updates install web-1")?)?;
-
-        let mut log = self.as_owner("luciactl logs web-1 shop.service --follow")?;
-        log.read_until("listening on")?;
-        for request in ["GET /cart 200", "POST /checkout 201"] {
-            Terminal::open(server, "root", &format!("echo {request} >/run/shop"))?.finish()?;
-            log.read_until(request)?;
-        }
-        let log = log.interrupt()?;
-        screen.print_entry(Actor::Person, &log);
-        Ok([check, install, log].join("\n"))
-    }
-
-    fn sign(&self, line: &str) -> io::Result<Terminal> {
+    /// Types a `luciactl` line that signs an order, and `yes`.
+    pub fn sign(&self, line: &str) -> io::Result<Terminal> {
         let mut terminal = self.as_owner(line)?;
         terminal.read_until(CONFIRM_PROMPT)?;
         terminal.answer("yes").map(|()| terminal)
@@ -248,7 +205,7 @@ impl Quickstart {
     /// Types a `luciactl` line on the owner's computer, and her passphrase.
     pub fn as_owner(&self, line: &str) -> io::Result<Terminal> {
         let mut terminal = Terminal::open(&self.laptop, OWNER, line)?;
-        terminal.read_until(PASSPHRASE_PROMPT)?;
+        terminal.read_until_any(&PASSPHRASE_PROMPTS)?;
         terminal.read_until(": ")?;
         terminal.answer(PASSPHRASE)?;
         Ok(terminal)

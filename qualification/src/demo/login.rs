@@ -28,6 +28,9 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(60);
 const CLIENT: &str = "client";
 /// Where the agent puts alice's keys.
 const KEYS: &str = "/etc/ssh/lucia-authorized-keys/alice";
+/// The scene fails several logins within seconds, after which OpenSSH 9.8 and later would block the client's address.
+const NO_PENALTIES: &str = "! sshd -T | grep -q ^persourcepenalties || \
+    { echo 'PerSourcePenalties no' >/etc/ssh/sshd_config.d/demo.conf && systemctl reload ssh; }";
 /// A local account on the node, unrelated to the directory.
 const LOCAL: &str = "localadmin";
 
@@ -35,6 +38,7 @@ const LOCAL: &str = "localadmin";
 pub(super) fn run_scenario(demo: &mut RunningDemo, page: Option<&Page>, screen: &Timeline) -> Result<(), DemoError> {
     let RunningDemo { node: managed, site, .. } = demo;
     wait_for_directory(site, managed, screen)?;
+    run_on(&managed.node, &["sh", "-c", NO_PENALTIES])?;
     let client = site.place.path(CLIENT);
     let made = set_up_ssh_client(site, managed);
     made.map_err(|err| DemoError::Io { path: client.clone(), err })??;
@@ -80,7 +84,7 @@ pub(super) fn run_scenario(demo: &mut RunningDemo, page: Option<&Page>, screen: 
         managed.heartbeats += 1;
         wait_for_heartbeat(site, &managed.node_id, managed.heartbeats)?;
     }
-    screen.print_entry(Actor::Node, &format!("heartbeat {HEARTBEATS} of {HEARTBEATS}"));
+    screen.print_entry(Actor::Node, &format!("heartbeat {HEARTBEATS}"));
     Ok(())
 }
 

@@ -14,12 +14,12 @@ use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
-use super::DemoError;
 use super::daemon::run_command;
 use super::demo_dir::{DemoDir, HOSTNAME, NAME};
 use super::directory::Directory;
 use super::site::{SHORT_TIMEOUT, Site};
 use super::timeline::{Actor, Timeline};
+use super::{DemoError, Options};
 use crate::node::{Node, NodeSpec, node_root};
 use crate::supervisor::DROPPED_CAPABILITIES;
 
@@ -213,12 +213,16 @@ fn write_fake_disk(disks: &Path) -> std::io::Result<()> {
 pub(super) fn boot_managed(
     site: &mut Site,
     order: StagedMachine,
-    late_directory: bool,
+    options: &Options,
     screen: &Timeline,
 ) -> Result<ManagedNode, DemoError> {
-    if late_directory {
+    if options.late_directory {
         site.directory = None;
         screen.print_entry(Actor::Directory, "slapd is stopped");
+    }
+    if let Some(seconds) = options.heartbeat_seconds {
+        let path = site.place.path("machine/installed/root/etc/lucia-test-heartbeat");
+        fs::write(&path, seconds.to_string()).map_err(|err| DemoError::Io { path, err })?;
     }
     let node = Node::boot(node_spec(site, HOSTNAME, "machine/installed"))?;
     if node.boot_id() == order.installer_boot {
@@ -233,7 +237,7 @@ pub(super) fn boot_managed(
     let made = site.place.write_command("node", &enter);
     made.map_err(|err| DemoError::Io { path: site.place.path("node"), err })?;
     wait_for_admission(site, screen)?;
-    if late_directory {
+    if options.late_directory {
         check_late_directory(site, screen)?;
     }
 
@@ -245,10 +249,7 @@ pub(super) fn boot_managed(
     })?;
     screen.print_entry(Actor::Worker, &format!("signed its certificate, valid until {until}"));
     let seen = wait_for_heartbeat(site, &id, 1)?;
-    screen.print_entry(
-        Actor::Node,
-        &format!("heartbeat 1 of {HEARTBEATS}, {:?}; the next in about 30 s", seen.node.state),
-    );
+    screen.print_entry(Actor::Node, &format!("heartbeat 1, {:?}; the next in about 30 s", seen.node.state));
     // It exits with 1 until the agent has read the reply.
     let why = site.wait("the agent to report that it is healthy", SHORT_TIMEOUT, |_| {
         run_on(&node, &["/usr/lib/lucia/agent/lucia-node-agent", "why"]).ok()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lucia_people::host_api::NodeView;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::program::Program;
 use lucia_qualification::skip::{record, workspace};
 use lucia_qualification::wait::wait_every;
@@ -112,10 +113,10 @@ fn check_directory_outage(demo: &Demo) {
 }
 
 /// A change that keeps sssd from starting is rolled back and reported, causes no lockout, and is applied automatically
-/// once the cause is gone.
+/// once the cause is gone. The agent retries after 30 s; `meanwhile` uses that time, and must not restart it.
 // spec: DE-11
 #[track_caller]
-pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo) {
+pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo, meanwhile: impl FnOnce()) {
     let root = |line: &str| {
         let output = demo.command("node", &["sh", "-c", line]);
         assert!(output.status.success(), "{line}: {output:?}");
@@ -147,6 +148,7 @@ pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo) {
     assert!(login.status.success(), "{login:?}");
 
     root(&format!("rm {drop_in_dir}/test.conf && systemctl daemon-reload && systemctl reset-failed"));
+    meanwhile();
     wait_for_state(demo, DirectoryState::Ready);
     assert!(demo.run_on_node(&["cat", SSSD_CONF]).contains("/etc/lucia/other.pem"));
     assert_eq!(
@@ -168,7 +170,7 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
     sh("lucia-node-agent leave --yes && ! grep -rli lucia /etc/sssd /etc/ssh /var/lib/sss");
     assert_eq!(sh("find /var/lib/sss -type f"), "", "as before sssd first ran");
     let before = sh(LIST_FILES);
-    for name in ["again-1", "again-2"] {
+    for &name in rounds(&["again-2"][..], &["again-1", "again-2"]) {
         let join = format!("lucia-node-agent join --directory --name {name} --timeout");
         let shown = sh(&format!("! {join} 5"));
         let after = |label| shown.split(label).nth(1).unwrap();
@@ -188,6 +190,7 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
 }
 
 /// Here the fleet's CA is a real step-ca, if `make setup` could build it, and Chromium trusts its root.
+/// This node keeps the real heartbeat interval.
 // spec: DE-12, DE-13, DE-40
 #[test]
 fn enrollment_waits_for_the_directory_and_resumes() {
@@ -198,7 +201,7 @@ fn enrollment_waits_for_the_directory_and_resumes() {
     let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
     let dir = scratch.0.join("demo");
     let mut command = helper.command();
-    command.args(["demo", "--once", "--late-directory", "--dir"]).arg(&dir);
+    command.args(["demo", "--no-quickstart", "--once", "--late-directory", "--dir"]).arg(&dir);
     let step_ca = workspace().join("target/tools/step-ca");
     if step_ca.exists() {
         command.arg("--step-ca").arg(&step_ca);

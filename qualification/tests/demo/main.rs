@@ -12,6 +12,7 @@ use common::{Scratch, built_program, site_skipped};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::VerificationCode;
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::program::Program;
 use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_for;
@@ -21,6 +22,10 @@ use nix::unistd::Pid;
 #[path = "../common/mod.rs"]
 mod common;
 mod directory;
+#[path = "../common/fleet.rs"]
+#[expect(dead_code, reason = "the scenes type their own lines")]
+mod fleet;
+mod scenes;
 
 /// A demo that stays up until it is dropped.
 struct Demo {
@@ -32,13 +37,16 @@ struct Demo {
 }
 
 impl Demo {
-    /// Runs it up to its last line.
+    /// Runs the scene `ssh` up to its last line.
     fn run(dir: &Path) -> Self {
         let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
-        let mut child = helper.command().arg("demo").arg("--dir").arg(dir).stdout(Stdio::piped()).spawn().unwrap();
+        let mut command = helper.command();
+        command.args(["demo", "--show", "ssh", "--heartbeat", rounds("2", "30"), "--dir"]).arg(dir);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let (mut timeline, mut offered) = (Vec::<String>::new(), String::new());
         for line in BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok) {
             if timeline.last().is_none_or(|last| !last.starts_with("demo: ")) {
+                println!("{line}");
                 timeline.push(line);
                 continue;
             }
@@ -96,12 +104,14 @@ fn unknown_machine_becomes_a_node_in_one_command() {
     let mut demo = Demo::run(&scratch.0.join("demo"));
     check_timeline(&demo);
     check_suggested_commands(&demo);
-    check_page_instructions(&demo);
     check_agent_runs_in_its_unit(&demo);
     check_agent_status(&demo);
     directory::check_login_and_revocation(&demo);
-    directory::check_bad_sssd_config_is_rolled_back(&demo);
-    check_managed_run_refusals(&demo);
+    directory::check_bad_sssd_config_is_rolled_back(&demo, || {
+        check_page_instructions(&demo);
+        check_managed_run_refusals_by_hand(&demo);
+    });
+    check_managed_run_refusals_in_unit(&demo);
     directory::check_join_and_leave_without_trace(&demo);
 
     demo.interrupt();
@@ -248,14 +258,16 @@ fn check_agent_status(demo: &Demo) {
 const INSTALLED: &str = "/var/lib/lucia/agent/installed.json";
 const CERTIFICATE: &str = "/var/lib/lucia/agent/certificate.pem";
 
-/// Each of the four conditions for refusing to run gives its exit code, and the node then continues normally.
+fn exit_code_and_errors(demo: &Demo, arguments: &[&str]) -> (Option<i32>, String) {
+    let output = demo.command("node", arguments);
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+/// Two of the four conditions for refusing to run give their exit codes.
 // spec: MR-7
 #[track_caller]
-fn check_managed_run_refusals(demo: &Demo) {
-    let run = |arguments: &[&str]| {
-        let output = demo.command("node", arguments);
-        (output.status.code(), String::from_utf8(output.stderr).unwrap())
-    };
+fn check_managed_run_refusals_by_hand(demo: &Demo) {
+    let run = |arguments: &[&str]| exit_code_and_errors(demo, arguments);
     let (code, printed) =
         run(&["sh", "-c", "cp -L /usr/bin/lucia-node-agent /root/copy && exec /root/copy managed-run"]);
     assert!(code == Some(10) && printed.contains("/usr/lib/lucia/agent/lucia-node-agent"), "{code:?} {printed}");
@@ -267,7 +279,13 @@ fn check_managed_run_refusals(demo: &Demo) {
                  -p BindReadOnlyPaths=/usr/lib/lucia:/run/lucia/boot /usr/lib/lucia/agent/lucia-node-agent managed-run";
     let (code, printed) = run(&["sh", "-c", other]);
     assert_eq!(code, Some(11), "{printed}");
+}
 
+/// The other two give theirs, and the node then continues normally.
+// spec: MR-7
+#[track_caller]
+fn check_managed_run_refusals_in_unit(demo: &Demo) {
+    let run = |arguments: &[&str]| exit_code_and_errors(demo, arguments);
     let refused_by_unit = |wrong: &str, code: &str| {
         let started = run(&["sh", "-c", &format!("{wrong} && systemctl restart lucia-node-agent")]);
         assert_eq!(started.0 == Some(0), code == "12", "{wrong}");
@@ -308,7 +326,12 @@ fn missing_prerequisite_gives_a_hint_and_touches_nothing() {
     let scratch = Scratch::new("demo-missing");
     let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
     let refused = |dir: &str, bin: &Path| {
-        let output = helper.command().args(["demo", "--once", "--dir", dir, "--bin"]).arg(bin).output().unwrap();
+        let output = helper
+            .command()
+            .args(["demo", "--no-quickstart", "--once", "--dir", dir, "--bin"])
+            .arg(bin)
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stderr).unwrap()
     };

@@ -1,9 +1,8 @@
 //! Restarts of a service and of the machine.
 
-use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::quickstart::Quickstart;
 
-use crate::fleet::{eventually, ok, sh};
+use crate::fleet::{eventually, sh};
 use crate::owner::{assert_ends, exec, on_both_suites, order};
 
 fn check_restarts(fleet: &mut Quickstart) {
@@ -34,8 +33,8 @@ fn check_restarts(fleet: &mut Quickstart) {
     fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
     assert_ends(fleet, &code, "done 0", "rebooted");
     assert_ends(fleet, &apt, "stopped 15", "shutdown");
-    // A second reboot would keep these from running.
-    ok(fleet.show_jobs(&Timeline::stderr()));
+    // A second reboot would keep this from ending.
+    assert_ends(fleet, &exec(fleet, "", "sleep 3"), "done 0", "");
 }
 
 // spec: JB-42, JB-43

@@ -6,13 +6,12 @@ mod waves;
 use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
-use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::{Quickstart, SAMPLE_PACKAGES};
 use lucia_qualification::wait::wait_every;
 use serde_json::{Value, json};
 
-use crate::fleet::{eventually, ok, sh};
+use crate::fleet::{eventually, sh};
 use crate::owner::{assert_ends, luciactl, on_both_suites, order};
 
 const JOB_UNIT: &str = "'lucia-install-updates-*'";
@@ -68,13 +67,6 @@ fn assert_installs_as_counted(fleet: &Quickstart, summary: &Value, code: &str, o
     assert_eq!(summary["detail"]["keptBack"], result["keptBack"]);
     sh(&fleet.servers["web-1"], AUDIT);
     result
-}
-
-fn check_demo(fleet: &Quickstart, server: &Node) {
-    let shown = ok(fleet.show_updates(&Timeline::stderr()));
-    assert!(["libcart", "/etc/shop.conf.dpkg-dist", "POST /checkout"].iter().all(|part| shown.contains(part)));
-    sh(server, "grep 8080 /etc/shop.conf && grep 'version 1.1' /etc/libcart.conf");
-    wait_for_summary(fleet, |summary| summary["count"] == 0);
 }
 
 fn scopes_and_holds(fleet: &Quickstart, server: &Node) {
@@ -264,13 +256,12 @@ fn kernels_and_reboots(fleet: &mut Quickstart) {
     assert_eq!(check(fleet)["restartRequired"], false);
 }
 
-// spec: UP-2, UP-4, UP-10, UP-11, UP-12, UP-13, UP-14, UP-22
+// spec: UP-2, UP-4, UP-10, UP-11, UP-12, UP-13, UP-14
 #[test]
 fn an_installation_upgrades_what_was_counted_or_says_why_not() {
     on_both_suites("updates", 1, |fleet| {
-        for story in
-            [check_demo, scopes_and_holds, maintainer_scripts, old_lists_and_lost_sources, obstacles, stops_and_kills]
-        {
+        publish_packages(&fleet.servers["web-1"], "have shop libcart");
+        for story in [scopes_and_holds, maintainer_scripts, old_lists_and_lost_sources, obstacles, stops_and_kills] {
             story(fleet, &fleet.servers["web-1"]);
         }
         kernels_and_reboots(fleet);

@@ -1,0 +1,102 @@
+//! The demo's scenes, and the README's commands in the baseline's spellings, on one fleet.
+
+use lucia_proto::test_support::soak::rounds;
+use lucia_qualification::demo::scenes::{SCENES, Stage};
+use lucia_qualification::demo::timeline::Timeline;
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::program::Program;
+use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
+use lucia_qualification::skip::{self, workspace};
+
+use crate::common::{Scratch, built_program};
+use crate::fleet::{eventually, ok, sh};
+
+/// Where the README of 0.3.0 differs: the words of today, and those of then.
+const OLD_SPELLINGS: [(&str, &str); 3] = [
+    ("luciactl machines approve", "luciactl onboarding --approve"),
+    ("luciactl exec web-1", "luciactl exec --node web-1"),
+    ("luciactl nodes label", "luciactl label"),
+];
+
+fn old_spelling(line: &str) -> String {
+    OLD_SPELLINGS.iter().fold(line.to_owned(), |line, (current, old)| line.replace(current, old))
+}
+
+/// Types the block below "Run something", each line in both spellings.
+fn type_second_block(fleet: &Quickstart) {
+    let readme = std::fs::read_to_string(workspace().join("README.md")).unwrap();
+    assert!(OLD_SPELLINGS.iter().all(|(current, _)| readme.contains(current)));
+    let mut lines: Vec<_> = readme
+        .split("```")
+        .nth(3)
+        .unwrap()
+        .lines()
+        .skip(1)
+        .flat_map(|line| [old_spelling(line), line.to_owned()])
+        .collect();
+    lines.dedup();
+    assert!(lines.len() >= 6, "{lines:?}");
+    for line in lines {
+        let mut terminal = ok(fleet.as_owner(&line));
+        if line.contains("--follow") {
+            ok(terminal.read_until("listening"));
+            ok(terminal.interrupt());
+            continue;
+        }
+        if ok(terminal.read_until_any(&["Type yes to "])).is_some() {
+            ok(terminal.answer("yes"));
+        }
+        println!("{}", ok(terminal.finish()));
+    }
+}
+
+/// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
+// spec: DE-50, UP-22, LC-796
+#[test]
+fn scenes_play_on_a_fleet_made_with_old_spellings() {
+    let helper = built_program("lucia-qualification");
+    let programs = helper.parent().unwrap();
+    if let Err(missing) = packages::check_prerequisites(programs) {
+        return skip::record("scenes", &missing.to_string()).unwrap();
+    }
+    assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);
+    for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
+        let (scratch, screen) = (Scratch::new("scenes"), Timeline::stderr());
+        let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
+        let mut fleet = ok(Quickstart::boot(&lab, suite, rounds(1, 2)));
+        for server in fleet.servers.values() {
+            sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
+        }
+        let lines = ok(first_block("README.md")).into_iter().map(|(who, line)| (who, old_spelling(&line)));
+        ok(fleet.type_lines(lines.collect(), Some(&screen)));
+        for scene in SCENES {
+            let Stage::Quickstart(play) = scene.stage else { continue };
+            play(&mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
+            if scene.name == "updates" {
+                eventually(
+                    &fleet.site,
+                    r#"luciactl --json nodes show web-1 | tr -d ' \n' | grep '"updates":{[^{]*"count":0'"#,
+                );
+            }
+        }
+        type_second_block(&fleet);
+    }
+}
+
+// spec: DE-51
+#[test]
+fn make_lists_the_scenes_and_refuses_an_unknown_one() {
+    let make = |scene: &str| {
+        let mut make = Program::Built("make".into()).command();
+        // Anything that builds would fail.
+        make.args(["-s", "demo", "CARGO=false", &format!("SHOW={scene}")]).current_dir(workspace()).output().unwrap()
+    };
+    let (listed, refused) = (make("list"), make("update"));
+    assert!(listed.status.success() && !refused.status.success(), "{listed:?} {refused:?}");
+    let list = String::from_utf8(listed.stdout).unwrap();
+    assert_eq!(list.lines().count(), SCENES.len(), "{list}");
+    for (line, scene) in list.lines().zip(SCENES) {
+        assert!(line.contains(&format!("SHOW={} ", scene.name)) && line.ends_with(scene.summary), "{line}");
+    }
+    assert!(String::from_utf8(refused.stderr).unwrap().contains(&list));
+}
